@@ -84,19 +84,19 @@ class Audit:
 
         Raises BadRequest if `older_than_h` is below the minimum age, and Conflict if the catalogue can't be relied on.
         """
-        found: list[Orphan] = []
+        orphans: list[Orphan] = []
         candidates: dict[str, Orphan] = {}
-        most = self._limits.orphans_list_max
+        orphans_max = self._limits.orphans_list_max
         async with aclosing(self._unaccounted(self._age_s(older_than_h))) as listed:
             async for orphan in listed:
                 candidates[orphan.key] = orphan
                 if len(candidates) >= self._limits.orphans_scan_max:
-                    found += await self._without_owner(candidates)
+                    orphans += await self._without_owner(candidates)
                     candidates = {}
-                if len(found) > most:
+                if len(orphans) > orphans_max:
                     break
-        found += await self._without_owner(candidates)
-        return found[:most], len(found) > most
+        orphans += await self._without_owner(candidates)
+        return orphans[:orphans_max], len(orphans) > orphans_max
 
     async def delete(self, keys: list[str] | None, older_than_h: float | None = None) -> list[Orphan]:
         """Queue the orphans with these `keys` for garbage collection, and return them. None selects the result of
@@ -109,8 +109,8 @@ class Audit:
         if keys is None:
             orphans, _ = await self.find(older_than_h)
         else:
-            orphans = await self._named(keys, self._age_s(older_than_h))
-        orphans = self._settled(orphans)
+            orphans = await self._find_by_keys(keys, self._age_s(older_than_h))
+        orphans = self._still_orphaned(orphans)
         with self._store.transaction() as txn:
             for orphan in orphans:
                 if orphan.image is not None:
@@ -119,7 +119,7 @@ class Audit:
         await self._store.durable()
         return orphans
 
-    async def _named(self, keys: list[str], age_s: float) -> list[Orphan]:
+    async def _find_by_keys(self, keys: list[str], age_s: float) -> list[Orphan]:
         candidates = {orphan.key: orphan async for orphan in self._unaccounted(age_s) if orphan.key in keys}
         orphans = await self._without_owner(candidates)
         if missing := set(keys) - {orphan.key for orphan in orphans}:
@@ -129,10 +129,10 @@ class Audit:
         return orphans
 
     def _age_s(self, older_than_h: float | None) -> float:
-        least = self._limits.orphan_age_min_h
-        if older_than_h is not None and older_than_h < least:
-            raise BadRequest(f"orphans are at least {least:g} hours old (limits.orphan_age_min_h)")
-        return (older_than_h or least) * 3600
+        min_age_h = self._limits.orphan_age_min_h
+        if older_than_h is not None and older_than_h < min_age_h:
+            raise BadRequest(f"orphans are at least {min_age_h:g} hours old (limits.orphan_age_min_h)")
+        return (older_than_h or min_age_h) * 3600
 
     async def _unaccounted(self, age_s: float) -> AsyncGenerator[Orphan]:
         """Yield the candidate orphans: objects of at least `age_s` for which the ledger has no live image.
@@ -156,26 +156,26 @@ class Audit:
     async def _without_owner(self, candidates: dict[str, Orphan]) -> list[Orphan]:
         if not candidates:
             return []
-        self._check_whole()
+        self._require_catalogue()
         begun = self._catalogue.epoch(self._store.read())
         others = [name for name in TABLES if name not in _NO_OWNERS and name not in _IN_ORDER]
         for table in (*others, *_IN_ORDER):
             await self._drop_owned(candidates, table)
         if self._catalogue.epoch(self._store.read()) != begun:
             raise Conflict("the registry began a new epoch during the scan: try again")
-        return self._settled(candidates.values())
+        return self._still_orphaned(candidates.values())
 
-    def _check_whole(self) -> None:
+    def _require_catalogue(self) -> None:
         if self._catalogue.position(self._store.read()) is None:
             raise Conflict("the catalogue was never read from the registry: without it, all data would seem orphaned")
 
     async def _drop_owned(self, candidates: dict[str, Orphan], table: str) -> None:
         after: bytes | None = b""
         while after is not None and candidates:
-            after = self._drop_some(candidates, table, after)
+            after = self._drop_owned_in_batch(candidates, table, after)
             await asyncio.sleep(0)
 
-    def _drop_some(self, candidates: dict[str, Orphan], table: str, after: bytes) -> bytes | None:
+    def _drop_owned_in_batch(self, candidates: dict[str, Orphan], table: str, after: bytes) -> bytes | None:
         """Scan one batch of rows of `table`, and remove the `candidates` that they own.
 
         Return the row key at which to continue, or None at the end of the table.
@@ -183,13 +183,13 @@ class Audit:
         rows = list(islice(self._store.read().scan(table, after), self._limits.list_chunk_rows))
         for key, row in rows:
             if table == "unseen":
-                self._check_missing(candidates, unpack(row))
+                self._drop_owned_by_unseen(candidates, unpack(row))
             else:
                 _drop(candidates, _mentioned(key, row))
         return rows[-1][0] + b"\x00" if len(rows) == self._limits.list_chunk_rows else None
 
     @staticmethod
-    def _check_missing(candidates: dict[str, Orphan], row: UnseenRow) -> None:
+    def _drop_owned_by_unseen(candidates: dict[str, Orphan], row: UnseenRow) -> None:
         """Remove the `candidates` that belong to the image in `row`, which a resync did not find.
 
         If neither the registry nor this zone lists the image, its data remain candidates, annotated with the image.
@@ -202,7 +202,7 @@ class Audit:
             else:
                 candidates.pop(location["key"], None)
 
-    def _settled(self, candidates: Iterable[Orphan]) -> list[Orphan]:
+    def _still_orphaned(self, candidates: Iterable[Orphan]) -> list[Orphan]:
         """Return the candidates that still have no image. An undelete during the scan may have given them one."""
         read = self._store.read()
         return [orphan for orphan in candidates if not self._has_image(read, orphan.key)]
@@ -219,7 +219,7 @@ class Audit:
 
 def _mentioned(key: bytes, row: bytes) -> Iterator[str]:
     for text in (key, row):
-        yield from (found.decode() for found in _KEY.findall(text))
+        yield from (match.decode() for match in _KEY.findall(text))
 
 
 def _drop(candidates: dict[str, Orphan], keys: Iterable[str]) -> None:

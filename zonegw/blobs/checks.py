@@ -38,7 +38,7 @@ _REMEMBERED_MAX = 20_000
 _QUEUED_MAX = 1024
 # Checks read small pieces, because hundreds of downloads may start with a check at once.
 _PIECE_BYTES = 256 << 10
-_WITHHOLD_MAX_S = 2.0
+_REPORT_MAX_S = 2.0
 
 
 class Copy(NamedTuple):
@@ -98,8 +98,8 @@ class Checks:
         """Return the copy's data, if this gateway has them as a whole object or cached file. Raises DataUnavailable."""
         if copy.store != CACHE:
             return await self._own.find_here(copy.store, copy.key)
-        found = self.cache.peek(copy.key)
-        return None if found is None else Data.in_file(File(found[0], self.cache.disk), found[1])
+        cached = self.cache.peek(copy.key)
+        return None if cached is None else Data.in_file(File(cached[0], self.cache.disk), cached[1])
 
     def expected(self, copy: Copy) -> str | None:
         """Return the sha512 that the copy must have, or None if none is known."""
@@ -110,7 +110,14 @@ class Checks:
         uuid = None if measured else owners.owner(read, copy.key)
         if uuid is None:
             return measured
-        return next((at["sha512"] for at in self._catalogue.data_locations(read, uuid) if at["key"] == copy.key), None)
+        return next(
+            (
+                location["sha512"]
+                for location in self._catalogue.data_locations(read, uuid)
+                if location["key"] == copy.key
+            ),
+            None,
+        )
 
     async def admits(self, copy: Copy, data: Data) -> bool:
         """Return whether the copy may be served to a client. Raises DataUnavailable.
@@ -144,16 +151,16 @@ class Checks:
         if expected is None and (copy.store == CACHE or not keys.is_adopted(copy.key)):
             return True
         try:
-            found = await self.sha512(data, is_paced=is_paced)
-            if expected not in (None, found):  # memory or a cable may have been at fault
-                found = await self.sha512(data, is_paced=False)
+            measured = await self.sha512(data, is_paced=is_paced)
+            if expected not in (None, measured):  # memory or a cable may have been at fault
+                measured = await self.sha512(data, is_paced=False)
         except NotFound:
             return False
-        if not found or expected not in (None, found):
-            await self._withhold(copy, data, found)
+        if not measured or expected not in (None, measured):
+            await self._take_out_of_service(copy, data, measured)
             return False
         if copy.store != CACHE and (expected is None or owners.is_damaged(self._store.committed(), copy.key)):
-            await self._report(NoteChecked(copy.key, found, is_damaged=False))
+            await self._report(NoteChecked(copy.key, measured, is_damaged=False))
         self.findings.sound_at[copy] = time.monotonic()
         if len(self.findings.sound_at) > _REMEMBERED_MAX:
             self.findings.sound_at.popitem(last=False)
@@ -177,7 +184,7 @@ class Checks:
             return ""
         return digest.hexdigest()
 
-    async def _withhold(self, copy: Copy, data: Data, found: str) -> None:
+    async def _take_out_of_service(self, copy: Copy, data: Data, measured: str) -> None:
         where = "the cache" if copy.store == CACHE else f"store {copy.store}"
         logger.error("data %s in %s are damaged; they are withheld until a good copy replaces them", copy.key, where)
         self.findings.damaged += 1
@@ -185,7 +192,7 @@ class Checks:
         if copy.store == CACHE:
             self.cache.discard_damaged(copy.key)
         elif data.chunked or not await self._own.set_aside(copy.store, copy.key):
-            await self._report(NoteChecked(copy.key, found, is_damaged=True))
+            await self._report(NoteChecked(copy.key, measured, is_damaged=True))
 
     async def _report(self, step: NoteChecked) -> None:
         """Send a check's result to the leader, with a short timeout because a client may be waiting.
@@ -193,5 +200,5 @@ class Checks:
         A failure is ignored: the next check reports the result again.
         """
         with suppress(GatewayError, TimeoutError):
-            async with asyncio.timeout(_WITHHOLD_MAX_S):
+            async with asyncio.timeout(_REPORT_MAX_S):
                 await self._ask(step)

@@ -37,7 +37,7 @@ logger = logging.getLogger(__name__)
 _REGISTRY = "the registry"  # the registry's key in the counter of unreachable stores and zones
 _FAILURES_MAX = 3  # then the store or zone counts as unreachable; one failure may be due to the data
 _RETRY_MAX_S = 3600
-_TO_KNOW = "The zones find that out at feature level 5, once they run and may write to these stores"
+_SHARING_ADVICE = "The zones find that out at feature level 5, once they run and may write to these stores"
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,54 +90,58 @@ class Collector:
         """Delete the data that the ledger lists as garbage from this zone's stores. Runs until cancelled."""
         while True:
             self._garbage.listed.clear()
-            away: Counter[str] = Counter()
-            async for key in self._removable("garbage", away):
+            unreachable: Counter[str] = Counter()
+            async for key in self._removable("garbage", unreachable):
                 with self._quarantine.row("garbage", key):
-                    await self._remove(key.decode(), away)
-            await self._wait(self._garbage.listed, away, "garbage")
+                    await self._remove(key.decode(), unreachable)
+            await self._wait(self._garbage.listed, unreachable, "garbage")
 
     async def withdraw(self) -> None:
         """Request that other zones delete the garbage that this zone has uploaded to them. Runs until cancelled."""
         while True:
             self._garbage.far_listed.clear()
-            away: Counter[str] = Counter()
-            async for key in self._removable("far_garbage", away):
+            unreachable: Counter[str] = Counter()
+            async for key in self._removable("far_garbage", unreachable):
                 with self._quarantine.row("far_garbage", key):
-                    await self._withdraw(key.decode(), away)
-            await self._wait(self._garbage.far_listed, away, "far_garbage")
+                    await self._withdraw(key.decode(), unreachable)
+            await self._wait(self._garbage.far_listed, unreachable, "far_garbage")
 
-    async def _wait(self, listed: asyncio.Event, away: Counter[str], table: str) -> None:
-        retry_s = self._limits.retry_delay_max_s if set(away) == {_REGISTRY} else self._limits.far_garbage_retry_s
+    async def _wait(self, listed: asyncio.Event, unreachable: Counter[str], table: str) -> None:
+        retry_s = (
+            self._limits.retry_delay_max_s if set(unreachable) == {_REGISTRY} else self._limits.far_garbage_retry_s
+        )
         try:
-            async with asyncio.timeout(retry_s if away or self._refused[table] else None):
+            async with asyncio.timeout(retry_s if unreachable or self._refused[table] else None):
                 await listed.wait()
         except TimeoutError:
             return
 
-    async def _removable(self, table: str, away: Counter[str]) -> AsyncIterator[bytes]:
+    async def _removable(self, table: str, unreachable: Counter[str]) -> AsyncIterator[bytes]:
         """Yield the keys in the garbage `table` whose data may be deleted now, because nothing uses or retains them."""
         listed = {key.decode(errors="replace"): key for key, _ in self._store.read().scan(table)}
-        refused = self._refused[table] = {key: one for key, one in self._refused[table].items() if key in listed}
+        refused = self._refused[table] = {key: retry for key, retry in self._refused[table].items() if key in listed}
         now = asyncio.get_running_loop().time()
         keys = [key for text, key in listed.items() if text not in refused]
-        keys += [listed[text] for text, one in refused.items() if one.retry_at <= now]
+        keys += [listed[text] for text, retry in refused.items() if retry.retry_at <= now]
         # A crash could roll back an uncommitted row, and with it the reason to delete the data.
         await self._store.durable()
-        for at in range(0, len(keys), self._limits.deletions_batch_max):
-            batch = keys[at : at + self._limits.deletions_batch_max]
-            found = await self._evidence(table, batch, away)
-            unused = [key for key in batch if not retention.reasons(found[key])]
+        for start in range(0, len(keys), self._limits.deletions_batch_max):
+            batch = keys[start : start + self._limits.deletions_batch_max]
+            facts = await self._collect_evidence(table, batch, unreachable)
+            unused = [key for key in batch if not retention.reasons(facts[key])]
             if table == "garbage":
-                unshared = await self._unshared(unused, away)
+                unshared = await self._unshared(unused, unreachable)
                 for key in {*unused} - {*unshared}:
-                    found[key] = found[key]._replace(is_shared=True)
+                    facts[key] = facts[key]._replace(is_shared=True)
             for key in batch:
-                if not (reasons := retention.reasons(found[key])):
+                if not (reasons := retention.reasons(facts[key])):
                     yield key
                 elif Reason.UNREGISTERED in reasons:
-                    self._leave(key.decode(), "a restore may have lost their record (zonegw data orphan list)")
+                    self._skip(key.decode(), "a restore may have lost their record (zonegw data orphan list)")
 
-    async def _evidence(self, table: str, keys: list[bytes], away: Counter[str]) -> dict[bytes, Evidence]:
+    async def _collect_evidence(
+        self, table: str, keys: list[bytes], unreachable: Counter[str]
+    ) -> dict[bytes, Evidence]:
         """Query the registry about these garbage keys, and return the facts for each key's retention decision.
 
         Keys that turn out to belong to an image are removed from the garbage `table`.
@@ -147,28 +151,28 @@ class Collector:
         unsent |= {text for key, text in texts.items() if self._garbage.is_spare(self._store.read(), key)}
         asked = [text for text in texts.values() if text not in unsent and is_valid(text)]
         standings: dict[str, Standing] = {}
-        if _REGISTRY in away:
+        if _REGISTRY in unreachable:
             await self._store.pause()
         elif asked:
             try:
                 if not self._registry.up:
                     raise RegistryAway("the link is down")
-                found = await self._registry.images_with_data(asked)
-                for text, image in found.items():
-                    if self._keep(table, text, image):
+                owners = await self._registry.images_with_data(asked)
+                for text, image in owners.items():
+                    if self._keep_if_owned(table, text, image):
                         standings[text] = "live"
                 if table == "garbage":
-                    standings |= await self._of_undecided(asked)
+                    standings |= await self._query_standings(asked)
             except (RegistryAway, RegistryRefused) as error:
                 if isinstance(error, RegistryRefused):
                     logger.warning("image data can't be removed now, will retry: %s", error)
-                away[_REGISTRY] += 1
+                unreachable[_REGISTRY] += 1
         return {
-            key: Evidence(standings.get(text, "deleted"), is_confirmed=text in unsent or _REGISTRY not in away)
+            key: Evidence(standings.get(text, "deleted"), is_confirmed=text in unsent or _REGISTRY not in unreachable)
             for key, text in texts.items()
         }
 
-    async def _of_undecided(self, keys: list[str]) -> dict[str, Standing]:
+    async def _query_standings(self, keys: list[str]) -> dict[str, Standing]:
         """Return the retention status of the garbage keys that might be retained copies, after asking the registry.
 
         A rolled-back database may list copies as garbage that have been completed since, or whose newer backups have
@@ -180,27 +184,29 @@ class Collector:
                 row = self._store.read().row("garbage", key.encode())
                 if row and "image" in row and ("keys" not in row or retention.is_revocable(row)):
                     rows[key] = row | {"image": str(UUID(row["image"]))}
-        answers = await self._registry.standings([{"uuid": row["image"]} for row in rows.values()]) if rows else []
-        return {key: await self._standing(key, rows[key], answer) for key, answer in zip(rows, answers, strict=True)}
+        responses = await self._registry.standings([{"uuid": row["image"]} for row in rows.values()]) if rows else []
+        return {
+            key: await self._standing(key, rows[key], response) for key, response in zip(rows, responses, strict=True)
+        }
 
-    async def _standing(self, key: str, row: GarbageRow, answer: CopyStanding) -> Standing:
-        if "keys" in row and answer["standing"] != "last":
+    async def _standing(self, key: str, row: GarbageRow, response: CopyStanding) -> Standing:
+        if "keys" in row and response["standing"] != "last":
             return "deleted"
-        retained = [at["key"] for at in self._catalogue.retained(self._store.read(), row["image"])]
-        if key in retained or (key in answer["keys"] and answer["standing"] != "live"):
+        retained = [location["key"] for location in self._catalogue.retained(self._store.read(), row["image"])]
+        if key in retained or (key in response["keys"] and response["standing"] != "live"):
             with self._store.transaction() as txn:
                 self._deletions.keep(txn, key, row)
             logger.warning("data %s stay: they are a retained copy of image %s", key, row["image"])
             return "last"
-        if "epoch" not in row or row["epoch"] == answer.get("epoch", row["epoch"]):
+        if "epoch" not in row or row["epoch"] == response.get("epoch", row["epoch"]):
             return "deleted"
         try:  # only complete data can have had a record
             return "unknown" if await self._own.find_in(row.get("store", DEFAULT_STORE), key) else "deleted"
         except (OSError, GatewayError) as error:
-            self._put_off("garbage", key, f"{key}: {error}")
+            self._postpone("garbage", key, f"{key}: {error}")
             return "undecided"
 
-    async def _unshared(self, keys: list[bytes], away: Counter[str]) -> list[bytes]:
+    async def _unshared(self, keys: list[bytes], unreachable: Counter[str]) -> list[bytes]:
         """Return the garbage keys whose objects no other image or zone uses.
 
         A shared object is left for its last user to delete; if sharing is uncertain, its deletion is postponed. An
@@ -221,23 +227,27 @@ class Collector:
             if orphans:
                 await self._places.exchange()
         except (RegistryAway, RegistryRefused):
-            away[_REGISTRY] += 1
+            unreachable[_REGISTRY] += 1
             staying = {*adopted, *orphans}
         else:
-            rivals = {key: one[0] for key, store in orphans.items() if (one := self._places.rival(store))}
+            rivals = {
+                key: other_store[0] for key, store in orphans.items() if (other_store := self._places.rival(store))
+            }
             staying = {*users, *rivals}
             for text, zone in rivals.items():
-                self._leave(text, f"they may belong to zone {zone}, which has the same store")
+                self._skip(text, f"they may belong to zone {zone}, which has the same store")
             for text, user in users.items():
-                what = f"image {user.uuid} has an object of that name in store {user.store} of zone {user.zone}"
+                conflict = f"image {user.uuid} has an object of that name in store {user.store} of zone {user.zone}"
                 if user.is_certain:
-                    self._leave(text, f"{what}, which is the same place")
+                    self._skip(text, f"{conflict}, which is the same place")
                 else:
-                    self._put_off("garbage", text, f"{text}: {what}, which may be the same place. {_TO_KNOW}")
+                    self._postpone(
+                        "garbage", text, f"{text}: {conflict}, which may be the same place. {_SHARING_ADVICE}"
+                    )
         read = self._store.read()  # rows may have been quarantined
         return [key for key in keys if key.decode(errors="replace") not in staying and read.get("garbage", key)]
 
-    def _leave(self, key: str, why: str) -> None:
+    def _skip(self, key: str, why: str) -> None:
         """Remove the key from the garbage list without deleting its data, and log the reason."""
         with self._store.transaction() as txn:
             if (row := txn.row("garbage", key.encode())) is not None:
@@ -246,7 +256,7 @@ class Collector:
         self._refused["garbage"].pop(key, None)
         logger.warning("data %s stay: %s", key, why)
 
-    def _keep(self, table: str, key: str, image: DataOwner) -> bool:
+    def _keep_if_owned(self, table: str, key: str, image: DataOwner) -> bool:
         """Remove the key from the garbage `table` if `image` really owns the data; return whether it does.
 
         The registry's claim is checked, because another zone may register only the data that it has uploaded here.
@@ -255,7 +265,7 @@ class Collector:
             row = txn.row(table, key.encode())
             if row is None:
                 return False
-            if table == "garbage" and not self._has(image, row):
+            if table == "garbage" and not self._is_owner(image, row):
                 return False
             if table == "far_garbage" and (image["zone"], image["placed_by"]) != (row["zone"], self._own.zone):
                 return False
@@ -268,12 +278,12 @@ class Collector:
         logger.warning("data %s stay: the registry says that image %s has them", key, image["uuid"])
         return True
 
-    def _has(self, image: DataOwner, row: GarbageRow) -> bool:
+    def _is_owner(self, image: DataOwner, row: GarbageRow) -> bool:
         """Return whether to accept the registry's claim that `image` owns the data of this garbage row."""
         is_ours = image["zone"] == self._own.zone and image["placed_by"] in (None, row.get("placed_by"))
         return is_ours or row.get("is_orphan", False)
 
-    def _put_off(self, table: str, key: str, problem: str) -> None:
+    def _postpone(self, table: str, key: str, problem: str) -> None:
         """Record a failed deletion, and schedule its retry: in the next pass at first, then with a growing delay.
 
         The key moves to the end of the retry order.
@@ -283,10 +293,10 @@ class Collector:
         delay_s = min(_RETRY_MAX_S, self._limits.far_garbage_retry_s * count**2)
         self._refused[table][key] = _Refused(count + 1, asyncio.get_running_loop().time() + delay_s, problem)
 
-    async def _remove(self, key: str, away: Counter[str]) -> None:
+    async def _remove(self, key: str, unreachable: Counter[str]) -> None:
         row: GarbageRow = self._store.read().row("garbage", key.encode())
         name = row.get("store", DEFAULT_STORE)
-        if away[name] >= _FAILURES_MAX:
+        if unreachable[name] >= _FAILURES_MAX:
             return
         left_at: list[str] = []
         slow_at = asyncio.get_running_loop().time() + self._limits.store_probe_max_s
@@ -297,10 +307,10 @@ class Collector:
                 logger.error("%r is listed as garbage but is not a data key: no store holds data under it", key)
         except (OSError, GatewayError) as error:
             logger.error("data %s can't be removed from store %s now, will retry: %s", key, name, error)
-            self._put_off("garbage", key, f"{key} in store {name}: {error}")
+            self._postpone("garbage", key, f"{key} in store {name}: {error}")
             was_slow = asyncio.get_running_loop().time() > slow_at
             is_unreachable = was_slow or not await self._own.reaches(name)
-            away[name] += 1 if is_unreachable else 0  # an entry of 0 also selects the retry delay in `_wait`
+            unreachable[name] += 1 if is_unreachable else 0  # an entry of 0 also selects the retry delay in `_wait`
             return
         with self._store.transaction() as txn:
             row = txn.row("garbage", key.encode()) or row
@@ -314,17 +324,17 @@ class Collector:
             what = f"the copy of image {row['image']}" if "image" in row else "an object"
             logger.info("removed %s (key %s in store %s): %s", what, key, name, row["ground"], extra=STATE_CHANGE)
 
-    async def _withdraw(self, key: str, away: Counter[str]) -> None:
+    async def _withdraw(self, key: str, unreachable: Counter[str]) -> None:
         zone = self._store.read().row("far_garbage", key.encode())["zone"]
-        if away[zone] >= _FAILURES_MAX:
+        if unreachable[zone] >= _FAILURES_MAX:
             return
         try:
             if zone not in zone_end.retired_zones(self._store.read()):  # a retired zone would never respond
                 await self._others.withdraw(zone, key)
         except DataUnavailable as error:
             logger.warning("data %s can't be removed from zone %s now, will retry: %s", key, zone, error)
-            self._put_off("far_garbage", key, str(error))
-            away[zone] += 1
+            self._postpone("far_garbage", key, str(error))
+            unreachable[zone] += 1
             return
         with self._store.transaction() as txn:
             self._garbage.removed(txn, "far_garbage", key)

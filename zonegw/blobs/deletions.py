@@ -166,7 +166,7 @@ class Deletions:
         while True:
             self._wake.clear()
             try:
-                await self._end_delays()
+                await self._purge_expired()
                 await self._confirm_all()
             except (RegistryAway, RegistryRefused):
                 await asyncio.sleep(self._limits.retry_delay_max_s)
@@ -185,15 +185,15 @@ class Deletions:
         """
         return self._registry.up and (self._feed.is_current or self._store.problem() is not None)
 
-    async def _end_delays(self) -> None:
+    async def _purge_expired(self) -> None:
         if not self._store.read().count("graves"):
             return
         with self._store.transaction() as txn:
             self._trash.clock.save(txn)
-        most = min(self._limits.prune_batch_max, self._limits.deletions_batch_max)
+        batch_max = min(self._limits.prune_batch_max, self._limits.deletions_batch_max)
         if not self._is_confirmed():
             return
-        if expired := self._trash.expired(self._store.read(), most):
+        if expired := self._trash.expired(self._store.read(), batch_max):
             await each_row(expired, self._review_due, partial(self._db.quarantine.row, "graves_due"))
             await self._store.pause()
             self._wake.set()  # there may be more
@@ -210,11 +210,11 @@ class Deletions:
         inquiry = evidence.Inquiry(self._db, self._own, self._registry)
         backups = {row["image"]["uuid"]: row for row in rows if replicas.may_be_last(row["image"], self._zone)}
 
-        async def examine(image: Image, answer: CopyStanding) -> tuple[Standing, Image]:
+        async def examine(image: Image, response: CopyStanding) -> tuple[Standing, Image]:
             row = backups[image["uuid"]]
-            if answer["standing"] == "unknown" and trash.standing_of(row) == "given_up":
+            if response["standing"] == "unknown" and trash.standing_of(row) == "given_up":
                 return "given_up", image  # the registry has lost its earlier decision, but doesn't contradict it
-            standing, image = await inquiry.of_deleted(image, answer)
+            standing, image = await inquiry.of_deleted(image, response)
             # A restored registry, or an older database, names copies that were removed long ago.
             is_new = trash.standing_of(row) == "undecided"
             if is_new and retention.reasons(Evidence(standing, self._trash.left_s(row))):
@@ -222,27 +222,31 @@ class Deletions:
             return standing, image
 
         results = await inquiry.each([_copy(row) for row in backups.values()], examine)
-        found = dict(zip(backups, results, strict=True))
+        examined = dict(zip(backups, results, strict=True))
         is_confirmed = self._is_confirmed()
         for row in rows:
-            standing, image = found.get(row["image"]["uuid"]) or ("deleted", _copy(row))
+            standing, image = examined.get(row["image"]["uuid"]) or ("deleted", _copy(row))
             is_waiting = (standing, image) == (trash.standing_of(row), _copy(row)) and trash.is_last(row)
             if (standing == "live" or not is_waiting) and self._trash.get(self._store.read(), image["uuid"]) == row:
                 with self._store.transaction() as txn:
-                    self._settle(txn, row, standing, image, is_confirmed=is_confirmed)
+                    self._apply_review(txn, row, standing, image, is_confirmed=is_confirmed)
 
-    def _settle(self, txn: Txn, trashed: TrashRow, standing: Standing, found: Image, *, is_confirmed: bool) -> None:
+    def _apply_review(
+        self, txn: Txn, trashed: TrashRow, standing: Standing, examined: Image, *, is_confirmed: bool
+    ) -> None:
         if standing == "successor_missing" and trash.standing_of(trashed) != "successor_missing":
             self._own.misses += 1
-        trashed = self._trash.set_standing(txn, trashed, standing, found)
+        trashed = self._trash.set_standing(txn, trashed, standing, examined)
         reasons = retention.reasons(self._trash.evidence(txn, trashed, is_confirmed=is_confirmed))
         if not reasons:
             self.purge(txn, trashed, GROUNDS[standing])
         elif reasons == [Reason.PREDECESSOR]:
             self._trash.postpone(txn, trashed, self._limits.deletions_look_s)
-        elif standing == "live" and (image := self._catalogue.registered(txn, found["uuid"])):
-            named = {at["key"] for at in image["locations"]}
-            if replicas.may_be_last(image, self._zone) and all(at["key"] in named for at in found["locations"]):
+        elif standing == "live" and (image := self._catalogue.registered(txn, examined["uuid"])):
+            named = {location["key"] for location in image["locations"]}
+            if replicas.may_be_last(image, self._zone) and all(
+                location["key"] in named for location in examined["locations"]
+            ):
                 self._trash.remove(txn, trashed)  # its delete is undone
 
     async def last_copies(self, images: dict[str, str]) -> set[str] | None:
@@ -252,13 +256,13 @@ class Deletions:
         """
         with suppress(RegistryAway, RegistryRefused):
             if self._registry.up:
-                answers = await self._registry.standings([{"uuid": uuid} for uuid in images.values()])
-                return {key for answer in answers if answer["standing"] == "last" for key in answer["keys"]}
+                responses = await self._registry.standings([{"uuid": uuid} for uuid in images.values()])
+                return {key for response in responses if response["standing"] == "last" for key in response["keys"]}
         return None
 
     async def _confirm_all(self) -> None:
-        most = self._limits.deletions_batch_max
-        while self._registry.up and (keys := list(islice(self._due_confirmations(), most))):
+        batch_max = self._limits.deletions_batch_max
+        while self._registry.up and (keys := list(islice(self._due_confirmations(), batch_max))):
             await each_row(keys, self._confirm, partial(self._db.quarantine.row, "confirmations"))
 
     def _due_confirmations(self) -> Iterator[bytes]:
@@ -272,9 +276,9 @@ class Deletions:
         await self._store.durable()
         rows = {int.from_bytes(key, "big"): self._store.read().get("confirmations", key) for key in keys}
         revocable: list[CopyRef] = [{"uuid": uuid_text(row), "number": number} for number, row in rows.items() if row]
-        answers = await self._registry.standings(revocable) if revocable else []
+        responses = await self._registry.standings(revocable) if revocable else []
         # A rolled-back store may have these copies again, and a confirmation would delete their only record.
-        last = {answer["number"] for answer in answers if answer["standing"] == "last"}
+        last = {response["number"] for response in responses if response["standing"] == "last"}
         if numbers := [number for number in rows if number not in last]:
             await self._registry.confirm_deletions(numbers)
         with self._store.transaction() as txn:

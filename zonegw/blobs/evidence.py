@@ -26,7 +26,7 @@ logger = logging.getLogger(__name__)
 OFFERS_LEVEL = 6
 """The feature level from which a zone can register a copy again that the registry has lost."""
 MISSING = "data are missing or damaged"
-_ANSWER_MAX_S = 20.0
+_PROBE_MAX_S = 20.0
 # Copies that are examined at once. Each waits for a data store or for the registry.
 _AT_ONCE = 16
 
@@ -48,27 +48,27 @@ class Registry(Protocol):
     async def offer_copy(self, image: Image, *, is_deleted: bool) -> None: ...
 
 
-async def fault_of(own: OwnStores, read: Txn, at: Location, silent: dict[str, str]) -> str | None:
+async def fault_of(own: OwnStores, read: Txn, location: Location, failed_stores: dict[str, str]) -> str | None:
     """Probe the data at a location with a few requests. Return why they can't be read, or None if they seem readable.
 
-    `silent` maps the stores that have already failed to their error. They are not probed again, and a new failure is
+    `failed_stores` maps the stores that have failed to their error. They are not probed again, and a new failure is
     added.
     """
-    store = at["store"]
-    if store in silent:
-        return silent[store]
-    if not (own.has(store) and is_valid(at["key"])) or owners.is_damaged(read, at["key"]):
+    store = location["store"]
+    if store in failed_stores:
+        return failed_stores[store]
+    if not (own.has(store) and is_valid(location["key"])) or owners.is_damaged(read, location["key"]):
         return MISSING
     try:
-        async with asyncio.timeout(_ANSWER_MAX_S):
-            data = await own.find_in(store, at["key"], at["size"])
+        async with asyncio.timeout(_PROBE_MAX_S):
+            data = await own.find_in(store, location["key"], location["size"])
             if data is None or (data.chunked and not await data.chunked.has_a_pack()):
                 return MISSING
             return None
     except Damaged:
         return MISSING
     except (GatewayError, OSError) as error:
-        return silent.setdefault(store, str(error) or f"it has not answered for {_ANSWER_MAX_S:g} s")
+        return failed_stores.setdefault(store, str(error) or f"it has not answered for {_PROBE_MAX_S:g} s")
 
 
 def on_news(db: Database, own: OwnStores, registry: Registry, listener: Callable[[], None]) -> None:
@@ -79,7 +79,7 @@ def on_news(db: Database, own: OwnStores, registry: Registry, listener: Callable
     """
     known: object = None
 
-    def heard(_position: Position, _age_s: float) -> None:
+    def on_position(_position: Position, _age_s: float) -> None:
         nonlocal known
         read = db.store.committed()
         with suppress(DamagedRow):  # heartbeats must go on
@@ -89,7 +89,7 @@ def on_news(db: Database, own: OwnStores, registry: Registry, listener: Callable
                 known = current
                 listener()
 
-    registry.on_position(heard)
+    registry.on_position(on_position)
     registry.on_link_change(lambda _is_up: listener())
 
 
@@ -103,7 +103,7 @@ class Inquiry:
         self._store = db.store
         self._own = own
         self._registry = registry
-        self._silent: dict[str, str] = {}
+        self._failed_stores: dict[str, str] = {}
 
     async def each(
         self, images: list[Image], examine: Callable[[Image, CopyStanding], Awaitable[Found]]
@@ -111,40 +111,42 @@ class Inquiry:
         """Query the registry about the images, call `examine(image, response)` for each, and return the results in
         order.
         """
-        answers = await self._registry.standings([_reference(image) for image in images]) if images else []
-        pairs = list(zip(images, answers, strict=True))
-        found = []
+        responses = await self._registry.standings([_reference(image) for image in images]) if images else []
+        pairs = list(zip(images, responses, strict=True))
+        results = []
         for first in range(0, len(pairs), _AT_ONCE):
             begun = (examine(*pair) for pair in pairs[first : first + _AT_ONCE])
             for result in await asyncio.gather(*begun, return_exceptions=True):
                 if isinstance(result, BaseException):
                     raise result
-                found.append(result)
-        return found
+                results.append(result)
+        return results
 
-    async def of_deleted(self, image: Image, answer: CopyStanding) -> tuple[Standing, Image]:
+    async def of_deleted(self, image: Image, response: CopyStanding) -> tuple[Standing, Image]:
         """Determine the retention status of a replicated copy of a deleted backup, given the registry's response.
 
         Registers the copy again if the registry needs it and lacks it. Returns the status, and the image with its
         current number and location statuses.
         """
-        standing: Standing = answer["standing"]
-        image = image | {"number": answer["number"] or image["number"]}
-        if standing == "superseded" and not await self._has_a_point(answer["successors"]):
+        standing: Standing = response["standing"]
+        image = image | {"number": response["number"] or image["number"]}
+        if standing == "superseded" and not await self._has_recovery_point(response["successors"]):
             return "successor_missing", image
-        is_recorded = all(at["key"] in answer["keys"] for at in image["locations"]) and not answer.get("is_missing")
+        is_recorded = all(location["key"] in response["keys"] for location in image["locations"]) and not response.get(
+            "is_missing"
+        )
         is_needed = standing in ("unknown", "live", "last") or replicas.keep_s(image, self._own.zone)
         is_lacking = standing == "unrecorded" or (is_needed and not is_recorded)
-        if is_lacking and self.may_offer(image, is_known=answer["number"] is not None):
+        if is_lacking and self.may_offer(image, is_known=response["number"] is not None):
             image = await self.looked_for(image)
-            if await self.offer(image, answer, is_deleted=True):
-                (answer,) = await self._registry.standings([_reference(image)])
-                image["number"] = answer["number"] or image["number"]
-                if answer["standing"] == "last":
+            if await self.offer(image, response, is_deleted=True):
+                (response,) = await self._registry.standings([_reference(image)])
+                image["number"] = response["number"] or image["number"]
+                if response["standing"] == "last":
                     standing = "last"
         return standing, image
 
-    async def _has_a_point(self, points: list[list[list[Location]]]) -> bool:
+    async def _has_recovery_point(self, points: list[list[list[Location]]]) -> bool:
         """Return whether any of these recovery points has readable data for each of its disks."""
         for disks in points:
             if all([await self._has_any(locations) for locations in disks]):
@@ -152,8 +154,8 @@ class Inquiry:
         return False
 
     async def _has_any(self, locations: Iterable[Location]) -> bool:
-        for at in locations:
-            if await fault_of(self._own, self._store.committed(), at, self._silent) is None:
+        for location in locations:
+            if await fault_of(self._own, self._store.committed(), location, self._failed_stores) is None:
                 return True
         return False
 
@@ -164,14 +166,14 @@ class Inquiry:
         Locations in an unreachable store keep their status.
         """
         locations: list[Location] = []
-        for at in image["locations"]:
-            fault = await fault_of(self._own, self._store.committed(), at, self._silent)
+        for location in image["locations"]:
+            fault = await fault_of(self._own, self._store.committed(), location, self._failed_stores)
             if fault is None:
-                locations.append(at | {"status": "active"})
+                locations.append(location | {"status": "active"})
             elif fault == MISSING:
-                locations.append(at | {"status": "pending"})
+                locations.append(location | {"status": "pending"})
             else:
-                locations.append(at.copy())
+                locations.append(location.copy())
         return image | {"locations": locations}
 
     def may_offer(self, image: Image, *, is_known: bool) -> bool:
@@ -183,18 +185,20 @@ class Inquiry:
         has_no_sender = replicas.creator(image) in (None, self._own.zone, *zone_end.retired_zones(read))
         return level.in_force(read) >= OFFERS_LEVEL and image["number"] is not None and (is_known or has_no_sender)
 
-    async def offer(self, image: Image, answer: CopyStanding, *, is_deleted: bool) -> bool:
+    async def offer(self, image: Image, response: CopyStanding, *, is_deleted: bool) -> bool:
         """Register this zone's copy of the image again, and return whether the registry has accepted it.
 
         Only readable locations are sent, unless the registry doesn't know the image. Then missing data are included:
         they may return, and only the image's delete would end its record.
         """
-        examined = [at for at in image["locations"] if at["store"] not in self._silent]
-        found = [at for at in examined if at["status"] == "active" or answer["standing"] == "unknown"]
-        if not found:
+        examined = [location for location in image["locations"] if location["store"] not in self._failed_stores]
+        offered = [
+            location for location in examined if location["status"] == "active" or response["standing"] == "unknown"
+        ]
+        if not offered:
             return False
         try:
-            await self._registry.offer_copy(image | {"locations": found}, is_deleted=is_deleted)
+            await self._registry.offer_copy(image | {"locations": offered}, is_deleted=is_deleted)
         except RegistryRefused as error:
             logger.warning("the copy of image %s is retained, but can't be registered: %s", image["uuid"], error)
             return False

@@ -11,7 +11,7 @@ from zonegw.records import Image
 def sha512_of(image: Image) -> str | None:
     """Return the sha512 of the image's data, from the image or one of its locations; None if neither has it."""
     own = image["os_hash_value"] if image["os_hash_algo"] == "sha512" else None
-    return own or next((at["sha512"] for at in image["locations"] if at["sha512"]), None)
+    return own or next((location["sha512"] for location in image["locations"] if location["sha512"]), None)
 
 
 def strongest(image: Image) -> tuple[str, str] | None:

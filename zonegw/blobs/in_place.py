@@ -36,9 +36,9 @@ class MustCopy:
 
 def without_secrets(url: str) -> str:
     """Return the URL without user, password and query. Glance doesn't quote S3 secrets, which may contain slashes."""
-    if (found := re.fullmatch(r"([A-Za-z][A-Za-z0-9+.-]*)://(.*)", url, re.DOTALL)) is None:
+    if (match := re.fullmatch(r"([A-Za-z][A-Za-z0-9+.-]*)://(.*)", url, re.DOTALL)) is None:
         return "invalid://"
-    scheme, rest = found.groups()
+    scheme, rest = match.groups()
     if scheme in ("file", "filesystem") and rest.startswith("/"):
         return url
     credentials, _, rest = rest.rpartition("@")

@@ -125,7 +125,7 @@ class Arrival:
         zone, store = self.grant.target
         check_size(size or 0, transfers.limits)
         if not isinstance(body, Listed):
-            body = self._admitted(body, self.grant.allowance)
+            body = self._enforce_limits(body, self.grant.allowance)
         if zone == transfers.own.zone or isinstance(body, Listed):
             stored = await self._write_here(store or transfers.own.default, body, size, caller)
         else:
@@ -173,7 +173,7 @@ class Arrival:
         await ask(finish)
         return Stored(ticket.key, done.size, done.md5, done.sha512, store)
 
-    async def _admitted(self, body: AsyncIterator[bytes], allowance: Allowance | None) -> AsyncIterator[bytes]:
+    async def _enforce_limits(self, body: AsyncIterator[bytes], allowance: Allowance | None) -> AsyncIterator[bytes]:
         total = 0
         async for piece in body:
             total += len(piece)
@@ -251,8 +251,8 @@ class Ingest:
         begun = [arrival for arrival in transfers.arrivals.values() if arrival.grant is not None]
         step = leases.Renew(transfers.name, dict(transfers.abandoned))
         with suppress(GatewayError):
-            answer: list[str] = await self.ask(step)
-            held = dict.fromkeys(answer)
+            response: list[str] = await self.ask(step)
+            held = dict.fromkeys(response)
             for key in step.abandoned:
                 transfers.abandoned.pop(key, None)
             for arrival in begun:

@@ -47,8 +47,8 @@ def is_adopted(key: str) -> bool:
 
     A NAME that looks like a gateway's own is rejected, because it would give access to another image's data.
     """
-    found = _ADOPTED.fullmatch(key)
-    return found is not None and not is_own(found[2].lower())
+    match = _ADOPTED.fullmatch(key)
+    return match is not None and not is_own(match[2].lower())
 
 
 def is_borrowed(key: str) -> bool:

@@ -28,7 +28,7 @@ from zonegw.records import Image, Location
 logger = logging.getLogger(__name__)
 
 # Reviews take at most this fraction of the time.
-_ASKING_SHARE = 0.05
+_REVIEW_SHARE = 0.05
 _PAUSE_MIN_S = 0.1
 _RECOVERED = b"kept.recovered"  # the `_history` with which the trash was last compared with the registry
 
@@ -108,21 +108,21 @@ class LastCopies:
         while True:
             self._wake.clear()
             began = clock()
-            look_s = self._limits.deletions_look_s
+            poll_s = self._limits.deletions_look_s
             try:
-                is_whole = await self._recover()
-                await self._ask_all()
+                is_reconciled = await self._reconcile()
+                await self._review_all()
             except (RegistryAway, RegistryRefused):
-                is_whole = False
-            if not is_whole:
-                look_s = min(look_s, self._limits.retry_delay_max_s)
-            pause_s = max(_PAUSE_MIN_S, (clock() - began) / _ASKING_SHARE)
+                is_reconciled = False
+            if not is_reconciled:
+                poll_s = min(poll_s, self._limits.retry_delay_max_s)
+            pause_s = max(_PAUSE_MIN_S, (clock() - began) / _REVIEW_SHARE)
             await asyncio.sleep(min(pause_s, self._limits.deletions_look_s))
             with suppress(TimeoutError):
-                async with asyncio.timeout(look_s):
+                async with asyncio.timeout(poll_s):
                     await self._wake.wait()
 
-    async def _ask_all(self) -> None:
+    async def _review_all(self) -> None:
         after = ""
         copies = _BySeries()
         homes = set()
@@ -140,7 +140,9 @@ class LastCopies:
                 if row and trash.is_last(row):
                     copies.setdefault(recovery_points.series(image), []).append(_described(image))
                     homes.add(recovery_points.origin(image) or self._zone)
-                    if trash.standing_of(row) == "unknown" and any(at["status"] == "active" for at in row["locations"]):
+                    if trash.standing_of(row) == "unknown" and any(
+                        location["status"] == "active" for location in row["locations"]
+                    ):
                         unregistered[replicas.creator(image)] += 1
             await self._store.pause()
         self.copies = copies
@@ -148,8 +150,8 @@ class LastCopies:
         self.unregistered = unregistered
 
     async def _review(self, keys: list[bytes]) -> None:
-        async def review(some: list[bytes]) -> None:
-            await self._deletions.review([row for key in some if (row := self._store.read().row("graves", key))])
+        async def review(batch: list[bytes]) -> None:
+            await self._deletions.review([row for key in batch if (row := self._store.read().row("graves", key))])
 
         await each_row(keys, review, lambda _key: skipped("a copy in the trash"))
 
@@ -161,8 +163,8 @@ class LastCopies:
         while True:
             if self._homes is not None:
                 homes = sorted(self._homes)
-                answers = await asyncio.gather(*map(self._reaches, homes))
-                lost = [home for home, answer in zip(homes, answers, strict=True) if not answer]
+                reachable = await asyncio.gather(*map(self._reaches, homes))
+                lost = [home for home, is_reachable in zip(homes, reachable, strict=True) if not is_reachable]
                 if lost != trash.lost_zones(self._store.read()):
                     with self._store.transaction() as txn:
                         trash.set_lost_zones(txn, lost)
@@ -180,7 +182,7 @@ class LastCopies:
         is_done = not self._is_resynced and read.row("meta", _RECOVERED) == self._history(read)
         return is_done or 0 < level.in_force(read) < replicas.SERVERS_LEVEL
 
-    async def _recover(self) -> bool:
+    async def _reconcile(self) -> bool:
         """Reconcile the whole trash with the registry, if either may lack copies.
 
         Return False if that must wait for the registry link or the changefeed.
@@ -194,7 +196,7 @@ class LastCopies:
         async for images in self._registry.kept_copies():
             for image in images:
                 with skipped("a kept copy"), self._store.transaction() as txn:
-                    self._take_back(txn, image)
+                    self._restore_trash_row(txn, image)
             await self._store.pause()
         after = b""
         while rows := list(islice(self._store.read().scan("graves", after), self._limits.deletions_batch_max)):
@@ -206,19 +208,26 @@ class LastCopies:
             txn.put_row("meta", _RECOVERED, present)
         return True
 
-    def _take_back(self, txn: Txn, image: Image) -> None:
+    def _restore_trash_row(self, txn: Txn, image: Image) -> None:
         """Put a retained copy that the registry lists back into the trash, if this database lacks it."""
         uuid = image["uuid"]
         catalogue = self._db.catalogue
         if catalogue.registered(txn, uuid) or txn.get("confirmations", u64(image["number"] or 0)) is not None:
             return
         known = catalogue.data_keys(txn, uuid)
-        lacking = [at for at in image["locations"] if at["key"] not in known and not _is_purged(txn, at)]
+        lacking = [
+            location
+            for location in image["locations"]
+            if location["key"] not in known and not _is_purged(txn, location)
+        ]
         if lacking:
-            for at in lacking:
+            for location in lacking:
                 # An older database still has the transfer that made the copy.
-                if owners.owns(txn, image, at) or (txn.row("uploads", at["key"].encode()) or {}).get("uuid") == uuid:
-                    owners.claim(txn, uuid, at)
+                if (
+                    owners.owns(txn, image, location)
+                    or (txn.row("uploads", location["key"].encode()) or {}).get("uuid") == uuid
+                ):
+                    owners.claim(txn, uuid, location)
             self._deletions.image_deleted(txn, image)
             logger.info("the kept copy of the deleted image %s is known again", uuid)
 
@@ -227,5 +236,5 @@ def _described(image: Image) -> LastCopy:
     return LastCopy(recovery_points.disk_of(image)[0], image["size"] or 0)
 
 
-def _is_purged(txn: Txn, at: Location) -> bool:
-    return "keys" in (txn.row("garbage", at["key"].encode()) or ())
+def _is_purged(txn: Txn, location: Location) -> bool:
+    return "keys" in (txn.row("garbage", location["key"].encode()) or ())

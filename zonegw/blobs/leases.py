@@ -23,7 +23,7 @@ LEASE_RENEWALS = 120
 # Fewer missed renewals suffice if the gateway has restarted, or the client retries its upload.
 CONTESTED_RENEWALS = 3
 # How often per renewal interval a retried upload polls for the end of the earlier upload.
-_LOOKS = 10
+_POLLS = 10
 _RECEIPTS_KEEP_S = 2 * FINISH_PATIENCE_S
 _RECEIPTS_AT_ONCE = 256
 
@@ -99,22 +99,24 @@ class Leases:
         the upload is expired: the client may be retrying because that gateway died.
         """
         for key, row in self._arrivals.of_image(self._store.read(), uuid).items():
-            if key != ticket.key and await self._is_deserted(uuid, Ticket(key, row.get("holder", "")), ticket.holder):
+            if key != ticket.key and await self._is_holder_dead(
+                uuid, Ticket(key, row.get("holder", "")), ticket.holder
+            ):
                 with self._store.transaction() as txn:
                     self._arrivals.expire(txn, key)
 
-    async def _is_deserted(self, uuid: str, earlier: Ticket, asking: str) -> bool:
+    async def _is_holder_dead(self, uuid: str, earlier: Ticket, requester: str) -> bool:
         holder = earlier.holder
         renewals = self._renewals[holder]
         missed = self._missed.get(holder, 0)
-        looks = 0
+        polls = 0
         while earlier.key in self._arrivals.of_image(self._store.read(), uuid):
-            lives = holder in (self._holder, asking) or self._renewals[holder] != renewals
-            intervals_max = 1 if lives else CONTESTED_RENEWALS - missed
-            if looks >= _LOOKS * intervals_max:
-                return not lives
-            await asyncio.sleep(RENEW_S / _LOOKS)
-            looks += 1
+            is_alive = holder in (self._holder, requester) or self._renewals[holder] != renewals
+            intervals_max = 1 if is_alive else CONTESTED_RENEWALS - missed
+            if polls >= _POLLS * intervals_max:
+                return not is_alive
+            await asyncio.sleep(RENEW_S / _POLLS)
+            polls += 1
         return False
 
     async def run(self) -> None:

@@ -34,22 +34,22 @@ class Mounts:
         self._files = files
         self._limits = limits
         self.unmounted: str | None = None
-        for one in files:
-            one.is_absent = not self._is_known(one, identity_in(one.directory))
+        for file_store in files:
+            file_store.is_absent = not self._is_known(file_store, identity_in(file_store.directory))
         self._note_unmounted()
 
     async def identify(self) -> set[str]:
         """Check each directory's ID file again. Return the names of the stores whose file system hangs or fails."""
-        silent = set()
+        failing = set()
         for store in self._files:
             try:
                 identity = await store.disk.call(partial(identity_in, store.directory))
                 await store.mounted(self._is_known(store, identity))
             except (DiskHangs, OSError) as error:
                 logger.error("data store %s can't be compared with the catalogue now: %s", store.name, error)
-                silent.add(store.name)
+                failing.add(store.name)
         self._note_unmounted()
-        return silent
+        return failing
 
     async def watch(self) -> None:
         """Check every `lost_data_retry_s` whether the directories are mounted. Runs until cancelled."""
@@ -81,28 +81,28 @@ class Mounts:
     def _recorded(self, store: FilesystemStore) -> str | None:
         return recorded(self._store.read(), store.name)
 
-    def _is_known(self, store: FilesystemStore, found: str | None) -> bool:
+    def _is_known(self, store: FilesystemStore, identity: str | None) -> bool:
         """Return whether the directory's ID is the recorded one. On first use, create and record the ID."""
         file = store.directory / IDENTITY_FILE
         known = self._recorded(store)
         if known is not None:
-            return found == known
-        if found is None:
+            return identity == known
+        if identity is None:
             with file.open("a") as out:  # durable before the row; another gateway may do the same just now
                 out.write(f"{uuid4()}\n")
                 out.flush()
                 os.fsync(out.fileno())
             fsync_directory(file.parent)
-            found = identity_in(store.directory)
+            identity = identity_in(store.directory)
         with self._store.transaction() as txn:
-            txn.put_row("meta", f"data_store.{store.name}".encode(), found)
+            txn.put_row("meta", f"data_store.{store.name}".encode(), identity)
         return True
 
 
 def recorded(txn: Txn, store: str) -> str | None:
     """Return the directory ID that is recorded for the data store, or None before its first use."""
-    found: str | None = txn.row("meta", f"data_store.{store}".encode())
-    return found
+    identity: str | None = txn.row("meta", f"data_store.{store}".encode())
+    return identity
 
 
 def identity_in(directory: Path) -> str | None:

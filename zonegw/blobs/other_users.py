@@ -59,12 +59,12 @@ class OtherUsers:
         self._searched = -1
 
     def image_arrived(self, txn: Txn, uuid: str) -> None:
-        self._note(key_of(uuid), txn.get("catalogue", key_of(uuid)) or b"")
+        self._index_row(key_of(uuid), txn.get("catalogue", key_of(uuid)) or b"")
 
     def resynced(self) -> None:
         self._resyncs += 1
 
-    def _note(self, key: bytes, row: bytes) -> None:
+    def _index_row(self, key: bytes, row: bytes) -> None:
         """Index a catalogue row's image under the names of the adopted objects that it mentions, without decoding the
         row.
         """
@@ -80,35 +80,35 @@ class OtherUsers:
         sent while the registry link is down.
         """
         names = {_name(key) for key in stores}
-        images = await self._naming(names) if names else {}
+        images = await self._images_using(names) if names else {}
         if self._registry.up:
             images |= {uuid: await self._registry.image(uuid) for uuid in filter(_is_uuid, map(str.lower, names))}
         named: list[tuple[str, str, str, str]] = []
         for image in filter(None, images.values()):
-            for at in image["locations"]:
-                if not (at["zone"] and keys.is_adopted(at["key"])):
+            for location in image["locations"]:
+                if not (location["zone"] and keys.is_adopted(location["key"])):
                     continue
-                same_name = [key for key in stores if key != at["key"] and _name(key) == _name(at["key"])]
-                named += [(key, image["uuid"], at["zone"], at["store"]) for key in same_name]
+                same_name = [key for key in stores if key != location["key"] and _name(key) == _name(location["key"])]
+                named += [(key, image["uuid"], location["zone"], location["store"]) for key in same_name]
         if named and self._registry.up:
             await self._places.exchange({zone for _, _, zone, _ in named})
-        found: dict[str, User] = {}
+        users: dict[str, User] = {}
         for key, uuid, zone, store in named:
             is_same = self._places.is_same(stores[key], zone, store)
-            if is_same or (is_same is None and key not in found):
-                found[key] = User(uuid, zone, store, bool(is_same))
-        return found
+            if is_same or (is_same is None and key not in users):
+                users[key] = User(uuid, zone, store, bool(is_same))
+        return users
 
-    async def _naming(self, names: set[str]) -> dict[str, Image | None]:
+    async def _images_using(self, names: set[str]) -> dict[str, Image | None]:
         after = b""
         resyncs = self._resyncs
-        most = self._store.limits.list_chunk_rows
+        batch_max = self._store.limits.list_chunk_rows
         while self._searched != resyncs:
-            rows = list(islice(self._store.read().scan("catalogue", after), most))
+            rows = list(islice(self._store.read().scan("catalogue", after), batch_max))
             if not rows:
                 break
             for key, row in rows:
-                self._note(key, row)
+                self._index_row(key, row)
             after = rows[-1][0] + b"\x00"
             await self._store.pause()
         self._searched = resyncs

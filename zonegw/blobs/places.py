@@ -65,13 +65,13 @@ class Places:
         self._own = own
         self._registry = registry
         self._limits = config.limits
-        entries = (one for one in config.stores if isinstance(one, FilesystemConfig) and one.zone is None)
-        self._further = {one.name: len(one.more_directories) for one in entries}
+        entries = (entry for entry in config.stores if isinstance(entry, FilesystemConfig) and entry.zone is None)
+        self._further = {entry.name: len(entry.more_directories) for entry in entries}
         self._ids: dict[str, list[str] | None] = dict.fromkeys(own.offered)
         self._zones: dict[str, dict[str, Place]] = {}
         self._turn = asyncio.Lock()
-        self._heard = asyncio.Event()
-        registry.on_position(lambda _position, _age_s: self._heard.set())
+        self._heartbeat = asyncio.Event()
+        registry.on_position(lambda _position, _age_s: self._heartbeat.set())
 
     def is_same(self, store: str, zone: str, other: str) -> bool | None:
         """Return whether this zone's `store` and the store `other` of `zone` are the same storage; None if unknown."""
@@ -93,11 +93,11 @@ class Places:
         """
         others = ((zone, places) for zone, places in self._zones.items() if zone != self._own.zone)
         used = ((zone, name) for zone, places in others for name, place in places.items() if place["is_used"])
-        return next((one for one in used if self.is_same(store, *one)), None)
+        return next((other_store for other_store in used if self.is_same(store, *other_store)), None)
 
     @property
     def problem(self) -> str | None:
-        rivals = {store: one for store in self._own.offered if (one := self.rival(store))}
+        rivals = {store: other_store for store in self._own.offered if (other_store := self.rival(store))}
         if not rivals:
             return None
         pairs = "; ".join(
@@ -112,8 +112,8 @@ class Places:
     async def run(self) -> None:
         """Periodically identify this zone's stores, and exchange the IDs with the registry. Runs until cancelled."""
         while True:
-            await self._heard.wait()
-            self._heard.clear()
+            await self._heartbeat.wait()
+            self._heartbeat.clear()
             if self._registry.level >= LEVEL:
                 with suppress(RegistryAway, RegistryRefused):
                     await self.report(anew=True)
@@ -148,21 +148,25 @@ class Places:
         try:
             async with asyncio.timeout(self._limits.store_idle_max_s):
                 if not self._own.is_shared(name):  # the gateways of a group, each with a directory of its own
-                    found = [f"{self._own.zone}/{name}".encode()]
+                    identities = [f"{self._own.zone}/{name}".encode()]
                 elif isinstance(store, Identified):
-                    found = [(await store.identity()).encode()]
+                    identities = [(await store.identity()).encode()]
                 elif isinstance(store, FilesystemStore) and store.is_absent:
                     return
                 else:
                     further = (placed(IDENTITY_FILE, str(n + 1)) for n in range(self._further.get(name, 0)))
-                    found = [await _marker(store, one) for one in (IDENTITY_FILE, *further)]
+                    identities = [
+                        await _read_or_create_marker(store, object_name) for object_name in (IDENTITY_FILE, *further)
+                    ]
         except (GatewayError, OSError) as error:  # TimeoutError is one
             logger.info("store %s can't be identified now: %s", name, error)
         else:
-            self._ids[name] = [hashlib.sha256(one).hexdigest()[:32] if one else _UNKNOWN for one in found]
+            self._ids[name] = [
+                hashlib.sha256(identity).hexdigest()[:32] if identity else _UNKNOWN for identity in identities
+            ]
 
 
-async def _marker(store: DataStore, name: str) -> bytes:
+async def _read_or_create_marker(store: DataStore, name: str) -> bytes:
     """Return the content of the store's ID object `name`, and create it first if it is missing; b"" if that fails."""
 
     async def body() -> AsyncIterator[bytes]:

@@ -81,12 +81,12 @@ class Predecessors:
         """Return whether a store of this zone has the image's data intact, as far as the ledger knows."""
         own = self._own
         return any(
-            (at["zone"], at["status"]) == (own.zone, "active")
-            and own.has(at["store"])
-            and not own.is_absent(at["store"])
-            and owners.owns(txn, image, at)
-            and not owners.is_damaged(txn, at["key"])
-            for at in image["locations"]
+            (location["zone"], location["status"]) == (own.zone, "active")
+            and own.has(location["store"])
+            and not own.is_absent(location["store"])
+            and owners.owns(txn, image, location)
+            and not owners.is_damaged(txn, location["key"])
+            for location in image["locations"]
         )
 
     def holds(self, txn: Txn, image: Image) -> bool:
@@ -100,11 +100,11 @@ class Predecessors:
             with skipped("a former name"):
                 image = self._last_state(txn, row)
                 groups[row["owner"], row["name"], image and architecture(image)].append(self._former(txn, row, image))
-        found = []
+        rollouts = []
         for formers in groups.values():
             with skipped("a rollout"):
-                found.append(self._rollout(txn, formers))
-        return found
+                rollouts.append(self._rollout(txn, formers))
+        return rollouts
 
     def _rollout(self, txn: Txn, formers: list[Former]) -> Rollout:
         row = formers[0].row
@@ -122,7 +122,7 @@ class Predecessors:
             return None if "unregistered" in image else image
         if row.get("tombstone_epoch") != self._catalogue.epoch(txn):
             return None
-        far = [at for at in row["deleted"]["locations"] if at["zone"] != self._own.zone]
+        far = [location for location in row["deleted"]["locations"] if location["zone"] != self._own.zone]
         return row["deleted"] | {"locations": [*self._catalogue.retained(txn, row["uuid"]), *far]}
 
     def _former(self, txn: Txn, row: FormerName, image: Image | None) -> Former:
@@ -207,15 +207,15 @@ class Predecessors:
 
         Administrators and a build's owner don't see it, because their jobs would import the new build again.
         """
-        found = {} if who.is_admin else self._all()
-        return {uuid: entry for uuid, entry in found.items() if entry.image["owner"] != who.project}
+        stand_ins = {} if who.is_admin else self._all()
+        return {uuid: entry for uuid, entry in stand_ins.items() if entry.image["owner"] != who.project}
 
     def _all(self) -> dict[str, StandIn]:
         version = self.version()
         if version != self._version:
             txn = self._store.committed()
-            found = filter(None, map(_stand_in, self.rollouts(txn)))
-            ranked = sorted(found, key=lambda stand_in: bool(stand_in.replaces))  # an image can have lost two names
+            stand_ins = filter(None, map(_stand_in, self.rollouts(txn)))
+            ranked = sorted(stand_ins, key=lambda stand_in: bool(stand_in.replaces))  # an image can have lost two names
             self._stand_ins = {stand_in.image["uuid"]: stand_in for stand_in in ranked}
             self._version = version
         return self._stand_ins

@@ -37,7 +37,11 @@ class Reader:
         else.
         """
         read = self._store.committed()
-        return [at for at in image["locations"] if at["zone"] == self._own.zone and owners.owns(read, image, at)]
+        return [
+            location
+            for location in image["locations"]
+            if location["zone"] == self._own.zone and owners.owns(read, image, location)
+        ]
 
     async def open(self, image: Image) -> Data:
         """Return the image's data from the nearest source, fetching them from another zone if necessary.
@@ -47,8 +51,8 @@ class Reader:
         problem: Unavailable | None = None
         for location in self.in_this_zone(image):
             try:
-                if (found := await self.find(location)) is not None:
-                    return found
+                if (data := await self.find(location)) is not None:
+                    return data
             except Unavailable as error:
                 problem = error
         if not image["locations"]:
@@ -69,17 +73,17 @@ class Reader:
         """
         for location in self.in_this_zone(image):
             with suppress(Unavailable):  # not `find`: a repair must not set off the next search
-                found = await self._in_store(location["store"], location["key"], location["size"])
-                if found is not None:
-                    return found
+                data = await self._in_store(location["store"], location["key"], location["size"])
+                if data is not None:
+                    return data
         # Only a sha512 shows that the cached data under a key are this image's.
         if not sha512_of(image):
             return None
         for location in image["locations"]:
             with suppress(Unavailable):
                 cached = await self._cache.find(location["key"]) if keys.is_valid(location["key"]) else None
-                if (found := await self._cached(cached)) is not None:
-                    return found
+                if (data := await self._cached(cached)) is not None:
+                    return data
         return None
 
     async def find(self, location: Location) -> Data | None:
@@ -88,13 +92,13 @@ class Reader:
         A result that contradicts the location's status makes the leader search for lost data.
         """
         store = location["store"]
-        found = await self._in_store(store, location["key"], location["size"])
-        if found is None and self._own.is_absent(store):
+        data = await self._in_store(store, location["key"], location["size"])
+        if data is None and self._own.is_absent(store):
             raise DataUnavailable(f"the disk of data store {store} is not mounted")
-        contradicted_status = "active" if found is None else "pending"
+        contradicted_status = "active" if data is None else "pending"
         if location.get("status") == contradicted_status:
             self._own.misses += 1
-        return found
+        return data
 
     async def for_zone(self, key: str) -> Data | None:
         """Return the data under `key` for another zone's request, or None if this zone lacks them.
@@ -103,22 +107,22 @@ class Reader:
         them is down.
         """
         problem: Unavailable | None = None
-        known = self._known(key)
+        known = self._ledger_key(key)
         if known:
             for name in self._own.by_speed():
                 try:
-                    if (found := await self._in_store(name, known, None)) is not None:
-                        return found
+                    if (data := await self._in_store(name, known, None)) is not None:
+                        return data
                 except Unavailable as error:
                     problem = error
             if problem is None and owners.owner(self._store.committed(), known):
                 self._own.misses += 1
-        found = await self._cached(await self._cache.find(key))
-        if found is None and problem is not None:
+        data = await self._cached(await self._cache.find(key))
+        if data is None and problem is not None:
             raise problem
-        return found
+        return data
 
-    def _known(self, key: str) -> str:
+    def _ledger_key(self, key: str) -> str:
         """Translate a requested key to the form that the ledger has; "" for an adopted object that it doesn't know.
 
         When a `.borrowed.` key becomes `.owned.`, another zone may learn of that earlier or later than this one.
@@ -126,25 +130,25 @@ class Reader:
         if not keys.is_adopted(key):
             return key
         either = (f"{key[:32]}.{kind}.{keys.name_of(key)}" for kind in ("owned", "borrowed"))
-        return next((one for one in either if owners.owner(self._store.committed(), one)), "")
+        return next((candidate for candidate in either if owners.owner(self._store.committed(), candidate)), "")
 
     async def _in_store(self, name: str, key: str, size: int | None) -> Data | None:
         if not keys.is_valid(key) or owners.is_damaged(self._store.committed(), key):
             return None
-        found = await self._own.find_in(name, key, size)
-        if found is None or await self._checks.admits(Copy(name, key), found):
-            return found
+        data = await self._own.find_in(name, key, size)
+        if data is None or await self._checks.admits(Copy(name, key), data):
+            return data
         return await self._own.find_elsewhere(name, key, size)
 
     async def _through_cache(self, image: Image) -> Data:
         for _ in range(2):  # a corrupt file is fetched again
-            if found := await self._cached(await self._cache.open(image["uuid"], image["locations"])):
-                return found
+            if data := await self._cached(await self._cache.open(image["uuid"], image["locations"])):
+                return data
         raise DataUnavailable("the image data can't be read now; try again", cause="the cache has lost them twice")
 
-    async def _cached(self, found: Path | File | Stream | None) -> Data | None:
-        if not isinstance(found, Path | File):
-            return None if found is None else Data(found.size, found.read)
-        copy = Copy(CACHE, (found if isinstance(found, Path) else found.path).name)
+    async def _cached(self, source: Path | File | Stream | None) -> Data | None:
+        if not isinstance(source, Path | File):
+            return None if source is None else Data(source.size, source.read)
+        copy = Copy(CACHE, (source if isinstance(source, Path) else source.path).name)
         data = await self._checks.data_of(copy)
         return data if data is not None and await self._checks.admits(copy, data) else None

@@ -44,8 +44,8 @@ LOOK_BYTES = 64 << 10
 # The prefix of a saved position that names a family of manifests. It sorts after all keys and packs.
 _LISTED = "~~"
 # A pass waits this long for a failing store, or this fraction of a short period. Then it leaves the store unverified.
-_PATIENCE_S = 3600.0
-_PATIENCE_PART = 0.1
+_STORE_WAIT_S = 3600.0
+_STORE_WAIT_PART = 0.1
 _RETRY_MAX_S = 60.0
 # The throughput of a pass counts as measured after this fraction of the period.
 _MEASURED_PART = 0.1
@@ -122,9 +122,11 @@ class Scrub:
         self._ask = ask
         self._now_us = db.now_us
         self._period_us = rules.period_h * _HOUR_US
-        objects = [one.name for one in own.remote() if rules.object_stores]
-        self._disks = _Pass(local, b"scrub.disks", [one.name for one in own.files() if not one.is_shared])
-        self._shared = _Pass(store, b"scrub.shared", [one.name for one in own.files() if one.is_shared] + objects)
+        objects = [backend.name for backend in own.remote() if rules.object_stores]
+        self._disks = _Pass(local, b"scrub.disks", [backend.name for backend in own.files() if not backend.is_shared])
+        self._shared = _Pass(
+            store, b"scrub.shared", [backend.name for backend in own.files() if backend.is_shared] + objects
+        )
 
     def handlers(self) -> Handlers:
         return {Recheck: self._recheck}
@@ -151,7 +153,7 @@ class Scrub:
         A verification is valid for two scrub periods: that much time lies between the start of one slow pass and the
         end of the next.
         """
-        scrubbed_us = max(one.position().get("packs_us", {}).get(store, 0) for one in (self._disks, self._shared))
+        scrubbed_us = max(scan.position().get("packs_us", {}).get(store, 0) for scan in (self._disks, self._shared))
         now_us = self._now_us()
         return Trust(self._store.committed, store, scrubbed_us, max(0, now_us - int(2 * self._period_us)), now_us)
 
@@ -170,7 +172,7 @@ class Scrub:
         return f"{len(damaged)} copies of image data are damaged and not replaced yet, among them one of image {image}"
 
     def document(self) -> dict[str, Any]:
-        positions = [one.position() for one in (self._disks, self._shared) if one.stores or one is self._disks]
+        positions = [scan.position() for scan in (self._disks, self._shared) if scan.stores or scan is self._disks]
         ended_us = min(position["ended_us"] or 0 for position in positions)
         findings = self._checks.findings
         return {
@@ -185,15 +187,15 @@ class Scrub:
 
         `shared` selects the shared stores; otherwise the result covers this gateway's own disks.
         """
-        over = self._shared if shared else self._disks
-        return {store: at_us for store, at_us in over.position().get("verified_us", {}).items() if store in over.stores}
+        scan = self._shared if shared else self._disks
+        return {store: at_us for store, at_us in scan.position().get("verified_us", {}).items() if store in scan.stores}
 
     def _own_passes(self) -> list[_Pass]:
         return [self._disks, self._shared] if self._store.is_writable and self._shared.stores else [self._disks]
 
     def stores_by_pass(self) -> list[list[str]]:
         """Return the names of the stores that this gateway scrubs, as one list for each of its passes."""
-        return [over.stores for over in self._own_passes()]
+        return [scan.stores for scan in self._own_passes()]
 
     def progress(self) -> tuple[int, float]:
         """Return the bytes that this gateway's running passes have read, and their average bytes per second.
@@ -223,79 +225,81 @@ class Scrub:
         cancelled.
         """
         async with asyncio.TaskGroup() as group:
-            for over in self._own_passes():
-                group.create_task(self._passes(over))
+            for scan in self._own_passes():
+                group.create_task(self._run_passes(scan))
             group.create_task(self._check_used())
             group.create_task(self._replace_damaged())
 
-    async def _passes(self, over: _Pass) -> None:
+    async def _run_passes(self, scan: _Pass) -> None:
         clock = asyncio.get_running_loop().time
         began = clock()
         while True:
             await asyncio.sleep(LOOK_S)
-            position = over.position()
+            position = scan.position()
             is_due = not 0 <= self._now_us() - position["began_us"] < self._period_us
             if position["after"] is not None:
-                await self._go_on(over, position)
-            elif over.is_wanted or (is_due and clock() - began >= min(_SETTLE_S, self._period_us / 1e6)):
-                over.is_wanted = False
-                position = self._begun(over, position)
-                await over.save(position)
-                await self._go_on(over, position)
+                await self._continue_pass(scan, position)
+            elif scan.is_wanted or (is_due and clock() - began >= min(_SETTLE_S, self._period_us / 1e6)):
+                scan.is_wanted = False
+                position = self._start_position(scan, position)
+                await scan.save(position)
+                await self._continue_pass(scan, position)
 
-    def _begun(self, over: _Pass, last: _Position) -> _Position:
+    def _start_position(self, scan: _Pass, last: _Position) -> _Position:
         now_us = self._now_us()
         has_catalogue = self._db.catalogue.position(self._store.committed()) is not None
         return last | {
             "began_us": now_us,
             "after": "",
-            "gapless": dict.fromkeys(over.stores, now_us),
+            "gapless": dict.fromkeys(scan.stores, now_us),
             "read_bytes": 0,
             "knows_keys": self._db.feed_state.has_caught_up if self._store.is_writable else has_catalogue,
         }
 
-    async def _go_on(self, over: _Pass, position: _Position) -> None:
+    async def _continue_pass(self, scan: _Pass, position: _Position) -> None:
         saved_us = self._now_us()
         after = position["after"] or ""
         gapless = position.get("gapless", {})
-        position["gapless"] = {one: gapless[one] for one in over.stores if gapless.get(one) == position["began_us"]}
+        position["gapless"] = {name: gapless[name] for name in scan.stores if gapless.get(name) == position["began_us"]}
         while (key := owners.next_key(self._store.committed(), after)) is not None:
             await self._pace(position, LOOK_BYTES)
             if keys.is_valid(key):
-                for store in over.stores:
+                for store in scan.stores:
                     check = partial(self._check_whole, Copy(store, key), position)
-                    await self._insist(over, position, store, key, check)
+                    await self._check_with_retries(scan, position, store, key, check)
             after = key
             if abs(self._now_us() - saved_us) > _SAVE_US:
                 saved_us = self._now_us()
-                await over.save(position | {"after": after})
-        for store in sorted(over.stores):
-            await self._insist(over, position, store, "all data", partial(self._check_store, store, over, position))
+                await scan.save(position | {"after": after})
+        for store in sorted(scan.stores):
+            await self._check_with_retries(
+                scan, position, store, "all data", partial(self._check_store, store, scan, position)
+            )
         position["packs_us"] = position.get("packs_us", {}) | {
             store: at_us for store, at_us in position["gapless"].items() if self._own.may_have_manifests(store)
         }
         if self._store.is_writable:
-            await self._check_listed(over, position)
-        if over is self._disks:
+            await self._check_listed(scan, position)
+        if scan is self._disks:
             for key in list(self._checks.cache.files()):
                 with _attempt(f"the check of data {key}"):
                     await self._check_whole(Copy(CACHE, key), position)
         for files in self._own.files():
-            if files.name in over.stores:
+            if files.name in scan.stores:
                 for key in sorted(files.damaged):
-                    await self._acquit(files, key)
+                    await self._restore_if_intact(files, key)
         if position.get("knows_keys"):
             position["verified_us"] = position.get("verified_us", {}) | position["gapless"]
-        await over.save(position | {"after": None, "ended_us": self._now_us()})
+        await scan.save(position | {"after": None, "ended_us": self._now_us()})
 
-    async def _insist(
-        self, over: _Pass, position: _Position, store: str, what: str, check: Callable[[], Awaitable[None]]
+    async def _check_with_retries(
+        self, scan: _Pass, position: _Position, store: str, what: str, check: Callable[[], Awaitable[None]]
     ) -> None:
         """Run `check`, and retry it on failure, so that a short outage doesn't invalidate a pass that takes weeks.
 
         After a timeout, or once a new pass is requested, give up: this pass then doesn't count as verifying `store`.
         """
-        left_s = min(_PATIENCE_S, _PATIENCE_PART * self._period_us / 1e6)
+        left_s = min(_STORE_WAIT_S, _STORE_WAIT_PART * self._period_us / 1e6)
         backoff = Backoff(LOOK_S, _RETRY_MAX_S)
         while True:
             with _attempt(f"the check of {what} in store {store}"):
@@ -303,7 +307,7 @@ class Scrub:
                 await check()
                 await self._require_mounted(store)
                 return
-            if store not in position["gapless"] or left_s <= 0 or over.is_wanted:
+            if store not in position["gapless"] or left_s <= 0 or scan.is_wanted:
                 position["gapless"].pop(store, None)
                 return
             pause_s = min(backoff.next_s(), left_s)
@@ -327,7 +331,7 @@ class Scrub:
             await self._checks.check(copy, data)
             _count(position, data.size)
 
-    async def _check_store(self, store: str, over: _Pass, position: _Position) -> None:
+    async def _check_store(self, store: str, scan: _Pass, position: _Position) -> None:
         """Verify each pack and manifest of the store once, then check that the store is still reachable.
 
         Resuming relies on listings being ordered by at least the first two characters of the names.
@@ -342,11 +346,11 @@ class Scrub:
                         continue
                     await self._pace(position, max(size, LOOK_BYTES))
                     check = partial(self._check_container, store, pack_store.Copy(here, name, size))
-                    await self._insist(over, position, store, name, check)
+                    await self._check_with_retries(scan, position, store, name, check)
                     if abs(self._now_us() - saved_us) > _SAVE_US:
                         saved_us = self._now_us()
                         position["after"] = reached
-                        await over.save(position)
+                        await scan.save(position)
         await self._local.writer(self._mounts.identify)
         if not await self._own.reaches(store):
             raise DataUnavailable("the store does not respond")
@@ -362,7 +366,7 @@ class Scrub:
                 await self._ask(NoteSuspects(store, [container]))
             self._checks.findings.checked_bytes += copy.size
 
-    async def _check_listed(self, over: _Pass, position: _Position) -> None:
+    async def _check_listed(self, scan: _Pass, position: _Position) -> None:
         """Verify the sha512 of each server's latest copy that was assembled from chunk lists, and so was never hashed
         here.
 
@@ -374,13 +378,13 @@ class Scrub:
         family = after.removeprefix(_LISTED) if after.startswith(_LISTED) else ""
         while family := next(users.all_members(read(), f"{family}/"), "").partition(".")[0]:
             await self._pace(position, LOOK_BYTES)
-            for key, row in sorted(manifests.members(read(), family).items(), key=lambda one: -one[1].serial):
-                if row.is_listed and row.store in over.stores and await self._has_its_sha512(Copy(row.store, key)):
+            for key, row in sorted(manifests.members(read(), family).items(), key=lambda member: -member[1].serial):
+                if row.is_listed and row.store in scan.stores and await self._has_its_sha512(Copy(row.store, key)):
                     _count(position, row.size or 0)
                     break
             if abs(self._now_us() - saved_us) > _SAVE_US:
                 saved_us = self._now_us()
-                await over.save(position | {"after": _LISTED + family})
+                await scan.save(position | {"after": _LISTED + family})
 
     async def _has_its_sha512(self, copy: Copy) -> bool:
         with _attempt(f"the check of data {copy.key}"):
@@ -393,11 +397,11 @@ class Scrub:
             if (data := await self._checks.data_of(copy)) is not None:
                 await self._checks.check(copy, data)
 
-    async def _acquit(self, files: FilesystemStore, key: str) -> None:
+    async def _restore_if_intact(self, files: FilesystemStore, key: str) -> None:
         """Move a quarantined file back if its sha512 is right again: the fault was in the I/O path, not in the data."""
         with _attempt(f"the check of data {key}"):
-            found = await self._checks.sha512(Data.in_file(*await files.aside(key)), is_paced=True)
-            if found == self._checks.expected(Copy(files.name, key)):
+            measured = await self._checks.sha512(Data.in_file(*await files.aside(key)), is_paced=True)
+            if measured == self._checks.expected(Copy(files.name, key)):
                 await files.put_back(key)
                 self._own.shortfalls += 1
 

@@ -127,8 +127,8 @@ class Throughput:
         sizes = Counter[str]()
         latest = dict[str, tuple[int, int]]()
         passes = self._scrub.stores_by_pass()
-        stores = {store for some in passes for store in some}
-        files = {one.name: one.used_bytes for one in self._own.files()}
+        stores = {store for pass_stores in passes for store in pass_stores}
+        files = {file_store.name: file_store.used_bytes for file_store in self._own.files()}
         while True:
             rows = db.store.committed()
             key = owners.next_key(rows, key) or ""
@@ -136,8 +136,10 @@ class Throughput:
                 break
             with skipped(f"the size of data {key}"):
                 if (row := manifests.get(rows, key)) is None:
-                    places = db.catalogue.data_locations(rows, owners.owner(rows, key) or "")
-                    sizes.update({at["store"]: at["size"] or 0 for at in places if at["key"] == key})
+                    locations = db.catalogue.data_locations(rows, owners.owner(rows, key) or "")
+                    sizes.update(
+                        {location["store"]: location["size"] or 0 for location in locations if location["key"] == key}
+                    )
                 elif row.is_listed and row.store in stores and db.store.is_writable:
                     latest[row.family] = max(latest.get(row.family, (0, 0)), (row.serial, row.size or 0))
             count += 1
@@ -148,5 +150,5 @@ class Throughput:
         # A file store's usage omits adopted files, and a gateway of a group has only some of the zone's files.
         stored = sum(max(files.get(store, 0), sizes[store] if self._own.is_shared(store) else 0) for store in stores)
         # A manifest and its image's last pack may be smaller than the minimum that the scrub charges per object.
-        looks = (count + len(latest)) * len(passes) + 2 * sum(usage[store].images for store in stores & usage.keys())
-        return stored + sum(size for _, size in latest.values()) + looks * scrub.LOOK_BYTES + self._cache.used_bytes
+        lookups = (count + len(latest)) * len(passes) + 2 * sum(usage[store].images for store in stores & usage.keys())
+        return stored + sum(size for _, size in latest.values()) + lookups * scrub.LOOK_BYTES + self._cache.used_bytes

@@ -65,7 +65,9 @@ class OwnStores:
         self.remote_rechecks = 0
         self.scratch = config.data_dir
         self._wait_max_s = config.limits.upload_wait_max_s
-        self.deduplicating = {one.name for one in entries if isinstance(one, DeduplicableConfig) and one.deduplicate}
+        self.deduplicating = {
+            entry.name for entry in entries if isinstance(entry, DeduplicableConfig) and entry.deduplicate
+        }
         self.pack_stores = {
             name: PackStore(partial(self.places, name), partial(self.write, store, caller="packs"))
             for name, store in self._stores.items()
@@ -84,10 +86,10 @@ class OwnStores:
 
     @staticmethod
     def _local(made: dict[str, DataStore], config: Config) -> FilesystemStore:
-        there = made.get(DEFAULT_STORE)
-        if isinstance(there, FilesystemStore):
-            return there
-        entry = FilesystemConfig(name=STAGING if there else DEFAULT_STORE, directory=config.data_dir / "data")
+        default = made.get(DEFAULT_STORE)
+        if isinstance(default, FilesystemStore):
+            return default
+        entry = FilesystemConfig(name=STAGING if default else DEFAULT_STORE, directory=config.data_dir / "data")
         local = opened(entry, config.limits)
         assert isinstance(local, FilesystemStore)
         return local
@@ -157,8 +159,8 @@ class OwnStores:
 
         A remote store is known to be full only after it has refused a write.
         """
-        found = {store.name: store.problem() for store in self.files()} | self._refusals
-        return "; ".join(f"store {name}: {problem}" for name, problem in found.items() if problem) or None
+        problems = {store.name: store.problem() for store in self.files()} | self._refusals
+        return "; ".join(f"store {name}: {problem}" for name, problem in problems.items() if problem) or None
 
     async def reaches(self, name: str) -> bool:
         return name in self._stores and await self._stores[name].reachable()
@@ -272,10 +274,10 @@ class OwnStores:
     async def sizes(self, store: FilesystemStore, wanted: list[str]) -> list[int | None]:
         """Return the size of the data under each key in `wanted`, or None for missing data. Raises DataUnavailable."""
         sizes = await self._whole_sizes(store, wanted)
-        for place, key in enumerate(wanted):
-            if sizes[place] is None:
-                found = await self._find_chunked(store.name, key, None)
-                sizes[place] = None if found is None else found.size
+        for index, key in enumerate(wanted):
+            if sizes[index] is None:
+                data = await self._find_chunked(store.name, key, None)
+                sizes[index] = None if data is None else data.size
         return sizes
 
     async def _whole_sizes(self, store: FilesystemStore, wanted: list[str]) -> list[int | None]:
@@ -283,8 +285,8 @@ class OwnStores:
 
     def url(self, store: str, key: str) -> str | None:
         """Return the URL at which other services can read the data without a gateway, or None if there is none."""
-        found: object = None if self._is_chunked(store, key) else self._stores.get(store)
-        return found.url(keys.name_of(key)) if isinstance(found, Addressed) else None
+        backend: object = None if self._is_chunked(store, key) else self._stores.get(store)
+        return backend.url(keys.name_of(key)) if isinstance(backend, Addressed) else None
 
     async def find_in(self, name: str, key: str, size: int | None = None) -> Data | None:
         """Return the key's data in the store `name`, whole or deduplicated. Raises DataUnavailable.
@@ -298,8 +300,8 @@ class OwnStores:
             forms = [self._find_whole, self._find_chunked]
         for find in forms:
             try:
-                if (found := await find(name, key, size)) is not None:
-                    return found
+                if (data := await find(name, key, size)) is not None:
+                    return data
             except DataUnavailable as error:
                 if self.is_shared(name):
                     raise
@@ -321,9 +323,9 @@ class OwnStores:
         try:
             here = await self.find_here(name, key, size)
         except DataUnavailable:
-            if (found := await self.find_elsewhere(name, key, size)) is None:
+            if (data := await self.find_elsewhere(name, key, size)) is None:
                 raise
-            return found
+            return data
         return here or await self.find_elsewhere(name, key, size)
 
     async def find_here(self, name: str, key: str, size: int | None = None) -> Data | None:
@@ -333,16 +335,16 @@ class OwnStores:
         for the complete image.
         """
         store = self.get(name)
-        named = keys.name_of(key)
-        there = await store.size(named)
-        if there is None:
+        object_name = keys.name_of(key)
+        stored_size = await store.size(object_name)
+        if stored_size is None:
             return None
-        if size not in (None, there):
-            logger.error("data %s in store %s are damaged: %d of %s bytes are left", key, name, there, size)
+        if size not in (None, stored_size):
+            logger.error("data %s in store %s are damaged: %d of %s bytes are left", key, name, stored_size, size)
             return None
         if isinstance(store, FilesystemStore):
-            return Data.in_file(store.file(named), there)
-        return Data.in_store(store, named, there)
+            return Data.in_file(store.file(object_name), stored_size)
+        return Data.in_store(store, object_name, stored_size)
 
     async def find_elsewhere(self, name: str, key: str, size: int | None = None) -> Data | None:
         """Return a copy of the data at another gateway of the group. A single gateway always returns None."""

@@ -228,12 +228,12 @@ class Blobs(Subsystem):
         limits = self._db.config.limits
         device = store.directory.stat().st_dev
         evictable = max(0, self.cache.used_bytes - self.cache.pinned_bytes)
-        room = {
+        free = {
             "limits.store_soft_limit_bytes": limits.store_soft_limit_bytes - store.used_bytes(),
             "disk": free_bytes(store.directory) + evictable - limits.disk_reserve_bytes,
         }
         for files in self.own_stores.files():
-            room[f"max_bytes of store {files.name}"] = files.max_bytes - files.used_bytes
+            free[f"max_bytes of store {files.name}"] = files.max_bytes - files.used_bytes
             if files.device != device:
-                room[f"disk of store {files.name}"] = files.free_bytes - limits.disk_reserve_bytes
-        return room
+                free[f"disk of store {files.name}"] = files.free_bytes - limits.disk_reserve_bytes
+        return free

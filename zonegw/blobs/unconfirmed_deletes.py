@@ -185,13 +185,15 @@ class UnconfirmedDeletes:
         )
 
     def _held(
-        self, txn: Txn, image: Image, at: list[Location], deleted_us: int, *, is_unsent: bool, is_in_trash: bool
+        self, txn: Txn, image: Image, locations: list[Location], deleted_us: int, *, is_unsent: bool, is_in_trash: bool
     ) -> Held | None:
         zone = self._own.zone
-        here = [one for one in at if one["zone"] == zone and keys.is_valid(one["key"])]
-        own = [one for one in here if self._is_kept_for(txn, image, one["key"])]
-        has_copy = any(one["zone"] not in (None, zone) and prefetched.is_permanent(image, one) for one in at)
-        is_safe = has_copy or (is_unsent and not any(owners.had_another(txn, one["key"]) for one in own))
+        here = [location for location in locations if location["zone"] == zone and keys.is_valid(location["key"])]
+        own = [location for location in here if self._is_kept_for(txn, image, location["key"])]
+        has_copy = any(
+            location["zone"] not in (None, zone) and prefetched.is_permanent(image, location) for location in locations
+        )
+        is_safe = has_copy or (is_unsent and not any(owners.had_another(txn, location["key"]) for location in own))
         is_protected = replicas.is_protected(image, zone) and not is_in_trash
         left_s = 0 if is_in_trash else max(self._rules.delay_h * 3600, replicas.keep_s(image, zone))
         evidence = Evidence("undecided" if is_protected else "deleted", left_s, is_confirmed=False)

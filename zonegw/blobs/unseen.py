@@ -52,7 +52,7 @@ class Unseen:
         self._registry = registry
         self._wake = asyncio.Event()
         # The images whose data were probed since the stores were last searched for lost data.
-        self._looked_for: set[str] = set()
+        self._probed: set[str] = set()
         self._rechecks = own.rechecks
         self.homes: Counter[str | None] = Counter()
         evidence.on_news(db, own, registry, self.ask)
@@ -76,7 +76,7 @@ class Unseen:
             self._wake.clear()
             try:
                 if self._registry.up:
-                    await self._ask_all()
+                    await self._review_all()
             except (RegistryAway, RegistryRefused):
                 await asyncio.sleep(self._limits.retry_delay_max_s)
                 continue
@@ -84,15 +84,15 @@ class Unseen:
                 async with asyncio.timeout(self._limits.deletions_look_s if self.homes else self._limits.fates_ask_s):
                     await self._wake.wait()
 
-    async def _ask_all(self) -> None:
+    async def _review_all(self) -> None:
         if self._rechecks != self._own.rechecks or not self.homes:
-            self._looked_for = set()
+            self._probed = set()
             self._rechecks = self._own.rechecks
         after = b""
         homes = Counter[str | None]()
         while rows := list(islice(self._store.read().scan("unseen", after), self._limits.deletions_batch_max)):
             keys = [key for key, _ in rows]
-            await each_row(keys, partial(self._ask, homes), self._guard)
+            await each_row(keys, partial(self._review, homes), self._guard)
             after = keys[-1] + b"\x00"
             self.homes |= homes
         self.homes = homes
@@ -105,26 +105,28 @@ class Unseen:
         is_unregistered = pack("registered") in (self._store.read().get("unseen", key) or b"")
         return skipped("an unregistered copy") if is_unregistered else self._db.quarantine.row("unseen", key)
 
-    async def _ask(self, homes: Counter[str | None], keys: list[bytes]) -> None:
+    async def _review(self, homes: Counter[str | None], keys: list[bytes]) -> None:
         await self._store.durable()
         rows: list[UnseenRow] = [row for key in keys if (row := self._store.read().row("unseen", key)) is not None]
         inquiry = Inquiry(self._db, self._own, self._registry)
-        found = await inquiry.each([row["image"] for row in rows], partial(self._examine, inquiry))
+        results = await inquiry.each([row["image"] for row in rows], partial(self._examine, inquiry))
         with self._store.transaction() as txn:
-            for row, (status, image, is_outside) in zip(rows, found, strict=True):
+            for row, (status, image, is_outside) in zip(rows, results, strict=True):
                 if txn.row("unseen", key_of(image["uuid"])) != row:
-                    self._looked_for.discard(image["uuid"])
+                    self._probed.discard(image["uuid"])
                     self.ask()
                 elif is_outside:
                     self._unregistered.remove(txn, row)
                     self.image_missing(txn, image)
                 else:
-                    self._settle(txn, row, status, image)
-                if row_of(txn, image["uuid"]) and any(at["status"] == "active" for at in image["locations"]):
+                    self._apply_status(txn, row, status, image)
+                if row_of(txn, image["uuid"]) and any(
+                    location["status"] == "active" for location in image["locations"]
+                ):
                     homes[replicas.creator(image)] += 1
 
     async def _examine(
-        self, inquiry: Inquiry, image: Image, answer: CopyStanding
+        self, inquiry: Inquiry, image: Image, response: CopyStanding
     ) -> tuple[DeletionStatus, Image, bool]:
         """Evaluate the registry's response about one image, and register a lost copy again if that is possible.
 
@@ -132,9 +134,9 @@ class Unseen:
         this zone doesn't serve.
         """
         status: DeletionStatus
-        if answer["standing"] == "live":
+        if response["standing"] == "live":
             status = "live"
-        elif answer["number"]:
+        elif response["number"]:
             status = "deleted"
         else:
             status = "unknown"
@@ -145,20 +147,20 @@ class Unseen:
             return status, image, False
         registered = row["registered"]
         # An offer would make a prefetched copy permanent. That is right only if its home zone is gone.
-        is_prefetched = all("prefetched" in at for at in image["locations"])
+        is_prefetched = all("prefetched" in location for location in image["locations"])
         is_known = status == "live" and (registered or image)["status"] in WITH_DATA and not is_prefetched
         is_being_sent = self._catalogue.has_pending(read, uuid) or self._catalogue.pending_create(read, uuid)
         may_offer = inquiry.may_offer(image, is_known=is_known) and not is_being_sent
-        if may_offer or uuid not in self._looked_for:
+        if may_offer or uuid not in self._probed:
             image = await inquiry.looked_for(image)
-            self._looked_for.add(uuid)
-        if may_offer and await inquiry.offer(image, answer, is_deleted=False):
+            self._probed.add(uuid)
+        if may_offer and await inquiry.offer(image, response, is_deleted=False):
             self.homes -= Counter([replicas.creator(image)])
-        is_absent = status == "live" and registered is None and answer["keys"]
+        is_absent = status == "live" and registered is None and response["keys"]
         present = await self._registry.image(uuid) if is_absent else None
         return status, image, present is not None and not self._catalogue.shows(present)
 
-    def _settle(self, txn: Txn, row: UnseenRow, status: DeletionStatus, image: Image) -> None:
+    def _apply_status(self, txn: Txn, row: UnseenRow, status: DeletionStatus, image: Image) -> None:
         uuid = image["uuid"]
         is_unregistered = "registered" in row
         if status == "deleted" and row.get("registered") is None:  # else the changefeed brings the delete

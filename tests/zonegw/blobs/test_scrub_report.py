@@ -32,7 +32,7 @@ DAY_US = 86_400_000_000
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
     monkeypatch.setattr(scrub, "LOOK_S", 0.02)
-    monkeypatch.setattr(scrub, "_PATIENCE_S", 0)
+    monkeypatch.setattr(scrub, "_STORE_WAIT_S", 0)
     monkeypatch.setattr(scrub_report, "_REST", 0)
     monkeypatch.setattr(doubts, "_POLL_S", 0.02)
 
@@ -131,7 +131,7 @@ async def test_a_disk_that_is_not_mounted_is_not_verified_unless_it_returns_in_t
         directory.mkdir()
         await scrubbed(ams.gateway)
         assert (ams.gateway.blobs.verified.of_zone(), ams.gateway.blobs.scrub.trust("default").scrubbed_us) == ({}, 0)
-        monkeypatch.setattr(scrub, "_PATIENCE_S", 600)
+        monkeypatch.setattr(scrub, "_STORE_WAIT_S", 600)
         caplog.clear()
         waiting = asyncio.create_task(scrubbed(ams.gateway))
         await until(lambda: "in store default is put off" in caplog.text, "a failed check")

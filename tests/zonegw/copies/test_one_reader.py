@@ -206,7 +206,7 @@ async def test_a_source_that_breaks_again_and_again_costs_each_byte_once(cloud_w
 async def test_a_silent_source_is_left_soon_and_then_asked_last(cloud_with):
     async with cloud_with(has_lon=True, fetch_idle_max_s=600) as cloud:
         images = [await cloud.image(DATA[:1000]) for _ in range(3)]
-        cloud.ams.gateway.machine.blobs.link._last.clear()  # a busy machine may have made a zone slow
+        cloud.ams.gateway.machine.blobs.link._demoted_until.clear()  # a busy machine may have made a zone slow
         await cloud.relay.set(delay_s=600)
         assert [await cloud.read(image) for image in images] == [DATA[:1000]] * 3
         assert cloud.relay.connections == 1
@@ -229,7 +229,7 @@ async def test_the_bytes_of_a_lying_source_are_never_taken(cloud_with, monkeypat
     async with cloud_with(has_lon=has_lon) as cloud:
         monkeypatch.setattr(cloud.fra.gateway.blobs.checks, "admits", admits)  # as for a large file
         image = await cloud.image()
-        cloud.ams.gateway.machine.blobs.link._last.clear()
+        cloud.ams.gateway.machine.blobs.link._demoted_until.clear()
         files(cloud.fra)[0].write_bytes(DATA[:MIB] + b"lie" + DATA[MIB + 3 :])
         first = await cloud.read(image)
         if not has_lon:

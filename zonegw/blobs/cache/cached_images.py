@@ -93,7 +93,7 @@ class CachedImages:
 
     def fetched(self, uuid: str, key: str, size: int, sha512: str, md5: str | None = None) -> None:
         """Record that the image's data are now cached under `key`. The image must have no other cached data."""
-        image = self._known(uuid, size)
+        image = self._get_or_create(uuid, size)
         image.key = key
         image.sha512 = sha512
         image.md5 = md5
@@ -108,7 +108,7 @@ class CachedImages:
             self._save(image)
 
     def pin(self, uuid: str, size: int, by: str) -> None:
-        image = self._known(uuid, size)
+        image = self._get_or_create(uuid, size)
         image.pinned = by
         self._save(image)
 
@@ -123,7 +123,7 @@ class CachedImages:
         return [image.uuid for image in self._by_uuid.values() if image.asked]
 
     def ask(self, uuid: str, size: int) -> None:
-        image = self._known(uuid, size)
+        image = self._get_or_create(uuid, size)
         image.asked = True
         self._save(image)
 
@@ -134,7 +134,7 @@ class CachedImages:
             self._save(image)
 
     def mark_prefetched(self, uuid: str, size: int) -> None:
-        image = self._known(uuid, size)
+        image = self._get_or_create(uuid, size)
         if not image.prefetched:
             image.prefetched = True
             self._save(image)
@@ -148,7 +148,7 @@ class CachedImages:
             del self._by_key[image.key]
         self._store.when_ready(partial(self._write, uuid, None))
 
-    def _known(self, uuid: str, size: int) -> CachedImage:
+    def _get_or_create(self, uuid: str, size: int) -> CachedImage:
         return self._by_uuid.setdefault(uuid, CachedImage(uuid, size, self._now_us()))
 
     def _save(self, image: CachedImage) -> None:

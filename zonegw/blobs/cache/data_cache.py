@@ -53,7 +53,7 @@ class DataCache:
         self._tasks: set[asyncio.Task[None]] = set()
         self._incoming.mkdir(parents=True, exist_ok=True)
         self._parts = found_parts(self._incoming)
-        self._files = self._found()
+        self._files = self._scan_directory()
         images.found(self._files.keys())
         self._hits: Counter[str] = Counter()
         # The `version` changes with the set of files.
@@ -69,7 +69,7 @@ class DataCache:
         """
         self._fetch_listeners.append(listener)
 
-    def _found(self) -> OrderedDict[str, int]:
+    def _scan_directory(self) -> OrderedDict[str, int]:
         """Scan the cache directory, and return the file sizes by key, least recently used first."""
         paths = [path for path in self._directory.iterdir() if is_plain_key(path.name) and path.is_file()]
         entries = [(path.stat().st_mtime_ns, path.name, path.stat().st_size) for path in paths]
@@ -114,7 +114,7 @@ class DataCache:
 
     def has(self, locations: Sequence[Location]) -> bool:
         """Return whether the data of any of these locations are cached."""
-        return any(self._holds(at["key"], at["sha512"], at["md5"]) for at in locations)
+        return any(self._holds(location["key"], location["sha512"], location["md5"]) for location in locations)
 
     def _holds(self, key: str, sha512: str | None, md5: str | None, uuid: str | None = None) -> bool:
         known = self._images.of(key)
@@ -132,14 +132,14 @@ class DataCache:
         `wanted` means that a client is waiting; then data that don't fit into the cache are streamed without caching.
         Raises DataUnavailable if the fetch fails, or if data that are not `wanted` don't fit.
         """
-        size = self._images.image_size(uuid) if any(at["size"] is None for at in locations) else None
+        size = self._images.image_size(uuid) if any(location["size"] is None for location in locations) else None
         expected = expected_of(uuid, locations, size)
-        found = self.begin(expected, wanted=wanted)
-        if isinstance(found, File):
-            return found.path
-        if found is not None:
-            await found.until_available(0)
-            return found
+        source = self.begin(expected, wanted=wanted)
+        if isinstance(source, File):
+            return source.path
+        if source is not None:
+            await source.until_available(0)
+            return source
         if not wanted:
             raise DataUnavailable(
                 "the data cache has no room for the image: see limits.data_cache_max_bytes and its disk"
@@ -157,7 +157,7 @@ class DataCache:
             elif (path := self.path(key)) is not None:
                 return self._use(path)
         try:
-            fetch = self._under_way(expected) or self._start(expected)
+            fetch = self._running_fetch(expected) or self._start(expected)
         except OSError as error:
             logger.error("the disk of the data cache failed: %s", error)
             return None
@@ -188,7 +188,7 @@ class DataCache:
         siblings = self._receiver.siblings
         return await siblings.find(key) if siblings else None
 
-    def _under_way(self, expected: Expected) -> Fetch | None:
+    def _running_fetch(self, expected: Expected) -> Fetch | None:
         running = (self._fetches[copy.key] for copy in expected.copies if copy.key in self._fetches)
         return next((fetch for fetch in running if fetch.expected.fingerprint == expected.fingerprint), None)
 
@@ -214,7 +214,7 @@ class DataCache:
     def _evictable_bytes(self) -> int:
         return sum(size for size, _ in self._evictable())
 
-    def _promised(self, *, begun_only: bool = False) -> tuple[int, int]:
+    def _reserved_bytes(self, *, begun_only: bool = False) -> tuple[int, int]:
         """Return the space that running fetches need: bytes of the cache's size limit, and free bytes on the disk.
 
         The second value includes the disk reserve.
@@ -225,17 +225,17 @@ class DataCache:
 
     def _fits(self, size: int, pinned: bool, here: int) -> bool:
         """Return whether `size` bytes would fit after evictions, given that `here` of them are already on the disk."""
-        of_cache, of_disk = self._promised()
+        of_cache, of_disk = self._reserved_bytes()
         if not pinned and of_cache + size > self._limits.data_cache_max_bytes:
             return False
         return self._can_free(of_disk + size - (here if pinned else 0))  # an unpinned part counts as evictable
 
     def _make_room(self) -> None:
         self._shrink()
-        self.give_way(self._directory, self._promised(begun_only=True)[1])
+        self.give_way(self._directory, self._reserved_bytes(begun_only=True)[1])
 
     def _shrink(self) -> None:
-        surplus = self._evictable_bytes() + self._promised(begun_only=True)[0] - self._limits.data_cache_max_bytes
+        surplus = self._evictable_bytes() + self._reserved_bytes(begun_only=True)[0] - self._limits.data_cache_max_bytes
         for size, evict in self._evictable():
             if surplus <= 0:
                 return
@@ -270,7 +270,7 @@ class DataCache:
 
     def has_room(self, size: int) -> bool:
         """Return whether `size` more bytes fit into the cache without evicting a complete file."""
-        of_cache, of_disk = self._promised()
+        of_cache, of_disk = self._reserved_bytes()
         kept = sum(held for key, held in self._files.items() if not self._is_pinned(key))
         is_free = free_bytes(self._directory) >= of_disk + size
         return is_free and kept + of_cache + size <= self._limits.data_cache_max_bytes
@@ -281,11 +281,11 @@ class DataCache:
         """Delete the key's cached file. Clients that are reading it keep their open descriptor."""
         if self._files.pop(key, None) is not None:
             remove(self._directory / key)
-            self._changed()
+            self._note_change()
             self._images.evicted(key)
             del self._hits[key]
 
-    def _changed(self) -> None:
+    def _note_change(self) -> None:
         self.version += 1
         self.scan_due.set()
 
@@ -297,7 +297,7 @@ class DataCache:
             self._files[new_key] = self._files.pop(key)
             self._images.evicted(key)
             self._images.fetched(known.uuid, new_key, known.size, known.sha512 or "", known.md5)
-            self._changed()
+            self._note_change()
 
     def discard_damaged(self, key: str) -> None:
         """Evict a corrupt file. Pinned data are fetched again at once, other data when a client requests them."""
@@ -323,8 +323,8 @@ class DataCache:
     async def clean(self) -> None:
         """Drop the cache entries whose files were deleted from outside, or whose size has changed."""
         before = self.files()
-        found = await asyncio.to_thread(self._found)
-        for key in [key for key, size in before.items() if found.get(key) != size]:
+        on_disk = await asyncio.to_thread(self._scan_directory)
+        for key in [key for key, size in before.items() if on_disk.get(key) != size]:
             self.evict(key)
 
     def pin(self, uuid: str, size: int, by: str) -> None:
@@ -387,7 +387,7 @@ class DataCache:
             fetch.verified = True
         except BaseException as error:
             try:
-                await self._set_aside(fetch, error)
+                await self._keep_or_delete_part(fetch, error)
             finally:
                 other = DataUnavailable("the image data can't be fetched now", cause=error)
                 fetch.fail(error if isinstance(error, DataUnavailable) else other)
@@ -399,7 +399,7 @@ class DataCache:
             fetch.moved()
         self._report(expected.copies[0].zone, fetch.received - fetch.resumed_at, not fetch.verified)
 
-    async def _set_aside(self, fetch: Fetch, error: BaseException) -> None:
+    async def _keep_or_delete_part(self, fetch: Fetch, error: BaseException) -> None:
         """Keep a failed fetch's partial file for the next attempt, or delete it if the data or the disk were at
         fault.
         """
@@ -428,7 +428,7 @@ class DataCache:
         fetch.part.path.rename(self._directory / key)
         self._files[key] = fetch.size
         self._images.fetched(fetch.uuid, key, fetch.size, sha512, md5)
-        self._changed()
+        self._note_change()
 
     async def take(self, expected: Expected, body: AsyncIterator[bytes]) -> None:
         """Cache a pinned image's data from an operator's upload, and cancel a running prefetch of them.
@@ -467,6 +467,6 @@ class DataCache:
 
 def _allocated_bytes(path: Path) -> int:
     with suppress(OSError):
-        found = path.stat()
-        return min(found.st_size, found.st_blocks * 512)
+        stat = path.stat()
+        return min(stat.st_size, stat.st_blocks * 512)
     return 0

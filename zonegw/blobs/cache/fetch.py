@@ -66,7 +66,7 @@ class Receiver:
         self._near = FairQueue(FETCHES_MAX, "fetches")
         self._far = FairQueue(FETCHES_MAX, "fetches")
         # For data that arrived corrupt, until when the other gateways' caches are skipped.
-        self._doubted: dict[Expected, float] = {}
+        self._skip_siblings_until: dict[Expected, float] = {}
 
     async def receive(self, progress: Progress, keep: Callable[[bytes], Awaitable[None]]) -> None:
         """Receive the data from `progress.offset` on, and pass each piece to `keep`. Raises its errors, and
@@ -78,13 +78,13 @@ class Receiver:
                 async for piece in pieces:
                     await keep(piece)
 
-        if (siblings := self._trusted(progress.expected)) is not None:
+        if (siblings := self._usable_siblings(progress.expected)) is not None:
             async with self._near.place(PROJECT.get()):
                 await drain(self.from_siblings(progress))
             await drain(_counted(progress, siblings.follow(progress)))
         if not progress.is_complete:
             # Raises at once if all sources are unreachable, instead of after waiting in the queue.
-            self._link.in_order(_there(progress.expected), is_new=not progress.has_begun)
+            self._link.in_order(_available_copies(progress.expected), is_new=not progress.has_begun)
             async with self._far.place(PROJECT.get()):
                 await drain(self.from_zones(progress))
 
@@ -92,12 +92,12 @@ class Receiver:
         """React to data with a wrong digest: for a while, skip the other gateways' caches, and prefer another copy."""
         now = time.monotonic()
         link = self._link
-        link.distrust(expected.uuid, link.in_order(_there(expected), is_new=False)[0])
-        self._doubted = {one: until for one, until in self._doubted.items() if until > now}
-        self._doubted[expected] = now + link.limits.fetch_outage_max_s
+        link.distrust(expected.uuid, link.in_order(_available_copies(expected), is_new=False)[0])
+        self._skip_siblings_until = {data: until for data, until in self._skip_siblings_until.items() if until > now}
+        self._skip_siblings_until[expected] = now + link.limits.fetch_outage_max_s
 
-    def _trusted(self, expected: Expected) -> Siblings | None:
-        return None if self._doubted.get(expected, 0) > time.monotonic() else self.siblings
+    def _usable_siblings(self, expected: Expected) -> Siblings | None:
+        return None if self._skip_siblings_until.get(expected, 0) > time.monotonic() else self.siblings
 
     async def from_siblings(self, progress: Progress) -> AsyncGenerator[bytes]:
         """Yield as much of the remaining data as the other gateways' cached files provide. This works during a
@@ -105,11 +105,11 @@ class Receiver:
         """
         expected = progress.expected
         for copy in expected.copies:
-            while (siblings := self._trusted(expected)) is not None and not progress.is_complete:
+            while (siblings := self._usable_siblings(expected)) is not None and not progress.is_complete:
                 before = progress.offset
-                found = await siblings.find(copy.key)
-                if found is not None and found.size == expected.size:
-                    body = found.read(before, found.size, self._link.limits.data_chunk_bytes)
+                stream = await siblings.find(copy.key)
+                if stream is not None and stream.size == expected.size:
+                    body = stream.read(before, stream.size, self._link.limits.data_chunk_bytes)
                     with suppress(GatewayError):
                         async with aclosing(_counted(progress, body)) as pieces:
                             async for piece in pieces:
@@ -126,7 +126,13 @@ class Receiver:
         expected = progress.expected
         own = self._own
         image = self._find(progress.expected.uuid)
-        pull = Pull(self._link, _there(expected), expected.size, lambda: progress.wanted, has_begun=progress.has_begun)
+        pull = Pull(
+            self._link,
+            _available_copies(expected),
+            expected.size,
+            lambda: progress.wanted,
+            has_begun=progress.has_begun,
+        )
         store = min(own.deduplicating, key=lambda name: (name != own.default, name), default=None)
         is_of_server = image is not None and "instance_uuid" in image["properties"]
         chunks = own.known(store, image) if store and image and is_of_server and needs_all else nullcontext()
@@ -136,7 +142,7 @@ class Receiver:
                 yield piece
 
 
-def _there(expected: Expected) -> list[Copy]:
+def _available_copies(expected: Expected) -> list[Copy]:
     return [copy for copy in expected.copies if not copy.is_lost]
 
 

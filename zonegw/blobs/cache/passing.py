@@ -40,8 +40,8 @@ class Passing:
             if (cached := self.cached()) is None:
                 async with aclosing(self._pieces(start, end)) as pieces:
                     async for piece in pieces:
-                        for at in range(0, len(piece), chunk_bytes):
-                            yield piece[at : at + chunk_bytes]
+                        for offset in range(0, len(piece), chunk_bytes):
+                            yield piece[offset : offset + chunk_bytes]
                 return
         async with aclosing(cached.read(start, end, chunk_bytes)) as pieces:
             async for piece in pieces:

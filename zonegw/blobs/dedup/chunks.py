@@ -93,14 +93,14 @@ def chunks_in(data: bytes, start: int, *, is_last: bool) -> Iterator[Chunk]:
             yield Chunk(ZEROS, CHUNK_MAX_BYTES, view[start : start + CHUNK_MAX_BYTES])
             start += CHUNK_MAX_BYTES
             continue
-        for found in _tools.cutter.cut_buf(view[start:]):
-            start += found.length
+        for chunk in _tools.cutter.cut_buf(view[start:]):
+            start += chunk.length
             if start == len(data) and not is_last:
                 return
-            if _EMPTY.startswith(found.data):
-                yield Chunk(ZEROS, found.length, found.data)
+            if _EMPTY.startswith(chunk.data):
+                yield Chunk(ZEROS, chunk.length, chunk.data)
                 break
-            yield Chunk(blake3(found.data).digest(), found.length, found.data)
+            yield Chunk(blake3(chunk.data).digest(), chunk.length, chunk.data)
 
 
 class Cutter:

@@ -67,13 +67,15 @@ class FullPass:
     async def run(self) -> None:
         before = self._usage()
         with closing(Census(self._store.directory)) as census:
-            await self._count(census)
+            await self._take_census(census)
             stored_bytes = await self._mark(census, before.serial)
             await self._sweep.confirm()
             for is_live in (False, True):  # delete dead packs first: a full store needs their space for rewriting
                 async for page in census.packs():
                     chosen = (pack for pack in page if bool(pack.live) == is_live)
-                    stored_bytes += await self._tend([one for one in chosen if not self._is_young(one, before.serial)])
+                    stored_bytes += await self._collect_packs(
+                        [pack for pack in chosen if not self._is_young(pack, before.serial)]
+                    )
         await self._prune()
         with self._database.transaction() as txn:
             manifests.count(txn, self._name, stored_bytes=stored_bytes - before.stored_bytes)
@@ -90,7 +92,7 @@ class FullPass:
         row = manifests.get(self._database.read(), layout.upload_of(container.id).hex())
         return row is not None and (row.size is None or row.serial > serial)
 
-    async def _count(self, census: Census) -> None:
+    async def _take_census(self, census: Census) -> None:
         for place in self._store.pack_store.places():
             await census.take(place)
         async for key in self._store.keys(manifests.keys):
@@ -111,22 +113,22 @@ class FullPass:
         stored_bytes = 0
         self._sweep.unreadable.clear()
         async for page in census.manifests():
-            for some in in_groups(page):
-                await self._pace(len(some))
-                listed = {one.id.hex(): one for one in some}
+            for group in in_groups(page):
+                await self._pace(len(group))
+                listed = {manifest.id.hex(): manifest for manifest in group}
                 async for read in self._store.manifests(listed):
                     row = manifests.get(self._database.read(), read.key)
-                    found = read.description
+                    description = read.description
                     if self._sweep.is_in_the_way(read) and not (row and row.is_indexed):
                         await self._store.mark([bytes.fromhex(read.key)], add=UNINDEXED)
                     await census.mark(read.used)
                     self._sweep.record(read)
-                    is_counted = found and found.sha512 and self._store.has_written(found)
+                    is_counted = description and description.sha512 and self._store.has_written(description)
                     if is_counted and not self._is_young(listed[read.key], serial):
                         stored_bytes += sum(listed[read.key].sizes.values())
         return stored_bytes
 
-    async def _tend(self, packs: list[Counted]) -> int:
+    async def _collect_packs(self, packs: list[Counted]) -> int:
         """Delete or rewrite these packs as needed, and return the previous total size of those that this store wrote.
 
         A pack in use is examined only if it is marked for collection, or isn't listed exactly once. Incremental
@@ -139,29 +141,29 @@ class FullPass:
         chosen = [
             pack
             for pack in known
-            if not pack.live or len(pack.sizes) != 1 or any(one.has(rows, name, pack.id) for one in (DUE, DEFERRED))
+            if not pack.live or len(pack.sizes) != 1 or any(marks.has(rows, name, pack.id) for marks in (DUE, DEFERRED))
         ]
         size = sum(size for pack in known for size in pack.sizes.values())
         if self._sweep.unreadable:
             return size
-        for some in in_groups(chosen):
-            await self._pace(len(some))
-            await self._sweep.tend(some)
-        for some in in_groups(strays):
-            await self._pace(len(some))
-            size -= await self._sweep.tend(some)
+        for group in in_groups(chosen):
+            await self._pace(len(group))
+            await self._sweep.tend(group)
+        for group in in_groups(strays):
+            await self._pace(len(group))
+            size -= await self._sweep.tend(group)
         return size
 
     async def _prune(self) -> None:
         """Delete the rows of the pack reference index (`ledger.users`) that no manifest needs."""
         database = self._database
-        async for found in self._store.keys(users.all_members):
-            family, _, key = found.partition(".")
+        async for entry in self._store.keys(users.all_members):
+            family, _, key = entry.partition(".")
             if manifests.get(database.read(), key) is None:
                 with database.transaction() as txn:
                     users.remove_member(txn, family, key)
-        async for found in self._store.keys(users.all_uses):
-            upload, _, family = found.partition(".")
+        async for entry in self._store.keys(users.all_uses):
+            upload, _, family = entry.partition(".")
             if not users.members(database.read(), family):
                 with database.transaction() as txn:
                     users.remove_use(txn, bytes.fromhex(upload), family)

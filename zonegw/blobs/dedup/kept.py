@@ -63,9 +63,9 @@ class KeptStore:
         return self.keys(lambda txn, after: map(bytes.hex, marks.of(txn, self.name, bytes.fromhex(after))))
 
     async def mark(self, containers: Iterable[bytes], *, add: Marks | None = None, remove: Marks | None = None) -> None:
-        for some in in_groups(containers, _ROWS_AT_ONCE):
+        for group in in_groups(containers, _ROWS_AT_ONCE):
             with self.database.transaction() as txn:
-                for container in some:
+                for container in group:
                     if add is not None:
                         add.add(txn, self.name, container)
                     if remove is not None:
@@ -74,9 +74,9 @@ class KeptStore:
 
     async def manifests(self, keys: Iterable[str]) -> AsyncGenerator[Read]:
         """Read the manifests with these keys, several at a time, and yield the results. Raises DataUnavailable."""
-        for some in in_groups(keys):
-            for found in await together(map(self.manifest, some)):
-                yield found
+        for group in in_groups(keys):
+            for read in await together(map(self.manifest, group)):
+                yield read
 
     async def manifest(self, key: str) -> Read:
         if (manifest := await Manifest.open(self.pack_store, key)) is None:

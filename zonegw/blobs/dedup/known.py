@@ -110,7 +110,7 @@ class Known:
                 if self._trust is not None and self._trust.covers(key):
                     self._trusted.add(parent)
         except DataUnavailable as error:
-            _passed_over(key, error)
+            _log_skipped_parent(key, error)
 
     # Relatives.
 
@@ -136,7 +136,7 @@ class Known:
             self._tables.run(_ADD_SAMPLES, b"".join(sorted(records)), SAMPLE_BYTES + _NUMBER_BYTES, SAMPLE_BYTES)
             self._adoptions_left = _ADOPTIONS_MAX
 
-    async def _adopt(self, parts: list[Part]) -> bool:
+    async def _add_closest_relative(self, parts: list[Part]) -> bool:
         """Try to add a stored image as a source of chunks, if its samples match new chunks in `parts`.
 
         Return whether one was added.
@@ -179,31 +179,31 @@ class Known:
                 while (number := self._next_pages[parent]) < len(ends):
                     if number and ends[number - 1] > 2 * self._position - self._since[parent] + _AHEAD_BYTES:
                         break
-                    await self._learn(await parent.pages(number), is_trusted=parent in self._trusted)
+                    await self._index_page(await parent.pages(number), is_trusted=parent in self._trusted)
                     self._next_pages[parent] += 1
             except DataUnavailable as error:
-                _passed_over(parent.description.id, error)
+                _log_skipped_parent(parent.description.id, error)
                 del self._next_pages[parent]
 
-    async def _learn(self, page: bytes, *, is_trusted: bool) -> None:
+    async def _index_page(self, page: bytes, *, is_trusted: bool) -> None:
         used = await in_thread(layout.used_by, page)
-        for some in in_groups(pack for pack, slots in used.items() if slots & ~self._listed.get(pack, 0)):
+        for group in in_groups(pack for pack, slots in used.items() if slots & ~self._listed.get(pack, 0)):
             # A pack that is missing now must not be built on, whatever this gateway has seen of it before.
-            indexes = await together(self._pack_store.index(one, is_fresh=one not in self._listed) for one in some)
+            indexes = await together(self._pack_store.index(pack, is_fresh=pack not in self._listed) for pack in group)
             new = []
-            for pack, index in zip(some, indexes, strict=True):
+            for pack, index in zip(group, indexes, strict=True):
                 listed = self._listed.pop(pack, 0)
                 self._listed[pack] = -1 if index is None else listed | used[pack]
                 if index is not None:
                     new.append((pack, index, used[pack] & ~listed))
                 if not is_trusted or (self._trust is not None and self._trust.suspects(pack)):
                     self._readable.setdefault(pack, None)
-            await on_disk(self._list, new)
+            await on_disk(self._index_slots, new)
             while len(self._listed) > _REMEMBERED_MAX:
                 del self._listed[next(iter(self._listed))]
         await on_disk(self._make_searchable, "IGNORE")
 
-    def _list(self, new: list[tuple[bytes, Index, Slots]]) -> None:
+    def _index_slots(self, new: list[tuple[bytes, Index, Slots]]) -> None:
         """Add the given slots of each pack to the index. The packs' other chunks may be garbage, or another
         project's.
         """
@@ -213,9 +213,9 @@ class Known:
 
     def _add_spans(self, pack: bytes, first: int, rows: bytes) -> None:
         size = _SPAN_SLOTS * ROW.size
-        for at in range(0, len(rows), size):
+        for offset in range(0, len(rows), size):
             self._spans += 1
-            values = self._spans, pack, first + at // ROW.size, rows[at : at + size]
+            values = self._spans, pack, first + offset // ROW.size, rows[offset : offset + size]
             self._tables.run("INSERT INTO spans VALUES (?, ?, ?, ?)", *values)
 
     def _make_searchable(self, on_conflict: str) -> None:
@@ -243,7 +243,10 @@ class Known:
                 first = span.digests.index(digest)
                 end = len(span.digests)
                 if (readable := self._readable.get(span.pack)) is not None:
-                    end = next((at for at in range(first, end) if not (readable >> (span.first + at)) & 1), end)
+                    end = next(
+                        (position for position in range(first, end) if not (readable >> (span.first + position)) & 1),
+                        end,
+                    )
                 if first < end:
                     found[digest] = span.part(first, end)
         return found
@@ -270,7 +273,7 @@ class Known:
 
         The match is repeated whenever a related image is added, or a reused chunk turns out to be corrupt.
         """
-        while await self._adopt(parts) or not await self._are_readable(parts):
+        while await self._add_closest_relative(parts) or not await self._are_readable(parts):
             parts = await on_disk(self.parts, source())
         return parts
 
@@ -297,7 +300,7 @@ class Known:
         """Return, for each of the image's next chunks, whether it is already stored, and advance past these chunks."""
         await self.advance(sum(entry.size for entry in entries))
         parts = await on_disk(self.parts, Entries(entries))
-        while await self._adopt(parts):
+        while await self._add_closest_relative(parts):
             parts = await on_disk(self.parts, Entries(entries))
         are_known: list[bool] = []
         for part in parts:
@@ -311,10 +314,10 @@ class Known:
             stored = await chunks_of(self._pack_store, (part for part in parts if isinstance(part, Span)))
         except DataUnavailable:
             return [None] * len(entries)
-        found: list[bytes | None] = []
+        chunks: list[bytes | None] = []
         for part in parts:
-            found += map(stored[part.pack].get, part.slots) if isinstance(part, Span) else [None]
-        return found
+            chunks += map(stored[part.pack].get, part.slots) if isinstance(part, Span) else [None]
+        return chunks
 
 
 @asynccontextmanager
@@ -337,5 +340,5 @@ async def known_from(
         await in_thread(tables.close)
 
 
-def _passed_over(key: str, error: DataUnavailable) -> None:
+def _log_skipped_parent(key: str, error: DataUnavailable) -> None:
     logger.warning("a new image does not build on data %s: %s", key, error)

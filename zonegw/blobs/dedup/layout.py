@@ -187,7 +187,7 @@ def unite(total: dict[bytes, Slots], used: dict[bytes, Slots]) -> None:
 
 def stretches(slots: Slots) -> list[tuple[int, int]]:
     """Return the ranges of consecutive set bits in `slots`, as (first, end) pairs with an exclusive end."""
-    return [found.span() for found in re.finditer("1+", f"{slots:b}"[::-1])]
+    return [match.span() for match in re.finditer("1+", f"{slots:b}"[::-1])]
 
 
 def each(slots: Slots) -> list[int]:

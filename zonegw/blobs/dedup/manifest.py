@@ -57,10 +57,10 @@ class Manifest:
         return None if index is None else cls(pack_store, index.description)
 
     async def pages(self, *numbers: int) -> bytes:
-        found = await self._pack_store.chunks(self._id, numbers)
-        if len(found) < len(numbers):
+        pages = await self._pack_store.chunks(self._id, numbers)
+        if len(pages) < len(numbers):
             raise Damaged(f"manifest {self.description.id} is damaged, or was deleted")
-        return b"".join(map(found.__getitem__, numbers))
+        return b"".join(map(pages.__getitem__, numbers))
 
     async def used(self) -> AsyncGenerator[dict[bytes, Slots]]:
         """Yield the chunk slots that the image uses, by pack ID, for one batch of manifest pages at a time."""
@@ -95,7 +95,7 @@ class Manifest:
         try:
             runs = list(layout.runs_in(await self.pages(number)))
         except Damaged:
-            _lose(Gap(start, ends[number], self._id), gaps)
+            _record_or_raise_gap(Gap(start, ends[number], self._id), gaps)
             runs = [Run(HOLE, 0, 0, ends[number] - start)]
         return runs, list(accumulate((run.size for run in runs), initial=start))
 
@@ -109,7 +109,7 @@ class Manifest:
             if span is not None:
                 return span
             self._pack_store.suspect(run.pack)
-            _lose(Gap(offset, offset + run.size, run.pack), gaps)
+            _record_or_raise_gap(Gap(offset, offset + run.size, run.pack), gaps)
         sizes = tuple(min(left, CHUNK_MAX_BYTES) for left in range(run.size, 0, -CHUNK_MAX_BYTES))
         return Span(HOLE, 0, (ZEROS,) * len(sizes), sizes)
 
@@ -118,7 +118,7 @@ class Manifest:
     ) -> AsyncGenerator[list[_Placed]]:
         """Yield the chunks that overlap the ascending byte ranges, in batches that fit a download's memory budget."""
         window = list[_Placed]()
-        room = _WINDOW_MIN_BYTES
+        left_bytes = _WINDOW_MIN_BYTES
         runs = list[Run]()
         run_offsets = [0]
         span = Span(HOLE, 0, (), ())
@@ -133,16 +133,16 @@ class Manifest:
                     span = await self._span(runs[number], run_offsets[number], gaps)
                     offsets = list(accumulate(span.sizes, initial=run_offsets[number]))
                 first = bisect_right(offsets, position) - 1
-                last = min(bisect_left(offsets, min(end, position + room)), len(span.sizes))
+                last = min(bisect_left(offsets, min(end, position + left_bytes)), len(span.sizes))
                 window.append(_Placed(offsets[first], span.part(first, last), position, min(end, offsets[last])))
                 position = offsets[last]
-                room -= offsets[last] - offsets[first]
-                if room <= 0:
+                left_bytes -= offsets[last] - offsets[first]
+                if left_bytes <= 0:
                     yield window
                     await asyncio.sleep(0)
                     share = _WINDOWS_BYTES // max(1, self._pack_store.readers)
                     window = []
-                    room = min(max(share, _WINDOW_MIN_BYTES), _WINDOW_MAX_BYTES)
+                    left_bytes = min(max(share, _WINDOW_MIN_BYTES), _WINDOW_MAX_BYTES)
         if window:
             yield window
 
@@ -183,7 +183,7 @@ class Manifest:
                         return
                     chunks = await loading.pop(0)
                     while chunks:
-                        yield _first(chunks, chunk_bytes)
+                        yield _pop_joined(chunks, chunk_bytes)
         finally:
             self._pack_store.readers -= 1
             for task in loading:
@@ -191,16 +191,16 @@ class Manifest:
             await asyncio.gather(*loading, return_exceptions=True)
 
     async def _load(self, window: list[_Placed], gaps: list[Gap] | None) -> deque[bytes]:
-        found = await chunks_of(self._pack_store, (placed.span for placed in window))
+        by_pack = await chunks_of(self._pack_store, (placed.span for placed in window))
         pieces: deque[bytes] = deque()
         for offset, span, start, end in window:
-            chunks = list(map(found.get(span.pack, {}).get, span.slots))
+            chunks = list(map(by_pack.get(span.pack, {}).get, span.slots))
             if None in chunks:
-                for number, at in enumerate(accumulate(span.sizes[:-1], initial=offset)):
+                for number, chunk_start in enumerate(accumulate(span.sizes[:-1], initial=offset)):
                     if chunks[number] is None:
                         chunks[number] = _EMPTY[: span.sizes[number]]
                         if span.pack != HOLE:
-                            _lose(Gap(at, at + span.sizes[number], span.pack), gaps)
+                            _record_or_raise_gap(Gap(chunk_start, chunk_start + span.sizes[number], span.pack), gaps)
             whole = list(filter(None, chunks))
             whole[-1] = whole[-1][: len(whole[-1]) - (offset + sum(span.sizes) - end)]
             whole[0] = whole[0][start - offset :]
@@ -213,7 +213,7 @@ def _span_in(index: layout.Index | None, run: Run) -> Span | None:
     return span if sum(span.sizes) == run.size else None
 
 
-def _first(chunks: deque[bytes], size: int) -> bytes:
+def _pop_joined(chunks: deque[bytes], size: int) -> bytes:
     """Remove the first chunk from `chunks`, and as many more as fit into `size` bytes, and return them joined."""
     taken = [chunks.popleft()]
     while chunks:
@@ -233,7 +233,7 @@ async def chunks_of(pack_store: PackStore, spans: Iterable[Span]) -> dict[bytes,
     return dict(zip(wanted, await together(map(pack_store.chunks, wanted, wanted.values())), strict=True))
 
 
-def _lose(gap: Gap, gaps: list[Gap] | None) -> None:
+def _record_or_raise_gap(gap: Gap, gaps: list[Gap] | None) -> None:
     if gaps is None:
         raise Damaged(f"{layout.described(gap.container)} is damaged or missing")
     gaps.append(gap)

@@ -27,8 +27,8 @@ Find = Callable[[set[bytes]], dict[bytes, Span]]
 
 
 class Source(Protocol):
-    def take(self, most: int, /) -> list[Chunk]:
-        """Consume and return up to `most` next chunks of the image; an empty list at the end."""
+    def take(self, limit: int, /) -> list[Chunk]:
+        """Consume and return up to `limit` next chunks of the image; an empty list at the end."""
 
     def skip(self, expected: Span, /) -> int:
         """Consume the next chunks as long as they equal those of `expected`, and return how many did."""
@@ -43,19 +43,19 @@ class Bytes:
     def __init__(self, data: bytes, *, is_last: bool) -> None:
         self._data = data
         self._is_last = is_last
-        self._at = 0
+        self._position = 0
 
-    def take(self, most: int) -> list[Chunk]:
-        chunks = list(islice(chunks_in(self._data, self._at, is_last=self._is_last), most))
-        self._at += sum(chunk.size for chunk in chunks)
+    def take(self, limit: int) -> list[Chunk]:
+        chunks = list(islice(chunks_in(self._data, self._position, is_last=self._is_last), limit))
+        self._position += sum(chunk.size for chunk in chunks)
         return chunks
 
     def skip(self, expected: Span) -> int:
-        ends = list(accumulate(expected.sizes, initial=self._at))
+        ends = list(accumulate(expected.sizes, initial=self._position))
         del ends[bisect_right(ends, len(self._data)) :]
         views = map(memoryview(self._data).__getitem__, map(slice, ends, ends[1:]))
-        same = _same(map(blake3.digest, map(blake3, views)), expected.digests, len(ends) - 1)
-        self._at = ends[same]
+        same = _common_prefix_length(map(blake3.digest, map(blake3, views)), expected.digests, len(ends) - 1)
+        self._position = ends[same]
         return same
 
 
@@ -64,26 +64,26 @@ class Entries:
 
     def __init__(self, entries: Sequence[Entry]) -> None:
         self._entries = entries
-        self._at = 0
+        self._position = 0
 
-    def take(self, most: int) -> list[Chunk]:
-        chunks = [Chunk(*entry, _NO_DATA) for entry in self._entries[self._at : self._at + most]]
-        self._at += len(chunks)
+    def take(self, limit: int) -> list[Chunk]:
+        chunks = [Chunk(*entry, _NO_DATA) for entry in self._entries[self._position : self._position + limit]]
+        self._position += len(chunks)
         return chunks
 
     def skip(self, expected: Span) -> int:
-        entries = self._entries[self._at : self._at + len(expected.sizes)]
-        same = _same(entries, zip(expected.digests, expected.sizes, strict=True), len(entries))
-        self._at += same
+        entries = self._entries[self._position : self._position + len(expected.sizes)]
+        same = _common_prefix_length(entries, zip(expected.digests, expected.sizes, strict=True), len(entries))
+        self._position += same
         return same
 
 
-def _same(found: Iterable[object], expected: Iterable[object], most: int) -> int:
-    """Return the length of the common prefix of two iterables, or `most` if no item differs.
+def _common_prefix_length(actual: Iterable[object], expected: Iterable[object], limit: int) -> int:
+    """Return the length of the common prefix of two iterables, or `limit` if no item differs.
 
     No item after the first difference is consumed.
     """
-    return next(compress(count(), map(ne, found, expected)), most)
+    return next(compress(count(), map(ne, actual, expected)), limit)
 
 
 def parts_of(source: Source, find: Find) -> list[Part]:

@@ -67,10 +67,10 @@ async def manifests_in(pack_store: PackStore) -> dict[str, Manifest | None]:
             container = layout.id_of(name)
             if not layout.is_pack(container):
                 keys.add(container.hex())
-    found: dict[str, Manifest | None] = {}
-    for some in in_groups(sorted(keys), _AT_ONCE):
-        found.update(zip(some, await together(Manifest.open(pack_store, key) for key in some), strict=True))
-    return {key: one for key, one in found.items() if one is None or one.description.sha512}
+    manifests: dict[str, Manifest | None] = {}
+    for group in in_groups(sorted(keys), _AT_ONCE):
+        manifests.update(zip(group, await together(Manifest.open(pack_store, key) for key in group), strict=True))
+    return {key: manifest for key, manifest in manifests.items() if manifest is None or manifest.description.sha512}
 
 
 async def what_is_left(manifest: Manifest, gaps: list[Gap]) -> AsyncGenerator[bytes]:

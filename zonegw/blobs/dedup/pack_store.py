@@ -25,7 +25,7 @@ KINDS = ("file", "s3", "swift")
 # Most indexes fit into this many bytes at the end of a container, so that one request opens it.
 _TAIL_BYTES = 80 << 10
 # The size of each store's index cache: enough for a few hundred downloads.
-_KEPT_MAX_BYTES = 24 << 20
+_INDEX_CACHE_MAX_BYTES = 24 << 20
 # Reading this many unneeded bytes costs less than another request.
 _GAP_MAX_BYTES = 128 << 10
 _READ_MAX_BYTES = 2 << 20
@@ -123,8 +123,8 @@ class PackStore:
         # The numbers of running transfers, which share memory budgets.
         self.readers = 0
         self.writers = 0
-        self._kept: OrderedDict[bytes, tuple[Copy, Index]] = OrderedDict()
-        self._kept_bytes = 0
+        self._index_cache: OrderedDict[bytes, tuple[Copy, Index]] = OrderedDict()
+        self._index_cache_bytes = 0
         self._reads = asyncio.Semaphore(_READS_MAX)
         self._whole = asyncio.Semaphore(_WHOLE_MAX)
 
@@ -156,13 +156,13 @@ class PackStore:
 
     async def copies(self, container: bytes) -> list[Copy]:
         """Return all copies of the pack or manifest with this ID, in every backend and of every generation."""
-        found: list[Copy] = []
+        copies: list[Copy] = []
 
         async def note(copy: Copy) -> None:
-            found.append(copy)
+            copies.append(copy)
 
         await self._search_once(container, note)
-        return found
+        return copies
 
     async def _search(self, container: bytes, use: Callable[[Copy], Awaitable[Result | None]]) -> Result | None:
         """Call `use` on the copies of a pack or manifest, and return the first result that is not None.
@@ -170,12 +170,12 @@ class PackStore:
         A failed search for a pack is repeated once. A rewrite stores the new generation before it deletes the old, but
         perhaps in a backend that the search has already passed.
         """
-        found = await self._search_once(container, use)
-        if found is None and layout.is_pack(container):
-            found = await self._search_once(container, use)
-            if found is None:
+        result = await self._search_once(container, use)
+        if result is None and layout.is_pack(container):
+            result = await self._search_once(container, use)
+            if result is None:
                 self.suspect(container)
-        return found
+        return result
 
     async def _search_once(self, container: bytes, use: Callable[[Copy], Awaitable[Result | None]]) -> Result | None:
         problem: DataUnavailable | None = None
@@ -185,9 +185,9 @@ class PackStore:
                     size = await place.size(name)
                     if size is None:
                         continue
-                    found = await use(Copy(place, name, size))
-                    if found is not None:
-                        return found
+                    result = await use(Copy(place, name, size))
+                    if result is not None:
+                        return result
                 except NotFound:
                     continue
                 except Damaged:
@@ -204,10 +204,10 @@ class PackStore:
 
         Unless `is_fresh`, the index may come from the cache, and the object may be gone.
         """
-        if is_fresh or container not in self._kept:
+        if is_fresh or container not in self._index_cache:
             return await self._search(container, self._open)
-        self._kept.move_to_end(container)
-        return self._kept[container][1]
+        self._index_cache.move_to_end(container)
+        return self._index_cache[container][1]
 
     async def index_with(self, pack: bytes, slots: Slots) -> Index | None:
         """Read and return an index of `pack` that lists a chunk in each of these slots; None if no copy has one."""
@@ -223,15 +223,15 @@ class PackStore:
             index = await copy.index()
         container = layout.id_of(copy.name)
         self._forget(container)
-        self._kept[container] = copy, index
-        self._kept_bytes += _memory_bytes(index)
-        while self._kept_bytes > _KEPT_MAX_BYTES:
-            self._forget(next(iter(self._kept)))
+        self._index_cache[container] = copy, index
+        self._index_cache_bytes += _memory_bytes(index)
+        while self._index_cache_bytes > _INDEX_CACHE_MAX_BYTES:
+            self._forget(next(iter(self._index_cache)))
         return index
 
     def _forget(self, container: bytes) -> None:
-        if (kept := self._kept.pop(container, None)) is not None:
-            self._kept_bytes -= _memory_bytes(kept[1])
+        if (kept := self._index_cache.pop(container, None)) is not None:
+            self._index_cache_bytes -= _memory_bytes(kept[1])
 
     async def verified_index(self, container: bytes) -> Index | None:
         """Verify copies of a pack or manifest until one is fully intact, and return its index; None if none is."""
@@ -256,15 +256,15 @@ class PackStore:
             for span in _spans(index, sorted(wanted - found.keys())):
                 async with self._reads:
                     stored = await copy.read(index.offsets[span[0]], index.offsets[span[-1] + 1])
-                    found.update(await in_thread(_expanded, index, span, stored))
+                    found.update(await in_thread(_expand_intact, index, span, stored))
                     del stored
             if len(found) < len(wanted):
                 raise Damaged(copy.name)
             return True
 
-        if container in self._kept:
+        if container in self._index_cache:
             with suppress(NotFound, DataUnavailable):  # it may have been repacked since
-                await take(*self._kept[container])
+                await take(*self._index_cache[container])
         if len(found) < len(wanted):
             await self._search(container, take)
         return found
@@ -304,7 +304,7 @@ def _spans(index: Index, slots: list[int]) -> list[list[int]]:
     return spans
 
 
-def _expanded(index: Index, span: list[int], stored: bytes) -> dict[int, bytes]:
+def _expand_intact(index: Index, span: list[int], stored: bytes) -> dict[int, bytes]:
     offsets = index.offsets
     start = index.offsets[span[0]]
     digests, sizes, _ = zip(*(layout.ROW.unpack_from(index.rows, slot * layout.ROW.size) for slot in span), strict=True)

@@ -108,28 +108,28 @@ def _entries(index: Index, slots: Slots = -1) -> dict[int, Entry]:
 
 async def entries_of(pack_store: PackStore, pack: bytes) -> dict[int, Entry]:
     """Return the digest and size of the pack's chunks by slot, merged from the readable indexes of all its copies."""
-    found: dict[int, Entry] = {}
+    entries: dict[int, Entry] = {}
     for copy in await pack_store.copies(pack):
         try:
-            found |= await in_thread(_entries, await copy.index())
+            entries |= await in_thread(_entries, await copy.index())
         except (Damaged, NotFound):
             continue
-    return found
+    return entries
 
 
 async def _readable(pack_store: PackStore, pack: bytes, slots: list[int]) -> AsyncGenerator[dict[int, bytes]]:
-    for some in in_groups(slots, _SLOTS_AT_ONCE):
-        yield await pack_store.chunks(pack, some)
+    for group in in_groups(slots, _SLOTS_AT_ONCE):
+        yield await pack_store.chunks(pack, group)
 
 
 async def readable_of(pack_store: PackStore, pack: bytes) -> Slots:
     """Return the bit set of the pack's chunks that are intact in at least one copy."""
     slots = sorted(await entries_of(pack_store, pack))
-    return sum([1 << slot async for found in _readable(pack_store, pack, slots) for slot in found])
+    return sum([1 << slot async for chunks in _readable(pack_store, pack, slots) for slot in chunks])
 
 
-async def heal(store: KeptStore, pack: bytes, readable: Slots, brought: Mapping[int, bytes], lacked: Slots) -> int:
-    """Repair a pack by writing a new generation with its `readable` chunks and the recovered data in `brought`.
+async def heal(store: KeptStore, pack: bytes, readable: Slots, recovered: Mapping[int, bytes], lacked: Slots) -> int:
+    """Repair a pack by writing a new generation with its `readable` chunks and the recovered data in `recovered`.
 
     `lacked` are the lost slots that images need. The corrupt generation stays until no image needs what it lists.
     Return the change of the store's size in bytes. Raises Damaged, StorageFull, DataUnavailable.
@@ -139,12 +139,12 @@ async def heal(store: KeptStore, pack: bytes, readable: Slots, brought: Mapping[
     if not (sizes := await _sizes(pack_store, pack)):
         raise Damaged(f"pack {pack.hex()} is missing")
     rows = await entries_of(pack_store, pack)
-    slots = readable | sum(1 << slot for slot in brought)
+    slots = readable | sum(1 << slot for slot in recovered)
     if level.in_force(store.database.read()) < _LOST_SLOTS_LEVEL:
         rows = {slot: entry for slot, entry in rows.items() if slots >> slot & 1}
     is_complete = not lacked & ~slots
     with closing(Draft(store.directory, pack)) as draft:
-        await _fill(pack_store, draft, rows, slots, brought)
+        await _fill(pack_store, draft, rows, slots, recovered)
         # A complete repair skips the name of a partial one whose reservation is lost, or that had none (release 0.3.0).
         lowest = names.index(max(sizes)) + (2 if is_complete else 1)
         generation = await generations.reserve(store, pack, lowest, COMPLETE if is_complete else slots)
@@ -154,25 +154,27 @@ async def heal(store: KeptStore, pack: bytes, readable: Slots, brought: Mapping[
 
 
 async def _fill(
-    pack_store: PackStore, draft: Draft, rows: dict[int, Entry], slots: Slots, brought: Mapping[int, bytes]
+    pack_store: PackStore, draft: Draft, rows: dict[int, Entry], slots: Slots, recovered: Mapping[int, bytes]
 ) -> None:
-    """Copy the chunks in `slots` into `draft` at their old positions, from `brought` or else from the stored pack.
+    """Copy the chunks in `slots` into `draft` at their old positions, from `recovered` or else from the stored pack.
 
     The other entries of `rows` are listed in the index without their data.
     """
 
-    def add(some: list[int], found: dict[int, bytes]) -> None:
-        for slot in some:
-            if slots >> slot & 1 and (slot not in found or slot not in rows):
+    def add(group: list[int], chunks: dict[int, bytes]) -> None:
+        for slot in group:
+            if slots >> slot & 1 and (slot not in chunks or slot not in rows):
                 raise Damaged(f"pack {draft.id.hex()} lacks chunks")
             while draft.slots < slot:
                 draft.add(ZEROS, 0, b"")
-            draft.add(*rows[slot], compress(found[slot]) if slot in found else b"")
+            draft.add(*rows[slot], compress(chunks[slot]) if slot in chunks else b"")
         draft.flush()
 
-    for some in in_groups(sorted({*rows, *layout.each(slots)}), _SLOTS_AT_ONCE):
-        found = await pack_store.chunks(draft.id, (slot for slot in some if slots >> slot & 1 and slot not in brought))
-        await on_disk(add, some, {**found, **brought})
+    for group in in_groups(sorted({*rows, *layout.each(slots)}), _SLOTS_AT_ONCE):
+        chunks = await pack_store.chunks(
+            draft.id, (slot for slot in group if slots >> slot & 1 and slot not in recovered)
+        )
+        await on_disk(add, group, {**chunks, **recovered})
 
 
 async def _write(store: KeptStore, draft: Draft, generation: int) -> int:

@@ -84,10 +84,10 @@ def parents_of(read: Txn, zone: str, store: str, image: Mapping[str, Any]) -> li
         Images with lost data are included but not counted, because they may have no chunks left.
         """
         chosen = []
-        for found in islice(series.around(read, in_series, image["created_at"]), _SEARCHED_MAX):
-            if may_build_on(read, zone, store, owner, *found):
-                chosen.append(found)
-                if not _is_lost(read, owner, *found):
+        for candidate in islice(series.around(read, in_series, image["created_at"]), _SEARCHED_MAX):
+            if may_build_on(read, zone, store, owner, *candidate):
+                chosen.append(candidate)
+                if not _is_lost(read, owner, *candidate):
                     count -= 1
                 if not count:
                     break
@@ -126,10 +126,10 @@ def relatives_of(
         return
     before = None
     for _ in range(_RELATIVES_MAX // _RELATIVES_AT_ONCE):
-        if not (found := series.latest(rows(), series.name(store, owner, None), before, _RELATIVES_AT_ONCE)):
+        if not (entries := series.latest(rows(), series.name(store, owner, None), before, _RELATIVES_AT_ONCE)):
             return
-        before = found[-1][0]
-        yield found
+        before = entries[-1][0]
+        yield entries
 
 
 def latest_build(
@@ -159,14 +159,16 @@ def may_build_on(read: Txn, zone: str, store: str, project: str | None, uuid: st
 
 def _is_lost(read: Txn, project: str | None, uuid: str, key: str) -> bool:
     image = _usable(read, uuid, project)
-    return image is not None and any((at["key"], at["status"]) == (key, "pending") for at in image["locations"])
+    return image is not None and any(
+        (location["key"], location["status"]) == (key, "pending") for location in image["locations"]
+    )
 
 
 def _stored(read: Txn, zone: str, store: str, project: str | None, uuid: str) -> list[str]:
     if (other := _usable(read, uuid, project)) is None:
         return []
-    here = (at for at in other["locations"] if at["zone"] == zone and is_key(at["key"]))
-    owned = (at["key"] for at in here if owners.owns(read, other, at))
+    here = (location for location in other["locations"] if location["zone"] == zone and is_key(location["key"]))
+    owned = (location["key"] for location in here if owners.owns(read, other, location))
     return [key for key in owned if manifests.is_written(read, store, key)]
 
 

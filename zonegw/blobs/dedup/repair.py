@@ -58,22 +58,22 @@ class Repair:
         """Run one round of repair for the packs and manifests that are marked corrupt. Raises GatewayError and
         OSError.
         """
-        await self._examine([bytes.fromhex(one) async for one in self._store.marked(DAMAGED)])
-        families = {family for one in self._damage for family in self._families(one)}
+        await self._examine([bytes.fromhex(container) async for container in self._store.marked(DAMAGED)])
+        families = {family for container in self._damage for family in self._families(container)}
         keys = {key for family in families for key in manifests.members(self._database.read(), family)}
-        keys |= {one.hex() for one in self._damage if not layout.is_pack(one)}
+        keys |= {container.hex() for container in self._damage if not layout.is_pack(container)}
         if self._damage:
             keys |= {key async for key in self._store.marked(UNINDEXED)}
-        keys |= set(filter(self._is_withheld, owners.damaged(self._database.read())))
+        keys |= set(filter(self._is_marked_unreadable, owners.damaged(self._database.read())))
         self._lacks = {key: self._lacks[key] for key in keys & self._lacks.keys()}
         async for read in self._store.manifests(sorted(keys - self._lacks.keys())):
             lacks = {pack: read.used[pack] & ~self._damage[pack].readable for pack in read.used.keys() & self._damage}
-            self._lacks[read.key] = {bytes.fromhex(read.key): -1} if read.is_damaged else _some(lacks)
+            self._lacks[read.key] = {bytes.fromhex(read.key): -1} if read.is_damaged else _without_empty(lacks)
         for key, lacks in self._lacks.items():
-            self._judge(key, next(iter(lacks), None))
+            self._update_corruption_mark(key, next(iter(lacks), None))
         await self._hand_over()
         for family in sorted(families):
-            await self._heal(family)
+            await self._recover_chunks(family)
 
     def has_news(self) -> bool:
         """Return whether reported corruption is waiting to be examined, or examined again."""
@@ -87,16 +87,18 @@ class Repair:
         is_stale = self.is_stale
         self.is_stale = False
         before = self._damage
-        valid = {one: before[one] for one in suspects if one in before and before[one].valid_until > now}
+        valid = {
+            suspect: before[suspect] for suspect in suspects if suspect in before and before[suspect].valid_until > now
+        }
         self._damage = {} if is_stale else valid
         if len(self._damage) < max(len(suspects), len(before)):
             self._lacks.clear()
             self._lost.clear()
             self._searched.clear()
-        for some in in_groups(one for one in suspects if one not in self._damage):
-            self._damage |= zip(some, await together(map(self._examined, some)), strict=True)
+        for group in in_groups(suspect for suspect in suspects if suspect not in self._damage):
+            self._damage |= zip(group, await together(map(self._examine_container, group)), strict=True)
 
-    async def _examined(self, container: bytes) -> _Damage:
+    async def _examine_container(self, container: bytes) -> _Damage:
         pack_store = self._store.pack_store
         try:
             count, is_sound = await packs.mend(pack_store, container)
@@ -106,7 +108,7 @@ class Repair:
         readable = await packs.readable_of(pack_store, container) if layout.is_pack(container) else 0
         return _Damage(is_sound, readable, time.monotonic() + self._database.limits.lost_data_check_s)
 
-    def _is_withheld(self, key: str) -> bool:
+    def _is_marked_unreadable(self, key: str) -> bool:
         """Return whether the manifest is marked corrupt because chunks are unreadable.
 
         Data with a wrong sha512 don't count: they lack no chunk, so this class must not clear their mark.
@@ -114,7 +116,7 @@ class Repair:
         rows = self._database.read()
         return manifests.is_written(rows, self._name, key) and owners.is_unreadable(rows, key)
 
-    def _judge(self, key: str, cause: bytes | None) -> None:
+    def _update_corruption_mark(self, key: str, cause: bytes | None) -> None:
         """Mark an image's data as corrupt if it lacks chunks of the object `cause`, so that they are fetched again.
 
         If `cause` is None, clear such a mark.
@@ -129,7 +131,7 @@ class Repair:
             self.withheld += 1
             what = layout.described(cause)
             logger.error("image %s is withheld in store %s: %s is damaged or missing", image, self._name, what)
-        elif cause is None and self._is_withheld(key):
+        elif cause is None and self._is_marked_unreadable(key):
             with self._database.transaction() as txn:
                 owners.note_checked(txn, key, owners.measured(txn, key) or "", is_damaged=False)
             self.released += 1
@@ -155,7 +157,7 @@ class Repair:
                     manifests.count(txn, self._name, chores=1)
             await self._database.pause()
 
-    async def _heal(self, family: str) -> None:
+    async def _recover_chunks(self, family: str) -> None:
         """Recover the lost chunks of a server's backups from its latest backup.
 
         A new backup never refers to lost chunks, so it stores them again if the server still has these data.
@@ -174,18 +176,20 @@ class Repair:
                 entries = await packs.entries_of(pack_store, pack)
                 for slot in entries.keys() & layout.each(slots):
                     wanted[entries[slot].digest].append((pack, slot))
-        found = await self._find(latest, wanted) if wanted else {}
+        replacements = await self._find_replacements(latest, wanted) if wanted else {}
         lacked: dict[bytes, Slots] = {}
-        if found:
+        if replacements:
             for lacks in self._lacks.values():
                 layout.unite(lacked, lacks)
-        for pack, sources in found.items():
-            brought = {}
+        for pack, sources in replacements.items():
+            recovered = {}
             for slot, source in sources.items():
                 for data in (await pack_store.chunks(*source)).values():
-                    brought[slot] = data
+                    recovered[slot] = data
             try:
-                change = await packs.heal(self._store, pack, self._damage[pack].readable, brought, lacked.get(pack, 0))
+                change = await packs.heal(
+                    self._store, pack, self._damage[pack].readable, recovered, lacked.get(pack, 0)
+                )
             except Damaged:
                 change = 0
             with self._database.transaction() as txn:
@@ -194,7 +198,7 @@ class Repair:
                 self.is_stale = await packs.readable_of(pack_store, pack) != self._damage[pack].readable
         self._searched.add(latest)
 
-    async def _find(
+    async def _find_replacements(
         self, key: str, wanted: dict[bytes, list[tuple[bytes, int]]]
     ) -> dict[bytes, dict[int, tuple[bytes, list[int]]]]:
         """Search the manifest `key` for replacements of lost chunks. `wanted` maps each digest to its lost (pack,
@@ -202,18 +206,18 @@ class Repair:
 
         Return, by lost pack and slot, the pack and slot that have a chunk with the same digest.
         """
-        found: dict[bytes, dict[int, tuple[bytes, list[int]]]] = defaultdict(dict)
+        replacements: dict[bytes, dict[int, tuple[bytes, list[int]]]] = defaultdict(dict)
         used = (await self._store.manifest(key)).used
-        for some in in_groups(used):
-            for source, index in zip(some, await together(map(self._store.pack_store.index, some)), strict=True):
+        for group in in_groups(used):
+            for source, index in zip(group, await together(map(self._store.pack_store.index, group)), strict=True):
                 digests = () if index is None else Span.of(source, 0, index.rows).digests
                 for digest in wanted.keys() & digests:
-                    at = digests.index(digest)
-                    if (used[source] >> at) & 1:
+                    source_slot = digests.index(digest)
+                    if (used[source] >> source_slot) & 1:
                         for pack, slot in wanted[digest]:
-                            found[pack][slot] = source, [at]
-        return found
+                            replacements[pack][slot] = source, [source_slot]
+        return replacements
 
 
-def _some(slots: dict[bytes, Slots]) -> dict[bytes, Slots]:
-    return {pack: some for pack, some in slots.items() if some}
+def _without_empty(slots: dict[bytes, Slots]) -> dict[bytes, Slots]:
+    return {pack: pack_slots for pack, pack_slots in slots.items() if pack_slots}

@@ -95,4 +95,4 @@ def of_name(name: str) -> bytes:
 
 
 def split(samples: bytes) -> list[bytes]:
-    return [samples[at : at + SAMPLE_BYTES] for at in range(0, len(samples), SAMPLE_BYTES)]
+    return [samples[start : start + SAMPLE_BYTES] for start in range(0, len(samples), SAMPLE_BYTES)]

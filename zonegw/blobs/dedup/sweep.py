@@ -45,14 +45,14 @@ class Sweep:
         self.is_waiting = False
         # The manifests that can't be read, by key, each with what to do about it.
         self.unreadable: dict[str, str] = {}
-        self._no_room: str | None = None
+        self._space_problem: str | None = None
         # Revocable deletes from before this term, as image UUIDs by key: the database may have been rolled back.
         self._undecided: dict[str, str] = {}
 
     @property
     def problem(self) -> str | None:
         """The reason why garbage collection can't free space, or None."""
-        return next(iter(self.unreadable.values()), self._no_room)
+        return next(iter(self.unreadable.values()), self._space_problem)
 
     async def catch_up(self) -> None:
         """Scan the manifest rows for pending work: deleted and unindexed manifests. Call this before the other methods.
@@ -178,7 +178,7 @@ class Sweep:
         if read.description is None or not self._store.has_written(read.description):
             return
         key = read.key
-        found = read.description
+        description = read.description
         family = family_of(read.description)
         rows = self._database.read()
         row = manifests.get(rows, key)
@@ -187,10 +187,10 @@ class Sweep:
             return
         with self._database.transaction() as txn:
             is_writing = row is not None and manifests.is_writing(txn, key, row)
-            if row is None and not found.sha512:  # a checkpoint that no copy will look for
+            if row is None and not description.sha512:  # a checkpoint that no copy will look for
                 manifests.delete(txn, self._name, key)
             elif not is_writing:
-                manifests.written(txn, self._name, key, found.size, None, entries_of(found))
+                manifests.written(txn, self._name, key, description.size, None, entries_of(description))
             manifests.index(txn, key, family, uploads)
             if is_writing:  # only according to an older database, perhaps
                 UNINDEXED.add(txn, self._name, bytes.fromhex(key))
@@ -210,7 +210,10 @@ class Sweep:
             image = Catalogue().get(rows, uuid)
             if image is None:
                 advice = f"restore it, or wait until the deleted image {uuid} has left the trash"
-            elif any(at["zone"] != self._store.zone and at["status"] == "active" for at in image["locations"]):
+            elif any(
+                location["zone"] != self._store.zone and location["status"] == "active"
+                for location in image["locations"]
+            ):
                 advice = f"image {uuid} will be copied again from another zone"
             else:
                 advice = f"restore it, or delete image {uuid}"
@@ -259,7 +262,7 @@ class Sweep:
 
         The database must have a row for each manifest in the store (`FullPass.is_needed`).
         """
-        self._no_room = None
+        self._space_problem = None
         after = b""
         if await self._index():
             while due := list(islice(DUE.of(self._database.read(), self._name, after), _PACKS_AT_ONCE)):
@@ -275,18 +278,18 @@ class Sweep:
         """
         readers: dict[bytes, frozenset[str]] = {}
         for upload, group in groupby(due, layout.upload_of):
-            some = list(group)
+            upload_packs = list(group)
             rows = self._database.read()
-            is_damaged = any(DAMAGED.has(rows, self._name, pack) for pack in some)
+            is_damaged = any(DAMAGED.has(rows, self._name, pack) for pack in upload_packs)
             families = list(islice(users.families(rows, upload), None if is_damaged else _FAMILIES_MAX + 1))
             row = manifests.get(rows, upload.hex())
             if row and not (is_damaged and row.size and row.is_indexed):
-                await self._store.mark(some, remove=DUE)  # an upload uses all its chunks
+                await self._store.mark(upload_packs, remove=DUE)  # an upload uses all its chunks
             elif len(families) > _FAMILIES_MAX and not is_damaged:
-                await self._store.mark(some, add=DEFERRED, remove=DUE)
+                await self._store.mark(upload_packs, add=DEFERRED, remove=DUE)
             else:
-                keys = frozenset(key for one in families for key in manifests.members(rows, one))
-                readers |= dict.fromkeys(some, keys)
+                keys = frozenset(key for family in families for key in manifests.members(rows, family))
+                readers |= dict.fromkeys(upload_packs, keys)
         live = dict.fromkeys(readers, 0)
         async for read in self._store.manifests(sorted(set[str]().union(*set(readers.values())))):
             layout.unite(live, {pack: slots for pack, slots in read.used.items() if pack in live})
@@ -308,16 +311,16 @@ class Sweep:
     async def tend(self, counted: Iterable[packs.Counted]) -> int:
         """Delete or rewrite these packs where that is worthwhile. Return the change of the store's size in bytes."""
         total = 0
-        for some in in_groups(sorted(counted, key=lambda pack: bool(pack.live))):  # delete first, to free space
-            are_damaged = [DAMAGED.has(self._database.read(), self._name, pack.id) for pack in some]
-            tending = map(self._database.writer, repeat(partial(packs.tend, self._store)), some, are_damaged)
+        for group in in_groups(sorted(counted, key=lambda pack: bool(pack.live))):  # delete first, to free space
+            are_damaged = [DAMAGED.has(self._database.read(), self._name, pack.id) for pack in group]
+            tending = map(self._database.writer, repeat(partial(packs.tend, self._store)), group, are_damaged)
             results = await asyncio.gather(*tending, return_exceptions=True)
             with self._database.transaction() as txn:
-                for pack, is_damaged, result in zip(some, are_damaged, results, strict=True):
+                for pack, is_damaged, result in zip(group, are_damaged, results, strict=True):
                     if isinstance(result, BaseException) and not isinstance(result, Damaged | StorageFull):
                         raise result
                     if isinstance(result, StorageFull):
-                        self._no_room = f"there is no room for repacking: {result}"
+                        self._space_problem = f"there is no room for repacking: {result}"
                         DUE.add(txn, self._name, pack.id)
                         continue
                     DUE.remove(txn, self._name, pack.id)

@@ -75,16 +75,16 @@ class Upkeep:
 
     @property
     def problem(self) -> str | None:
-        found = (f"store {name} can't free all dead chunks: {text}" for name, text in self._problems.items() if text)
-        return next(found, None)
+        problems = (f"store {name} can't free all dead chunks: {text}" for name, text in self._problems.items() if text)
+        return next(problems, None)
 
     def document(self) -> dict[str, int]:
         usage = manifests.usage(self._database.committed())
         due = [name for name in self._own.pack_stores if name in usage and self._done.get(name) != usage[name].chores]
         return {
-            "dedup_images": sum(one.images for one in usage.values()),
-            "dedup_uploaded_bytes": sum(one.uploaded_bytes for one in usage.values()),
-            "dedup_stored_bytes": sum(one.stored_bytes for one in usage.values()),
+            "dedup_images": sum(totals.images for totals in usage.values()),
+            "dedup_uploaded_bytes": sum(totals.uploaded_bytes for totals in usage.values()),
+            "dedup_stored_bytes": sum(totals.stored_bytes for totals in usage.values()),
             "dedup_sweeps_due": len(self._examining.union(due)) if self._database.is_writable else 0,
         }
 
@@ -103,16 +103,18 @@ class Upkeep:
     async def _report(self) -> None:
         for name, pack_store in self._own.pack_stores.items():
             rows = self._database.committed()
-            pack_store.suspects -= {one for one in pack_store.suspects if manifests.DAMAGED.has(rows, name, one)}
+            pack_store.suspects -= {
+                suspect for suspect in pack_store.suspects if manifests.DAMAGED.has(rows, name, suspect)
+            }
             if self._is_contested(name):
                 pack_store.is_accounted = False
-            if found := sorted(pack_store.suspects):
+            if suspects := sorted(pack_store.suspects):
                 with suppress(GatewayError):
-                    await self._ask(NoteSuspects(name, found))
+                    await self._ask(NoteSuspects(name, suspects))
                     logger.warning(
-                        "%d objects of store %s are unreadable, such as %s", len(found), name, found[0].hex()
+                        "%d objects of store %s are unreadable, such as %s", len(suspects), name, suspects[0].hex()
                     )
-                    pack_store.suspects.difference_update(found)
+                    pack_store.suspects.difference_update(suspects)
 
     async def _follow(self, name: str) -> None:
         """At a follower, poll the leader until it confirms that the database knows all objects of the store.
@@ -140,17 +142,17 @@ class Upkeep:
             group.create_task(writer(self._sample, store))
 
     async def _until_used(self, name: str) -> None:
-        look_at = time.monotonic() + _DISCOVER_S
+        list_at = time.monotonic() + _DISCOVER_S
         while not self._own.may_have_manifests(name):
             await asyncio.sleep(LOOK_S)
-            if time.monotonic() > look_at:
-                look_at += _DISCOVER_S
+            if time.monotonic() > list_at:
+                list_at += _DISCOVER_S
                 with suppress(GatewayError, OSError):
                     async with aclosing(self._own.pack_stores[name].places()[0].names()) as objects:
-                        async for found, _, _ in objects:
-                            if is_container(found):
+                        async for object_name, _, _ in objects:
+                            if is_container(object_name):
                                 return
-                    look_at = float("inf")
+                    list_at = float("inf")
 
     async def _repair(self, store: KeptStore, repair: Repair) -> None:
         """Run rounds of repair for the store, with pauses between them, until cancelled.

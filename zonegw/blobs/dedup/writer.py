@@ -315,14 +315,14 @@ class _Writer:
 
     async def _send_full(self) -> None:
         while len(self._packs) > 1:
-            await self._stored()
+            await self._wait_for_pack_write()
             self._storing = asyncio.create_task(self._store_pack(self._packs.popleft()))
             await asyncio.sleep(0)  # a task that has begun closes its pack also when it is cancelled
         if self._options.note_checkpoint and self._stored_bytes - self._checkpoint_bytes >= CHECKPOINT_BYTES:
             await self._options.note_checkpoint(await self._checkpoint(), self._sampler.uploads())
 
     async def _send_all(self) -> None:
-        await self._stored()
+        await self._wait_for_pack_write()
         if self._packs[0].slots:
             self._begin_pack()
             await self._store_pack(self._packs.popleft())
@@ -332,7 +332,7 @@ class _Writer:
             size = await pack.store(self._pack_store, self._description.for_pack(pack.id))
         self._stored_bytes += size
 
-    async def _stored(self) -> None:
+    async def _wait_for_pack_write(self) -> None:
         if self._storing is not None:
             await self._storing
 

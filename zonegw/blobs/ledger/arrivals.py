@@ -129,11 +129,11 @@ class Arrivals:
         """
         if (row := self._held(txn, ticket)) is not None:
             self._remove(txn, ticket.key)
-            self._list(txn, ticket.key, self._target(row))
+            self._list_as_garbage(txn, ticket.key, self._target(row))
             if "from" not in row:
                 self._garbage.note_new(ticket.key)
         elif written_to is not None and not self._is_used(txn, ticket.key):
-            self._list(txn, ticket.key, written_to)
+            self._list_as_garbage(txn, ticket.key, written_to)
             self._garbage.note_new(ticket.key)
 
     def expire(self, txn: Txn, key: str) -> None:
@@ -147,7 +147,7 @@ class Arrivals:
         if "from" in row:
             deposits.hold(txn, key, row, 0)
         elif owners.owner(txn, key) is None:
-            self._list(txn, key, self._target(row))
+            self._list_as_garbage(txn, key, self._target(row))
             if txn.get("garbage", key.encode()) is not None:
                 ground = "the transfer was interrupted, and the registry has no such copy" if "is_copy" in row else None
                 self._garbage.explain(txn, key, ground, row["uuid"], row.get("epoch"))
@@ -202,7 +202,7 @@ class Arrivals:
     def _target(self, row: UploadRow) -> Target:
         return row.get("zone", self._zone), row.get("store")
 
-    def _list(self, txn: Txn, key: str, target: Target) -> None:
+    def _list_as_garbage(self, txn: Txn, key: str, target: Target) -> None:
         zone, store = target
         if keys.is_adopted(key):  # an object whose adoption failed never became this zone's
             return

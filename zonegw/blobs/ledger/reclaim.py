@@ -47,11 +47,11 @@ class Reclaim:
                 prefetched.put(
                     txn, uuid, {"location": location, "registered": location, "created_at": image["created_at"]}
                 )
-                self._here(txn, image, location)
+                self._claim_local_data(txn, image, location)
             elif "placed_by" in location:
-                self._deposited(txn, image, location)
+                self._claim_remote_upload(txn, image, location)
             elif not self._garbage.has_caught_up() or self._is_newly_adopted(txn, location["key"]):
-                self._here(txn, image, location)
+                self._claim_local_data(txn, image, location)
             self.note_named(txn, [location["key"]])
 
     @staticmethod
@@ -63,7 +63,7 @@ class Reclaim:
         return is_adopted(key) and owners.owner(txn, key) is None
 
     @staticmethod
-    def _deposited(txn: Txn, image: Image, location: Location) -> None:
+    def _claim_remote_upload(txn: Txn, image: Image, location: Location) -> None:
         """Record `image` as the owner of another zone's upload, if the location is from that zone and matches the
         data.
         """
@@ -73,7 +73,7 @@ class Reclaim:
             txn.delete("deposits", key)
             owners.claim(txn, image["uuid"], location)
 
-    def _here(self, txn: Txn, image: Image, location: Location) -> None:
+    def _claim_local_data(self, txn: Txn, image: Image, location: Location) -> None:
         if owners.had_before(txn, image["uuid"], location["key"]):
             return  # the registry was restored, and has an image again that was deleted and undeleted since
         owners.claim(txn, image["uuid"], location)

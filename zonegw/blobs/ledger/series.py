@@ -33,14 +33,14 @@ def entry(series: str, created_us: int, uuid: str, key: str) -> str:
 
 
 def add(txn: Txn, entries: list[str]) -> None:
-    for one in entries:
-        txn.put_row("meta", _ENTRIES + one.encode(), True)
+    for entry in entries:
+        txn.put_row("meta", _ENTRIES + entry.encode(), True)
 
 
 def put_samples(txn: Txn, series: str, entries: list[str], samples: bytes) -> None:
-    for one in entries:
-        if one.startswith(series):
-            txn.put_row("meta", _ENTRIES + one.encode(), samples)
+    for entry in entries:
+        if entry.startswith(series):
+            txn.put_row("meta", _ENTRIES + entry.encode(), samples)
 
 
 def latest(txn: Txn, series: str, before: str | None, count: int) -> list[tuple[str, bytes]]:
@@ -62,15 +62,15 @@ def _samples_in(data: bytes) -> bytes:
     return b""
 
 
-def image_of(one: str) -> tuple[str, str]:
+def image_of(entry: str) -> tuple[str, str]:
     """Return the image UUID and the data key that an index entry contains."""
-    *_rest, uuid, key = one.split(".")
+    *_rest, uuid, key = entry.split(".")
     return uuid, key
 
 
 def remove(txn: Txn, entries: list[str]) -> None:
-    for one in entries:
-        txn.delete("meta", _ENTRIES + one.encode())
+    for entry in entries:
+        txn.delete("meta", _ENTRIES + entry.encode())
 
 
 def around(txn: Txn, series: str, created_us: int) -> Iterator[tuple[str, str]]:
@@ -78,5 +78,5 @@ def around(txn: Txn, series: str, created_us: int) -> Iterator[tuple[str, str]]:
     first = _ENTRIES + series.encode()
     middle = _ENTRIES + entry(series, created_us + 1, "", "").encode()
     for start, end, reverse in ((first, middle, True), (middle, first + b"\xff", False)):
-        for found, _ in txn.scan("meta", start, end, reverse=reverse):
-            yield image_of(found.decode())
+        for row_key, _ in txn.scan("meta", start, end, reverse=reverse):
+            yield image_of(row_key.decode())

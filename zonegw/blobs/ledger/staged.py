@@ -49,7 +49,7 @@ class StagedData:
         self._staged.pop(uuid, None)
         if row is not None:
             self._staged[uuid] = row
-        self._show(uuid, row)
+        self._set_committed_size(uuid, row)
 
     def size(self, uuid: str) -> int | None:
         """Return the size of the image's staged data in bytes, or None. Uncommitted changes are included."""
@@ -64,7 +64,7 @@ class StagedData:
         """Return the sizes of all staged data by image UUID, as of the last commit, which is what clients see."""
         return dict(self._committed_sizes)
 
-    def _show(self, uuid: str, row: StagedRow | None) -> None:
+    def _set_committed_size(self, uuid: str, row: StagedRow | None) -> None:
         if row is None:
             self._committed_sizes.pop(uuid, None)
         else:
@@ -78,7 +78,7 @@ class StagedData:
         row: StagedRow = {**placed, "since_us": now_us}
         txn.put_row("staged", UUID(uuid).bytes, row)
         self._staged[uuid] = row
-        txn.after_commit(partial(self._show, uuid, row))
+        txn.after_commit(partial(self._set_committed_size, uuid, row))
 
     def move(self, txn: Txn, uuid: str, heir: str) -> None:
         """Transfer the staged data of the image `uuid`, if it has any, to the image `heir`."""
@@ -87,13 +87,13 @@ class StagedData:
             txn.put_row("staged", UUID(heir).bytes, row)
             self.take(txn, uuid)
             self._staged[heir] = row
-            txn.after_commit(partial(self._show, heir, row))
+            txn.after_commit(partial(self._set_committed_size, heir, row))
 
     def take(self, txn: Txn, uuid: str) -> None:
         """Delete the record of the image's staged data, but keep the data, as when the image becomes their owner."""
         txn.delete("staged", UUID(uuid).bytes)
         self._staged.pop(uuid, None)
-        txn.after_commit(partial(self._show, uuid, None))
+        txn.after_commit(partial(self._set_committed_size, uuid, None))
 
     def discard(self, txn: Txn, uuid: str) -> None:
         """List the image's staged data, if it has any, as garbage."""

@@ -80,16 +80,16 @@ class Trash:
         _add(txn, trashed)
         return True
 
-    def set_standing(self, txn: Txn, trashed: TrashRow, standing: Standing, found: Image) -> TrashRow:
+    def set_standing(self, txn: Txn, trashed: TrashRow, standing: Standing, examined: Image) -> TrashRow:
         """Store a trashed image's new retention status, suspend or resume its retention period, and return the new row.
 
-        `found` supplies the image's current number and locations.
+        `examined` supplies the image's current number and locations.
         """
         left_ms = round(self.left_s(trashed) * 1000)
-        new = trashed | {"standing": standing, "locations": found["locations"]}
-        new["image"] = trashed["image"] | {"number": found["number"]}
+        new = trashed | {"standing": standing, "locations": examined["locations"]}
+        new["image"] = trashed["image"] | {"number": examined["number"]}
         if standing in ("last", "unrecorded"):
-            left_ms = max(left_ms, replicas.keep_s(found, self._zone) * 1000)
+            left_ms = max(left_ms, replicas.keep_s(examined, self._zone) * 1000)
         if reasons(Evidence(standing)):
             new["due_ms"] = _NEVER_MS
             new["delay_ms"] = left_ms
@@ -190,7 +190,7 @@ def is_last(trashed: TrashRow) -> bool:
 def note_found(txn: Txn, uuid: str, *, is_there: bool) -> None:
     """Record whether a trashed image's data were found in the store, so that a restore skips a copy without data."""
     if (trashed := txn.row("graves", UUID(uuid).bytes)) is not None:
-        locations = [at | {"status": "active" if is_there else "pending"} for at in trashed["locations"]]
+        locations = [location | {"status": "active" if is_there else "pending"} for location in trashed["locations"]]
         txn.put_row("graves", UUID(uuid).bytes, trashed | {"locations": locations})
 
 

@@ -16,7 +16,7 @@ from zonegw.database.store import Txn
 from zonegw.records import Image, Location, OverlayRow, TrashRow, UnseenRow
 
 WITH_DATA = ("active", "deactivated")
-_OF_DATA = (
+_DATA_FIELDS = (
     "status",
     "size",
     "virtual_size",
@@ -74,7 +74,9 @@ class Unregistered:
         """
         is_being_sent = self._catalogue.pending_create(txn, image["uuid"]) is not None
         # The registry refuses the data of an undeleted image while it has the deleted one again.
-        is_undeleted = any(is_valid(at["key"]) and owners.had_another(txn, at["key"]) for at in image["locations"])
+        is_undeleted = any(
+            is_valid(location["key"]) and owners.had_another(txn, location["key"]) for location in image["locations"]
+        )
         if is_being_sent and not is_undeleted:
             return False
         return self.add(txn, _with_pending(txn, image), None)
@@ -106,7 +108,7 @@ class Unregistered:
         if replicas.is_protected(image, self._zone):
             records.append(_with_pending(txn, image))
         record = self._joined(txn, records)
-        return image if record is None else self._with(image, record, record["locations"])
+        return image if record is None else self._with_local_data(image, record, record["locations"])
 
     def remove(self, txn: Txn, row: UnseenRow) -> None:
         """Delete the image's `unseen` row, and reset its catalogue entry to the registry's version.
@@ -129,15 +131,25 @@ class Unregistered:
 
         Versions from an unfinished import of this zone are skipped, because the import is repeated instead.
         """
-        records = [one for one in records if one["status"] in WITH_DATA and self._zone not in one.get("imported", ())]
+        records = [
+            version
+            for version in records
+            if version["status"] in WITH_DATA and self._zone not in version.get("imported", ())
+        ]
         own: dict[str, Location] = {}
         for record in records:
             if not _is_same(records[0], record):
                 continue
-            for at in record["locations"]:
-                is_here = at["zone"] == self._zone and at["status"] != "deleted" and is_valid(at["key"])
-                if is_here and owners.owns(txn, record, at) and txn.get("garbage", at["key"].encode()) is None:
-                    own.setdefault(at["key"], at)
+            for location in record["locations"]:
+                is_here = (
+                    location["zone"] == self._zone and location["status"] != "deleted" and is_valid(location["key"])
+                )
+                if (
+                    is_here
+                    and owners.owns(txn, record, location)
+                    and txn.get("garbage", location["key"].encode()) is None
+                ):
+                    own.setdefault(location["key"], location)
         if not own:
             return None
         joined = records[0] | {"locations": [*own.values()]}
@@ -145,28 +157,30 @@ class Unregistered:
         return joined
 
     def _lacks(self, image: Image, record: Image) -> bool:
-        return not _is_same(record, image) or self._with(image, record, record["locations"]) != image
+        return not _is_same(record, image) or self._with_local_data(image, record, record["locations"]) != image
 
     def _merged(self, record: Image, registered: Image | None) -> Image | None:
-        found = [at for at in record["locations"] if at["status"] == "active"]
-        if not found or (registered is not None and not _is_same(record, registered)):
+        active = [location for location in record["locations"] if location["status"] == "active"]
+        if not active or (registered is not None and not _is_same(record, registered)):
             return registered
         if registered is not None:
-            return self._with(registered, record, found)
+            return self._with_local_data(registered, record, active)
         # Every version of the registry is newer than this one.
-        image: Image = record | {"version": 0, "revision": 0, "locations": found, "unregistered": True}
+        image: Image = record | {"version": 0, "revision": 0, "locations": active, "unregistered": True}
         return image if self._catalogue.shows(image) else None
 
-    def _with(self, image: Image, record: Image, own: list[Location]) -> Image:
+    def _with_local_data(self, image: Image, record: Image, own: list[Location]) -> Image:
         """Return `image` with the `own` locations added, and with the data attributes and this zone's replication
         settings from `record` where `image` lacks them.
         """
         zone = self._zone
-        named = {at["key"] for at in image["locations"]}
-        image = image | {"locations": [*image["locations"], *(at for at in own if at["key"] not in named)]}
+        named = {location["key"] for location in image["locations"]}
+        image = image | {
+            "locations": [*image["locations"], *(location for location in own if location["key"] not in named)]
+        }
         if image["status"] not in WITH_DATA:
             fields = cast("dict[str, Any]", record)
-            data_fields = {name: fields[name] for name in (*_OF_DATA, "backup_of") if name in fields}
+            data_fields = {name: fields[name] for name in (*_DATA_FIELDS, "backup_of") if name in fields}
             image = cast("Image", {**image, **data_fields})
         is_protected = zone in replicas.of(image) and replicas.keep_s(image, zone) >= replicas.keep_s(record, zone)
         if zone in replicas.of(record) and not is_protected:

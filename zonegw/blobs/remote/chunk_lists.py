@@ -44,7 +44,7 @@ async def listed(data: Data, start: int, chunk_bytes: int) -> AsyncGenerator[byt
 async def _entries(data: Data, start: int, chunk_bytes: int) -> AsyncGenerator[list[Entry]]:
     if (manifest := data.chunked) is not None:
         # The page before may have come from another zone, and have ended within a hole of this manifest.
-        around = [entry async for some in manifest.entries(max(0, start - 1), start + 1) for entry in some]
+        around = [entry async for batch in manifest.entries(max(0, start - 1), start + 1) for entry in batch]
         if not start or len(around) == 2:
             async with aclosing(manifest.entries(start)) as batches:
                 async for entries in batches:

@@ -85,7 +85,7 @@ class OrderFailed(DataUnavailable):
 class _Ready(msgspec.Struct):
     """Another gateway's response to the readiness probe: its zone, stores and capabilities.
 
-    Releases with a single store per zone send no store name, here and in `_Taken`.
+    Releases with a single store per zone send no store name, here and in `_UploadResult`.
     """
 
     zone: str
@@ -95,7 +95,7 @@ class _Ready(msgspec.Struct):
     takes_orders: tuple[str | None, ...] = ()
 
 
-class _Taken(msgspec.Struct):
+class _UploadResult(msgspec.Struct):
     size: int
     md5: str
     sha512: str
@@ -115,7 +115,7 @@ class InterzoneClient:
         places = max(1, limits.interzone_streams_max // 4)
         self._uploads: dict[str, FairQueue] = defaultdict(lambda: FairQueue(places, "uploads to another zone"))
         # Time to connect, plus time to respond.
-        self._answer_max_s = 2 * limits.fetch_idle_max_s
+        self._response_max_s = 2 * limits.fetch_idle_max_s
         # Store names by zone, from its last response.
         self.store_names: dict[str, list[str]] = {}
         self.traffic = Traffic()
@@ -149,11 +149,11 @@ class InterzoneClient:
 
         Raises DataUnavailable; NotThere if the data have no such digests, or the zone runs an earlier release.
         """
-        answer = b""
+        content = b""
         async with aclosing(self._read(zone, f"{CHUNKS_PATH}/{key}")) as pieces:
-            while len(answer) <= ANSWER_BYTES_MAX and (piece := await anext(pieces, None)):
-                answer += piece
-        return _decoded(zone, answer, Summary)
+            while len(content) <= ANSWER_BYTES_MAX and (piece := await anext(pieces, None)):
+                content += piece
+        return _decoded(zone, content, Summary)
 
     async def _read(self, zone: str, path: str, offset: int = 0, body: bytes | None = None) -> AsyncGenerator[bytes]:
         problem = DataUnavailable(f"zone {zone} has registered no endpoint for its data")
@@ -162,7 +162,7 @@ class InterzoneClient:
         for endpoint in endpoints:
             try:
                 # If another gateway can be tried, do not wait long for this one.
-                wait_s = self._answer_max_s if endpoint == endpoints[-1] else limits.store_probe_max_s
+                wait_s = self._response_max_s if endpoint == endpoints[-1] else limits.store_probe_max_s
                 async with self.timeout(zone, wait_s):
                     response = await self._get(endpoint, zone, path, offset, body)
             except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable) as error:
@@ -226,11 +226,11 @@ class InterzoneClient:
             url = f"{endpoint}{ORDERS_PATH}/{key}"
             timeout = aiohttp.ClientTimeout(sock_read=self._idle_max_s(zone))
             try:
-                async with await self._request(zone, "POST", url, headers=headers, timeout=timeout) as got:
-                    answer = await whole_body(got, _ORDER_BYTES_MAX)
-                if got.status != 200:
-                    raise _refusal(zone, got.status, answer)
-                taken = _decoded(zone, answer, _Taken)
+                async with await self._request(zone, "POST", url, headers=headers, timeout=timeout) as response:
+                    content = await whole_body(response, _ORDER_BYTES_MAX)
+                if response.status != 200:
+                    raise _refusal(zone, response.status, content)
+                taken = _decoded(zone, content, _UploadResult)
             except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable) as error:
                 raise OrderFailed(f"zone {zone} did not fetch the data", cause=error) from error
             return Stored(key, taken.size, taken.md5, taken.sha512, taken.store)
@@ -246,29 +246,29 @@ class InterzoneClient:
                 if ready.takes_frames:
                     headers["Content-Type"] = frames.CONTENT_TYPE
                     pieces = frames.packed(pieces, partial(self.traffic.count_sent, zone))
-                found = await self._put(url, zone, headers, pieces)
+                stored = await self._put(url, zone, headers, pieces)
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             if sent.problem is not None:
                 raise sent.problem from None
             raise DataUnavailable(f"zone {zone} did not take the data", cause=error) from error
-        if found != sent.stored(found.store):
+        if stored != sent.stored(stored.store):
             raise DataUnavailable(f"zone {zone} stored other data than were sent: they are discarded")
         if not ready.takes_frames:
-            self.traffic.count_sent(zone, found.size)
-        return found
+            self.traffic.count_sent(zone, stored.size)
+        return stored
 
     async def _put(self, url: str, zone: str, headers: dict[str, str], body: AsyncIterator[bytes]) -> Stored:
         wait = self._limits.interzone_put_wait_max_s
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=self._limits.fetch_idle_max_s, sock_read=wait)
         headers = {"Content-Type": "application/octet-stream"} | headers
-        status, answer = await self._ask(zone, "PUT", url, data=body, headers=headers, timeout=timeout)
+        status, content = await self._request_short(zone, "PUT", url, data=body, headers=headers, timeout=timeout)
         if status == StorageFull.http_status:
-            raise StorageFull(f"zone {zone} has no room for the data", cause=_text(answer))
+            raise StorageFull(f"zone {zone} has no room for the data", cause=_text(content))
         if status == BadRequest.http_status:
-            raise BadRequest(_text(answer))
+            raise BadRequest(_text(content))
         if status != 201:
-            raise _refusal(zone, status, answer)
-        taken = _decoded(zone, answer, _Taken)
+            raise _refusal(zone, status, content)
+        taken = _decoded(zone, content, _UploadResult)
         return Stored(url.rpartition("/")[2], taken.size, taken.md5, taken.sha512, taken.store)
 
     async def _watched(self, sent: "_Sent", watch: asyncio.Timeout) -> AsyncIterator[bytes]:
@@ -288,12 +288,12 @@ class InterzoneClient:
         """
         endpoint, _ = await self._first_ready(zone)
         try:
-            async with self.timeout(zone, self._answer_max_s):
-                status, answer = await self._ask(zone, "DELETE", f"{endpoint}{DATA_PATH}/{key}")
+            async with self.timeout(zone, self._response_max_s):
+                status, content = await self._request_short(zone, "DELETE", f"{endpoint}{DATA_PATH}/{key}")
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             raise DataUnavailable(f"zone {zone} can't be reached", cause=error) from error
         if status not in (204, 403, 404, 409):
-            raise _refusal(zone, status, answer)
+            raise _refusal(zone, status, content)
 
     async def reaches(self, zone: str) -> bool:
         """Return whether a gateway of the zone responds within `store_probe_max_s`, extended for a long round trip."""
@@ -315,15 +315,15 @@ class InterzoneClient:
         raise problem
 
     async def _ready(self, endpoint: str, zone: str) -> tuple[str, _Ready]:
-        async with self.timeout(zone, self._answer_max_s):
-            status, answer = await self._ask(zone, "GET", endpoint + READY_PATH)
-        found = _decoded(zone, answer, _Ready) if status == 200 else None
-        if found is None or found.zone != zone:
+        async with self.timeout(zone, self._response_max_s):
+            status, content = await self._request_short(zone, "GET", endpoint + READY_PATH)
+        ready = _decoded(zone, content, _Ready) if status == 200 else None
+        if ready is None or ready.zone != zone:
             raise DataUnavailable(f"zone {zone} is not ready", cause=endpoint)
-        self.store_names[zone] = list(found.stores[:STORE_NAMES_MAX])
-        return endpoint, found
+        self.store_names[zone] = list(ready.stores[:STORE_NAMES_MAX])
+        return endpoint, ready
 
-    async def _ask(self, zone: str, method: str, url: str, **options: Any) -> tuple[int, bytes]:
+    async def _request_short(self, zone: str, method: str, url: str, **options: Any) -> tuple[int, bytes]:
         """Send a request that has a short response, and return the response's status and body."""
         async with await self._request(zone, method, url, **options) as response:
             return response.status, await whole_body(response, ANSWER_BYTES_MAX)
@@ -400,20 +400,20 @@ class _Connector(Connector):
         return connection
 
 
-def _decoded(zone: str, answer: bytes, form: type[T]) -> T:
+def _decoded(zone: str, content: bytes, form: type[T]) -> T:
     try:
-        return msgspec.json.decode(answer, type=form)
+        return msgspec.json.decode(content, type=form)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         raise DataUnavailable(f"zone {zone} gave an invalid answer", cause=error) from None
 
 
-def _text(answer: bytes) -> str:
+def _text(content: bytes) -> str:
     """Return the start of a response body as one printable line, for error messages."""
-    return "".join(char if char.isprintable() else " " for char in answer.decode(errors="replace")[:_TEXT_CHARS_MAX])
+    return "".join(char if char.isprintable() else " " for char in content.decode(errors="replace")[:_TEXT_CHARS_MAX])
 
 
-def _refusal(zone: str, status: int, answer: bytes) -> DataUnavailable:
-    return DataUnavailable(f"zone {zone} can't do this now", cause=f"it answered {status}: {_text(answer)}")
+def _refusal(zone: str, status: int, content: bytes) -> DataUnavailable:
+    return DataUnavailable(f"zone {zone} can't do this now", cause=f"it answered {status}: {_text(content)}")
 
 
 class _Sent:

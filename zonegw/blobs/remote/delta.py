@@ -37,17 +37,17 @@ class _NoChunks(Exception):
 
 
 async def rest(
-    pull: Pull, chunks: AbstractAsyncContextManager[Known | None], offset: int = 0, patience_s: float | None = None
+    pull: Pull, chunks: AbstractAsyncContextManager[Known | None], offset: int = 0, timeout_s: float | None = None
 ) -> AsyncGenerator[bytes]:
     """Yield the image's data from `offset` on, fetching only what the local index `chunks` lacks.
 
     Everything is fetched if the source can't list its chunks, or if this zone's store fails or takes longer than
-    `patience_s`. Raises DataUnavailable.
+    `timeout_s`. Raises DataUnavailable.
     """
 
     async def here(work: Awaitable[Result]) -> Result:
         try:
-            async with asyncio.timeout(patience_s):
+            async with asyncio.timeout(timeout_s):
                 return await work
         except (GatewayError, OSError) as error:
             raise _NoChunks from error
@@ -93,9 +93,9 @@ def _runs(offset: int, entries: list[Entry], are_known: list[bool]) -> Iterator[
 
 async def _joined(pull: Pull, run: _Run, stored: list[bytes | None]) -> bytes:
     """Join the locally read chunks in `stored` into the run's data, and fetch those that were deleted or corrupt."""
-    found = iter(stored)
+    chunks = iter(stored)
     starts = accumulate((entry.size for entry in run.entries), initial=run.start)
-    parts = [bytes(entry.size) if entry.digest == ZEROS else next(found) for entry in run.entries]
+    parts = [bytes(entry.size) if entry.digest == ZEROS else next(chunks) for entry in run.entries]
     lacking = [span for span, part in zip(pairwise(starts), parts, strict=True) if part is None]
     fetched = BytesIO(b"".join([piece async for piece in pull.fetch(lacking)]))
     return b"".join(part or fetched.read(entry.size) for part, entry in zip(parts, run.entries, strict=True))

@@ -85,22 +85,24 @@ def expected_of(uuid: str, locations: Sequence[Location], image_size: int | None
     problem = "the image has no data in any zone"
     copies = []
     size = sha512 = md5 = None
-    spare = [at["key"] for at in locations if "prefetched" in at and at["status"] == "active"][1:]
+    spare = [location["key"] for location in locations if "prefetched" in location and location["status"] == "active"][
+        1:
+    ]
     left_out = random.sample(spare, max(0, len(spare) - _SPARE_SOURCES_MAX))
-    for at in locations:
-        if at["key"] in left_out:
+    for location in locations:
+        if location["key"] in left_out:
             continue
-        own_size = image_size if at["size"] is None else at["size"]
-        pairs = ((size, own_size), (sha512, at["sha512"]), (md5, at["md5"]))
-        if not is_plain_key(at["key"]):
-            problem = f"the data in zone {at['zone']} have a key that this gateway can't read"
-        elif at["zone"] is None or own_size is None:
-            problem = f"zone or size of the data {at['key']} are not known"
+        own_size = image_size if location["size"] is None else location["size"]
+        pairs = ((size, own_size), (sha512, location["sha512"]), (md5, location["md5"]))
+        if not is_plain_key(location["key"]):
+            problem = f"the data in zone {location['zone']} have a key that this gateway can't read"
+        elif location["zone"] is None or own_size is None:
+            problem = f"zone or size of the data {location['key']} are not known"
         elif all(known is None or own is None or known == own for known, own in pairs):
             size = own_size
-            sha512 = sha512 or at["sha512"]
-            md5 = md5 or at["md5"]
-            copies.append(Copy(at["zone"], at["key"], at.get("status", "active") != "active"))
+            sha512 = sha512 or location["sha512"]
+            md5 = md5 or location["md5"]
+            copies.append(Copy(location["zone"], location["key"], location.get("status", "active") != "active"))
     if size is None:
         raise DataUnavailable(problem)
     return Expected(uuid, size, sha512, md5, tuple(sorted(copies, key=lambda copy: copy.is_lost)))

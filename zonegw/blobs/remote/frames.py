@@ -58,13 +58,13 @@ async def unpacked(
 
     Raises TimeoutError if the sender stalls or is too slow, and DataUnavailable for an invalid frame.
     """
-    async with aclosing(_signs_of_life(read)) as signs:
-        async for piece in incoming(lambda: anext(signs, b""), idle_max_s, bytes_per_s_min):
+    async with aclosing(_raw_and_unpacked(read)) as pieces:
+        async for piece in incoming(lambda: anext(pieces, b""), idle_max_s, bytes_per_s_min):
             if isinstance(piece, Unpacked):
                 yield piece
 
 
-async def _signs_of_life(read: Callable[[], Awaitable[bytes]]) -> AsyncGenerator[bytes]:
+async def _raw_and_unpacked(read: Callable[[], Awaitable[bytes]]) -> AsyncGenerator[bytes]:
     """Yield both the raw bytes as they arrive and the data of each complete frame, so that both count as progress.
 
     Then neither a partial frame nor well-compressed zeros make the sender seem slow.

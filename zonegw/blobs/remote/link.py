@@ -38,8 +38,8 @@ class Link:
     bandwidth: Bandwidth
     limits: Limits
     # Until when slow zones and corrupt copies are tried last; until when new pulls skip unreachable zones.
-    _last: dict[str | Copy, float] = field(default_factory=dict)
-    _silent: dict[str, float] = field(default_factory=dict)
+    _demoted_until: dict[str | Copy, float] = field(default_factory=dict)
+    _unreachable_until: dict[str, float] = field(default_factory=dict)
 
     def in_order(self, sources: Sequence[Copy], *, is_new: bool) -> list[Copy]:
         """Return the sources in the order to try them, with recently slow zones and corrupt copies last.
@@ -47,28 +47,30 @@ class Link:
         A pull that `is_new` skips zones that were just unreachable, and gets ZoneAway if no source is left.
         """
         now = time.monotonic()
-        self._last = {source: until for source, until in self._last.items() if until > now}
-        asked = [at for at in sources if not is_new or self._silent.get(at.zone, 0) <= now]
-        if not asked:
-            zones = " and ".join(sorted({f"zone {at.zone}" for at in sources}))
+        self._demoted_until = {source: until for source, until in self._demoted_until.items() if until > now}
+        usable = [source for source in sources if not is_new or self._unreachable_until.get(source.zone, 0) <= now]
+        if not usable:
+            zones = " and ".join(sorted({f"zone {source.zone}" for source in sources}))
             raise ZoneAway(f"{zones} could not be reached a moment ago")
-        return sorted(asked, key=lambda at: (self._last.get(at, 0), self._last.get(at.zone, 0)))
+        return sorted(
+            usable, key=lambda source: (self._demoted_until.get(source, 0), self._demoted_until.get(source.zone, 0))
+        )
 
     def was_slow(self, zone: str) -> bool:
-        return self._last.get(zone, 0) > time.monotonic()
+        return self._demoted_until.get(zone, 0) > time.monotonic()
 
     def note_slow(self, zone: str) -> None:
-        self._last[zone] = time.monotonic() + _SLOW_S
+        self._demoted_until[zone] = time.monotonic() + _SLOW_S
 
     def note_silent(self, zones: Iterable[str]) -> None:
-        self._silent |= dict.fromkeys(zones, time.monotonic() + self.limits.zone_away_keep_s)
+        self._unreachable_until |= dict.fromkeys(zones, time.monotonic() + self.limits.zone_away_keep_s)
 
     def note_answer(self, zone: str) -> None:
-        self._silent.pop(zone, None)
+        self._unreachable_until.pop(zone, None)
 
     def distrust(self, uuid: str, source: Copy) -> None:
         logger.error("other data came than image %s has, most likely from zone %s", uuid, source.zone)
-        self._last[source] = time.monotonic() + self.limits.fetch_outage_max_s
+        self._demoted_until[source] = time.monotonic() + self.limits.fetch_outage_max_s
 
 
 # All reads of a store share the bounds of one pack store.

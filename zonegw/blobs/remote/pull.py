@@ -58,7 +58,7 @@ class Pull:
         self._rounds = 0
         self._slow: set[Copy] = set()
         self._has_lists = False
-        self._moved_at = time.monotonic() if has_begun else None
+        self._progress_at = time.monotonic() if has_begun else None
         self.received: Counter[Copy] = Counter()
 
     async def read(self, wanted: Sequence[Range]) -> AsyncGenerator[bytes]:
@@ -71,7 +71,7 @@ class Pull:
             start, end = left[0]
             record = await journal.first_from(start) if journal else None
             if record is not None and record[0] <= start:
-                self._moved()  # a transfer that has begun waits for its source
+                self._note_progress()  # a transfer that has begun waits for its source
                 piece = record[1][start - record[0] : end - record[0]]
                 ranges.advance(left, len(piece))
                 yield piece
@@ -91,19 +91,19 @@ class Pull:
         while left:
             source = self._source()
             try:
-                async with aclosing(self._from(source, list(left))) as pieces:
+                async with aclosing(self._read_from(source, list(left))) as pieces:
                     async for piece in pieces:
                         if len(piece) > left_bytes:
                             raise DataUnavailable(f"zone {source.zone} sent more bytes than the image has")
                         left_bytes -= len(piece)
                         for part in _split(piece, left):
                             yield part
-                        self._moved()  # only now: a client's pause is no outage
+                        self._note_progress()  # only now: a client's pause is no outage
                 if left:
                     raise DataUnavailable(f"zone {source.zone} sent fewer bytes than the image has")
             except DataUnavailable as error:
                 if left:
-                    await self._failed(source, error)
+                    await self._handle_failure(source, error)
 
     async def chunks(self, start: int) -> list[Entry]:
         """Return the digests and sizes of the image's next chunks from offset `start`.
@@ -122,13 +122,19 @@ class Pull:
                 if source.zone in link.shared and not isinstance(error, ZoneBusy):
                     return []
                 errors = [error, *self._errors.values()]
-                if len(self._round) == 1 and not self._has_lists and any(isinstance(one, NotThere) for one in errors):
-                    self._round.extendleft(at for at, one in self._errors.items() if isinstance(one, NotThere))
+                if (
+                    len(self._round) == 1
+                    and not self._has_lists
+                    and any(isinstance(failure, NotThere) for failure in errors)
+                ):
+                    self._round.extendleft(
+                        copy for copy, failure in self._errors.items() if isinstance(failure, NotThere)
+                    )
                     return []
-                await self._failed(source, error)
+                await self._handle_failure(source, error)
             else:
                 self._has_lists = True
-                self._moved()
+                self._note_progress()
                 return entries
 
     # One source.
@@ -147,12 +153,12 @@ class Pull:
                 raise
         return bytes(rows)
 
-    async def _from(self, source: Copy, wanted: list[Range]) -> AsyncGenerator[bytes]:
+    async def _read_from(self, source: Copy, wanted: list[Range]) -> AsyncGenerator[bytes]:
         """Yield the wanted ranges from one source, using the first of its access methods that has the data."""
         has_begun = False
-        for way in self._ways(source, wanted):
+        for stream in self._alternative_streams(source, wanted):
             try:
-                async with aclosing(way) as pieces:
+                async with aclosing(stream) as pieces:
                     async for piece in pieces:
                         has_begun = True
                         yield piece
@@ -163,7 +169,7 @@ class Pull:
                     break
         raise problem
 
-    def _ways(self, source: Copy, wanted: list[Range]) -> Iterator[AsyncGenerator[bytes]]:
+    def _alternative_streams(self, source: Copy, wanted: list[Range]) -> Iterator[AsyncGenerator[bytes]]:
         """Yield alternative streams of the wanted ranges: from the zone's shared stores first, then from its gateways.
 
         The last fallback is for gateways of release 0.1.0, which also send the bytes between the ranges.
@@ -203,15 +209,15 @@ class Pull:
 
     def _source(self) -> Copy:
         if not self._round:
-            self._round.extend(self._link.in_order(self._sources, is_new=self._moved_at is None))
+            self._round.extend(self._link.in_order(self._sources, is_new=self._progress_at is None))
         return self._round[0]
 
-    def _moved(self) -> None:
+    def _note_progress(self) -> None:
         self._rounds = 0
-        self._moved_at = time.monotonic()
+        self._progress_at = time.monotonic()
         self._backoff.reset()
 
-    async def _failed(self, source: Copy, error: DataUnavailable) -> None:
+    async def _handle_failure(self, source: Copy, error: DataUnavailable) -> None:
         """Handle a source's failure: move on to the next source, or back off once all have been tried.
 
         If all fail before any data have arrived, raise at once, while a client can still get the error. Later, raise
@@ -228,16 +234,16 @@ class Pull:
         errors = self._errors
         self._errors = {}
         limits = self._link.limits
-        self._link.note_silent(at.zone for at, one in errors.items() if isinstance(one, ZoneAway))
+        self._link.note_silent(copy.zone for copy, failure in errors.items() if isinstance(failure, ZoneAway))
         if self._journal:
             await self._journal.flush()
         self._check_wanted()
-        if not any(isinstance(one, ZoneBusy) for one in errors.values()):
-            if self._moved_at is None:
+        if not any(isinstance(failure, ZoneBusy) for failure in errors.values()):
+            if self._progress_at is None:
                 raise error
             self._rounds += 1
-            is_outage = any(isinstance(one, ZoneDown | ZoneFails) for one in errors.values())
-            may_end = is_outage and time.monotonic() - self._moved_at < limits.fetch_outage_max_s
+            is_outage = any(isinstance(failure, ZoneDown | ZoneFails) for failure in errors.values())
+            may_end = is_outage and time.monotonic() - self._progress_at < limits.fetch_outage_max_s
             if self._rounds >= limits.fetch_attempts_max and not may_end:
                 raise error
         await asyncio.sleep(self._backoff.next_s())
@@ -249,7 +255,7 @@ def _split(piece: bytes, left: deque[Range]) -> Iterator[bytes]:
     A piece that fits the first range is yielded as the same object, so that it keeps its compressed frame.
     """
     while piece:
-        room = left[0][1] - left[0][0]
-        part, piece = (piece, b"") if len(piece) <= room else (piece[:room], piece[room:])
+        range_bytes = left[0][1] - left[0][0]
+        part, piece = (piece, b"") if len(piece) <= range_bytes else (piece[:range_bytes], piece[range_bytes:])
         ranges.advance(left, len(part))
         yield part

@@ -51,7 +51,7 @@ def _address(entry: StoreConfig) -> Address:
             return ["container", entry.container, entry.url or entry.auth_url, account, entry.region or ""]
         case RbdConfig():
             return ["pool", entry.pool, str(entry.ceph_conf.absolute())]
-    raise AssertionError(f"{type(entry).__name__} is no kind of store")
+    raise AssertionError(f"{type(entry).__name__} is not a known type of data store")
 
 
 def in_words(address: Address) -> str:

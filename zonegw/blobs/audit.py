@@ -124,14 +124,14 @@ class Audit:
         orphans = await self._without_owner(candidates)
         if missing := set(keys) - {orphan.key for orphan in orphans}:
             raise NotFound(
-                f"{min(missing)!r:.60} is no orphan of that age: see `zonegw data orphan list`; nothing was deleted"
+                f"{min(missing)!r:.60} is not an orphan of that age: see `zonegw data orphan list`; nothing was deleted"
             )
         return orphans
 
     def _age_s(self, older_than_h: float | None) -> float:
         min_age_h = self._limits.orphan_age_min_h
         if older_than_h is not None and older_than_h < min_age_h:
-            raise BadRequest(f"orphans are at least {min_age_h:g} hours old (limits.orphan_age_min_h)")
+            raise BadRequest(f"the age of orphans must be at least {min_age_h:g} hours (limits.orphan_age_min_h)")
         return (older_than_h or min_age_h) * 3600
 
     async def _unaccounted(self, age_s: float) -> AsyncGenerator[Orphan]:

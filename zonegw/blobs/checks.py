@@ -186,7 +186,9 @@ class Checks:
 
     async def _take_out_of_service(self, copy: Copy, data: Data, measured: str) -> None:
         where = "the cache" if copy.store == CACHE else f"store {copy.store}"
-        logger.error("data %s in %s are damaged; they are withheld until a good copy replaces them", copy.key, where)
+        logger.error(
+            "the data of key %s in %s are corrupt, and won't be served until a good copy replaces them", copy.key, where
+        )
         self.findings.damaged += 1
         self.findings.sound_at.pop(copy, None)
         if copy.store == CACHE:

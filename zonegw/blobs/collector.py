@@ -37,7 +37,7 @@ logger = logging.getLogger(__name__)
 _REGISTRY = "the registry"  # the registry's key in the counter of unreachable stores and zones
 _FAILURES_MAX = 3  # then the store or zone counts as unreachable; one failure may be due to the data
 _RETRY_MAX_S = 3600
-_SHARING_ADVICE = "The zones find that out at feature level 5, once they run and may write to these stores"
+_SHARING_ADVICE = "Zones detect shared storage from feature level 5 on, if they run and may write to these stores"
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ class Collector:
     @property
     def problem(self) -> str | None:
         first = next(iter(self._refused["garbage"].values()), None)
-        return None if first is None else f"{self.refused} pieces of data can't be deleted, such as {first.problem}"
+        return None if first is None else f"{self.refused} data keys can't be deleted, such as {first.problem}"
 
     async def remove(self) -> None:
         """Delete the data that the ledger lists as garbage from this zone's stores. Runs until cancelled."""
@@ -137,7 +137,7 @@ class Collector:
                 if not (reasons := retention.reasons(facts[key])):
                     yield key
                 elif Reason.UNREGISTERED in reasons:
-                    self._skip(key.decode(), "a restore may have lost their record (zonegw data orphan list)")
+                    self._skip(key.decode(), "a restore may have lost its record; see `zonegw data orphan list`")
 
     async def _collect_evidence(
         self, table: str, keys: list[bytes], unreachable: Counter[str]
@@ -156,7 +156,7 @@ class Collector:
         elif asked:
             try:
                 if not self._registry.up:
-                    raise RegistryAway("the link is down")
+                    raise RegistryAway("the link to the registry is down")
                 owners = await self._registry.images_with_data(asked)
                 for text, image in owners.items():
                     if self._keep_if_owned(table, text, image):
@@ -165,7 +165,7 @@ class Collector:
                     standings |= await self._query_standings(asked)
             except (RegistryAway, RegistryRefused) as error:
                 if isinstance(error, RegistryRefused):
-                    logger.warning("image data can't be removed now, will retry: %s", error)
+                    logger.warning("the registry has refused garbage collection's query, will retry: %s", error)
                 unreachable[_REGISTRY] += 1
         return {
             key: Evidence(standings.get(text, "deleted"), is_confirmed=text in unsent or _REGISTRY not in unreachable)
@@ -196,7 +196,7 @@ class Collector:
         if key in retained or (key in response["keys"] and response["standing"] != "live"):
             with self._store.transaction() as txn:
                 self._deletions.keep(txn, key, row)
-            logger.warning("data %s stay: they are a retained copy of image %s", key, row["image"])
+            logger.warning("garbage collection skips data key %s: it is a retained copy of image %s", key, row["image"])
             return "last"
         if "epoch" not in row or row["epoch"] == response.get("epoch", row["epoch"]):
             return "deleted"
@@ -235,14 +235,14 @@ class Collector:
             }
             staying = {*users, *rivals}
             for text, zone in rivals.items():
-                self._skip(text, f"they may belong to zone {zone}, which has the same store")
+                self._skip(text, f"it may belong to zone {zone}, which has the same store")
             for text, user in users.items():
                 conflict = f"image {user.uuid} has an object of that name in store {user.store} of zone {user.zone}"
                 if user.is_certain:
-                    self._skip(text, f"{conflict}, which is the same place")
+                    self._skip(text, f"{conflict}, which is the same storage")
                 else:
                     self._postpone(
-                        "garbage", text, f"{text}: {conflict}, which may be the same place. {_SHARING_ADVICE}"
+                        "garbage", text, f"{text}: {conflict}, which may be the same storage. {_SHARING_ADVICE}"
                     )
         read = self._store.read()  # rows may have been quarantined
         return [key for key in keys if key.decode(errors="replace") not in staying and read.get("garbage", key)]
@@ -254,7 +254,7 @@ class Collector:
                 self._garbage.removed(txn, "garbage", key)
                 self._deletions.data_removed(txn, key, row)
         self._refused["garbage"].pop(key, None)
-        logger.warning("data %s stay: %s", key, why)
+        logger.warning("garbage collection skips data key %s: %s", key, why)
 
     def _keep_if_owned(self, table: str, key: str, image: DataOwner) -> bool:
         """Remove the key from the garbage `table` if `image` really owns the data; return whether it does.
@@ -275,7 +275,9 @@ class Collector:
                 self._garbage.keep(txn, table, key, image["uuid"])
             if table == "garbage" and row.get("number") != image["number"]:
                 self._deletions.data_removed(txn, key, row)  # the deleted image no longer has these data
-        logger.warning("data %s stay: the registry says that image %s has them", key, image["uuid"])
+        logger.warning(
+            "garbage collection skips data key %s: the registry reports that image %s uses it", key, image["uuid"]
+        )
         return True
 
     def _is_owner(self, image: DataOwner, row: GarbageRow) -> bool:
@@ -306,7 +308,7 @@ class Collector:
             else:  # such a row must not stop the gateway
                 logger.error("%r is listed as garbage but is not a data key: no store holds data under it", key)
         except (OSError, GatewayError) as error:
-            logger.error("data %s can't be removed from store %s now, will retry: %s", key, name, error)
+            logger.error("data key %s can't be removed from store %s now, will retry: %s", key, name, error)
             self._postpone("garbage", key, f"{key} in store {name}: {error}")
             was_slow = asyncio.get_running_loop().time() > slow_at
             is_unreachable = was_slow or not await self._own.reaches(name)
@@ -332,7 +334,7 @@ class Collector:
             if zone not in zone_end.retired_zones(self._store.read()):  # a retired zone would never respond
                 await self._others.withdraw(zone, key)
         except DataUnavailable as error:
-            logger.warning("data %s can't be removed from zone %s now, will retry: %s", key, zone, error)
+            logger.warning("data key %s can't be removed from zone %s now, will retry: %s", key, zone, error)
             self._postpone("far_garbage", key, str(error))
             unreachable[zone] += 1
             return

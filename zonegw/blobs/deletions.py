@@ -86,7 +86,9 @@ class Deletions:
         # An operator can register a location with any key, but stores hold data only under valid data keys.
         own = [location for location in here if is_valid(location["key"]) and owners.owns(txn, image, location)]
         if here and not own:  # the data have passed to an undeleted image, or never belonged to this one
-            logger.info("image %s was deleted; the data that it named here are not its own", image["uuid"])
+            logger.info(
+                "image %s was deleted; no data are removed, because it owns none at its locations here", image["uuid"]
+            )
             self.confirm(txn, image["number"])
         if own and not self._trash.put(txn, image, own, self._now_us(), by_stranger=by_stranger):
             self.discard(txn, image, own, GROUNDS["deleted"])
@@ -143,7 +145,7 @@ class Deletions:
         """Cancel the deletion of a manifest whose image has become a last copy again."""
         manifests.undelete(txn, key)
         self._trash.revoke_removal(txn)
-        logger.warning("data %s stay: they are a last copy again", key)
+        logger.warning("garbage collection skips data key %s: it has become a server's last copy again", key)
 
     def confirm(self, txn: Txn, number: int | None, revocable: str | None = None) -> None:
         """Queue the confirmation to the registry that this zone holds no more data of a deleted image.

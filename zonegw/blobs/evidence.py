@@ -68,7 +68,7 @@ async def fault_of(own: OwnStores, read: Txn, location: Location, failed_stores:
     except Damaged:
         return MISSING
     except (GatewayError, OSError) as error:
-        return failed_stores.setdefault(store, str(error) or f"it has not answered for {_PROBE_MAX_S:g} s")
+        return failed_stores.setdefault(store, str(error) or f"it has not responded for {_PROBE_MAX_S:g} s")
 
 
 def on_news(db: Database, own: OwnStores, registry: Registry, listener: Callable[[], None]) -> None:

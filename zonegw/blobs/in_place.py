@@ -81,7 +81,7 @@ async def locate(own: OwnStores, url: str, store_hint: str | None = None) -> InP
             elif not own.is_shared(store.name):
                 reason = f"store {store.name} lacks shared = true, so not all gateways of the group have its files"
             elif (size := await readable_size(store, name)) is None:
-                reason = f"store {store.name} has nothing at {shown!r:.200}"
+                reason = f"store {store.name} has no object at {shown!r:.200}"
             else:
                 return InPlace(store.name, name, size)
     return MustCopy(reason)

@@ -143,7 +143,7 @@ class Arrival:
         plan = await ask(BeginManifest(ticket, store)) if own.deduplicates(store) else None
         if plan is None:
             if isinstance(body, Listed):
-                raise NotAsListed(f"store {store} takes only whole images now")
+                raise NotAsListed(f"store {store} can't deduplicate this copy, so the whole image is needed")
             return await own.write(own.get(store), ticket.key, body, size, caller)
 
         async def note_checkpoint(key: str, uploads: list[bytes]) -> None:
@@ -217,7 +217,7 @@ class Ingest:
         transfers = self.transfers
         key = key or mint_key()
         if key in transfers.arrivals or key in transfers.abandoned:
-            raise Conflict("there are data under this key already")
+            raise Conflict("this data key is already in use")
         arrival = transfers.arrivals[key] = Arrival(key, transfers, self.ask, self.trust)
         try:
             yield arrival
@@ -296,12 +296,14 @@ def data_attributes(placed: Location, virtual_size: int | None, formats: Formats
 
 def _check_announced(stored: Stored, size: int | None, md5: str | None) -> None:
     if size not in (None, stored.size):
-        raise BadRequest(f"Size mismatch: {size} bytes were announced, {stored.size} came; nothing was kept of them")
+        raise BadRequest(f"Size mismatch: {size} bytes were announced, but {stored.size} arrived; nothing was stored")
     if md5 not in (None, stored.md5):
-        raise BadRequest(f"Checksum mismatch: md5 {md5} was announced, {stored.md5} came; nothing was kept of the data")
+        raise BadRequest(
+            f"Checksum mismatch: md5 {md5} was announced, but the data have {stored.md5}; nothing was stored"
+        )
 
 
 def check_size(size: int, limits: Limits) -> None:
     """Raise BodyTooLarge if `size` exceeds `limits.image_max_bytes`."""
     if size > limits.image_max_bytes:
-        raise BodyTooLarge(f"an image has at most {limits.image_max_bytes} bytes here (limits.image_max_bytes)")
+        raise BodyTooLarge(f"an image may have at most {limits.image_max_bytes} bytes (limits.image_max_bytes)")

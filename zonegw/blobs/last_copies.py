@@ -195,7 +195,7 @@ class LastCopies:
             return False
         async for images in self._registry.kept_copies():
             for image in images:
-                with skipped("a kept copy"), self._store.transaction() as txn:
+                with skipped("a retained copy"), self._store.transaction() as txn:
                     self._restore_trash_row(txn, image)
             await self._store.pause()
         after = b""
@@ -229,7 +229,7 @@ class LastCopies:
                 ):
                     owners.claim(txn, uuid, location)
             self._deletions.image_deleted(txn, image)
-            logger.info("the kept copy of the deleted image %s is known again", uuid)
+            logger.info("restored the record of the retained copy of deleted image %s from the registry", uuid)
 
 
 def _described(image: Image) -> LastCopy:

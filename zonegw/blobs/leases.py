@@ -137,7 +137,9 @@ class Leases:
             self._arrivals.expire(txn, key)
         self._jobs.pass_on(txn, holder, self._holder)
         if keys and gateway_of(holder):
-            logger.warning("%d uploads are discarded: their process at %s is gone", len(keys), gateway_of(holder))
+            logger.warning(
+                "%d uploads are discarded: their process at gateway %s is gone", len(keys), gateway_of(holder)
+            )
 
     async def drop_receipts(self) -> None:
         """Periodically delete the records of finished transfers that are too old for a retry to need them.

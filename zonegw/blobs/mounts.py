@@ -46,7 +46,7 @@ class Mounts:
                 identity = await store.disk.call(partial(identity_in, store.directory))
                 await store.mounted(self._is_known(store, identity))
             except (DiskHangs, OSError) as error:
-                logger.error("data store %s can't be compared with the catalogue now: %s", store.name, error)
+                logger.error("can't check whether data store %s is mounted: %s", store.name, error)
                 failing.add(store.name)
         self._note_unmounted()
         return failing

@@ -104,7 +104,8 @@ class Places:
             f"store {store} is also store {name} of zone {zone}" for store, (zone, name) in rivals.items()
         )
         return (
-            f"{pairs}. A copy there is no copy in another zone, and no orphans are searched there. Leave each store to "
+            f"{pairs}. A copy there doesn't count as a copy in another zone, and the search for orphans skips it. "
+            "Leave each store to "
             'one zone, and add zone = "THAT ZONE" to its [[stores]] entry in the others; if one store is only a copy '
             f"of the other, add a line to its {IDENTITY_FILE} (docs/guide/regions.md)"
         )
@@ -159,7 +160,7 @@ class Places:
                         await _read_or_create_marker(store, object_name) for object_name in (IDENTITY_FILE, *further)
                     ]
         except (GatewayError, OSError) as error:  # TimeoutError is one
-            logger.info("store %s can't be identified now: %s", name, error)
+            logger.info("can't read the ID of store %s to detect shared storage, will retry: %s", name, error)
         else:
             self._ids[name] = [
                 hashlib.sha256(identity).hexdigest()[:32] if identity else _UNKNOWN for identity in identities
@@ -177,7 +178,7 @@ async def _read_or_create_marker(store: DataStore, name: str) -> bytes:
         try:
             await store.write(name, body(), len(new))
         except GatewayError as error:
-            logger.info("%s can't be written to store %s: %s", name, store.name, error)
+            logger.info("the ID object %s can't be written to store %s: %s", name, store.name, error)
             return b""
         await asyncio.sleep(_SETTLE_S)
     size = min(await store.size(name) or 0, _IDENTITY_MAX_BYTES)

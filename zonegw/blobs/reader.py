@@ -144,7 +144,9 @@ class Reader:
         for _ in range(2):  # a corrupt file is fetched again
             if data := await self._cached(await self._cache.open(image["uuid"], image["locations"])):
                 return data
-        raise DataUnavailable("the image data can't be read now; try again", cause="the cache has lost them twice")
+        raise DataUnavailable(
+            "the image data can't be read now; try again", cause="the cached file was corrupt or missing twice in a row"
+        )
 
     async def _cached(self, source: Path | File | Stream | None) -> Data | None:
         if not isinstance(source, Path | File):

@@ -169,7 +169,7 @@ class Scrub:
         if not (damaged := self.damaged()):
             return None
         image = owners.owner(self._store.committed(), damaged[0])
-        return f"{len(damaged)} copies of image data are damaged and not replaced yet, among them one of image {image}"
+        return f"{len(damaged)} copies of image data are corrupt and not replaced yet, among them one of image {image}"
 
     def document(self) -> dict[str, Any]:
         positions = [scan.position() for scan in (self._disks, self._shared) if scan.stores or scan is self._disks]
@@ -320,7 +320,7 @@ class Scrub:
         """
         files = self._own.get(store)
         if isinstance(files, FilesystemStore) and (files.is_absent or not await files.reachable()):
-            raise DataUnavailable("its disk is not mounted, or hangs")
+            raise DataUnavailable("the store's disk is not mounted, or hangs")
 
     async def _pace(self, position: _Position, size: int) -> None:
         await self._checks.findings.pace(size)
@@ -444,7 +444,7 @@ class Scrub:
                 return
             async with aclosing(good.whole(self._store.limits.data_chunk_bytes)) as body:
                 await files.write(key, Expected(key, good.size, sha512, None, ()).verified(body), good.size)
-            logger.warning("the damaged data %s in store %s are replaced by a good copy", key, files.name)
+            logger.warning("replaced the corrupt file of data key %s in store %s by a good copy", key, files.name)
             if self._checks.expected(Copy(files.name, key)) is None:  # they were deleted meanwhile
                 await files.delete(key)
 
@@ -460,4 +460,4 @@ def _attempt(what: str) -> Iterator[None]:
         with skipped(what):
             yield
     except (GatewayError, OSError) as error:
-        logger.warning("%s is put off: %s", what, error)
+        logger.warning("%s has failed, will retry: %s", what, error)

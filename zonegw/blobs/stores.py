@@ -258,7 +258,7 @@ class OwnStores:
         self, store: DataStore, key: str, body: AsyncIterator[bytes], size: int | None, caller: str
     ) -> Stored:
         if keys.is_borrowed(key):
-            raise DataUnavailable(f"data {key} belong to another service, and are never written")
+            raise DataUnavailable(f"data key {key} can't be written: its object belongs to another service")
         if not isinstance(store, Buffering):
             return await store.write(keys.name_of(key), body, size)
         async with self._part_memory.reserved(caller, body, size) as fitting:
@@ -340,7 +340,13 @@ class OwnStores:
         if stored_size is None:
             return None
         if size not in (None, stored_size):
-            logger.error("data %s in store %s are damaged: %d of %s bytes are left", key, name, stored_size, size)
+            logger.error(
+                "the data of key %s in store %s are corrupt: they have %d bytes instead of %s",
+                key,
+                name,
+                stored_size,
+                size,
+            )
             return None
         if isinstance(store, FilesystemStore):
             return Data.in_file(store.file(object_name), stored_size)
@@ -361,7 +367,7 @@ class OwnStores:
         try:
             await store.set_aside(key)
         except OSError as error:  # the next check finds it again
-            logger.error("the damaged data %s in store %s can't be set aside: %s", key, name, error)
+            logger.error("the corrupt file of data key %s in store %s can't be quarantined: %s", key, name, error)
         self.shortfalls += 1
         return True
 

@@ -89,7 +89,7 @@ class UnconfirmedDeletes:
         if not (self.size and self._is_needed):
             return None
         return (
-            f"room is short, and {self.size / 2**20:,.0f} MiB of deleted images wait for the registry: "
+            f"free space is low, and {self.size / 2**20:,.0f} MiB of deleted images wait for the registry: "
             "`zonegw data deleted release` removes them"
         )
 
@@ -214,4 +214,4 @@ class UnconfirmedDeletes:
             else:
                 self._garbage.discard(txn, held.locations, _GROUND)
         self._garbage.note_withdrawn(location["key"] for location in held.locations)
-        logger.warning("the data of the deleted image %s are released without the registry", held.image["uuid"])
+        logger.warning("removing the data of deleted image %s without the registry's confirmation", held.image["uuid"])

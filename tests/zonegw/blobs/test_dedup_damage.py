@@ -36,7 +36,7 @@ async def test_only_images_that_lack_a_chunk_are_withheld_and_their_delete_ends_
         pack = spoil(tmp_path, day(0)[:50])
         await zone.gateway.blobs.scrub.begin()
         await withheld(zone, 1)
-        assert f"image {first['id']} is withheld in store default: pack {pack.name[:48]}" in caplog.text
+        assert f"image {first['id']} is marked corrupt in store default: pack {pack.name[:48]}" in caplog.text
         assert await zone.status("GET", f"{first['self']}/file") == 503
         assert await zone.data(second) == day(1)
         assert await zone.status("DELETE", first["self"]) == 204

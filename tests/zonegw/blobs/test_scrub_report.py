@@ -134,7 +134,7 @@ async def test_a_disk_that_is_not_mounted_is_not_verified_unless_it_returns_in_t
         monkeypatch.setattr(scrub, "_STORE_WAIT_S", 600)
         caplog.clear()
         waiting = asyncio.create_task(scrubbed(ams.gateway))
-        await until(lambda: "in store default is put off" in caplog.text, "a failed check")
+        await until(lambda: "in store default has failed" in caplog.text, "a failed check")
         (tmp_path / "disk").rename(directory)
         await reports(client, await waiting)
 

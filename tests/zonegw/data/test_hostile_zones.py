@@ -180,7 +180,7 @@ async def test_a_key_of_one_store_is_refused_for_another(fra: Zone, ams: Zone) -
     """The data would pass to the attacker's image, whose deletion removes them at once."""
     image, thief = await fra.create_active(b"precious", name="n"), await ams.create(name="thief")
     await fra.drained()
-    with pytest.raises(DataUnavailable, match="data under this key already"):
+    with pytest.raises(DataUnavailable, match="data key is already in use"):
         await ams.gateway.machine.blobs.link.client.write(
             "fra", location(fra, image)["key"], thief["id"], evil(), "two"
         )

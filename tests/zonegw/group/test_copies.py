@@ -169,7 +169,7 @@ async def test_a_damaged_copy_is_not_spread_and_a_short_one_is_replaced(three: G
     await three.command(holder, "data", "scrub")
     await until(three.gateway(holder).roles.current.blobs.scrub.damaged, "the scrub")
     await leader.repair.compare(leader.roles.current.store)
-    assert "are damaged" in (await three[holder].get("/zonegw/v1/status"))["errors"]["damage"]
+    assert "are corrupt" in (await three[holder].get("/zonegw/v1/status"))["errors"]["damage"]
     assert three.holders(rotten.upper()) == []
 
 

@@ -124,7 +124,7 @@ async def test_glances_data_are_read_in_place_and_only_their_owner_repairs_and_d
             assert await content(own, found) == DATA[::-1]
         await own.delete(kind, keys.owned(key))
         assert await site.remains(own, url) == []
-        assert "has nothing at" in (await locate(own, url)).reason
+        assert "has no object at" in (await locate(own, url)).reason
         assert await content(own, await locate(own, neighbour)) == DATA
 
 

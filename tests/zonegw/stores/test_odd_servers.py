@@ -161,7 +161,7 @@ async def test_requests_to_an_overloaded_server_are_retried_a_bounded_number_of_
 async def test_a_second_refused_token_ends_the_retries(server: Server, store: DataStore) -> None:
     server.answer = {"status": 401}
     for _ in range(2):
-        with pytest.raises(DataUnavailable, match=r"returned (HTTP )?401"):
+        with pytest.raises(DataUnavailable, match="returned 401"):
             await store.size(mint_key())
     assert server.logins <= 3
 

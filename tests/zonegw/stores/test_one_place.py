@@ -194,7 +194,7 @@ async def test_an_object_that_level_4_has_recorded_twice_is_one_copy_and_goes_wi
                 await both.take_over(zone, alias, uuid_of(alias))
         assert await both.holders() == await both.holders(B) == ["ams", "fra"]
         assert await fra.status("DELETE", f"/v2/stores/fra.b/{A}", user="root") == 204
-        await until(lambda: "may be the same place" in errors(fra).get("removal", ""), "the removal to wait")
+        await until(lambda: "may be the same storage" in errors(fra).get("removal", ""), "the removal to wait")
         await both.raise_level()
         await both.collected()
         assert (await both.holders(), await data(ams), "removal" in errors(fra)) == (["ams"], DATA, False)

@@ -138,7 +138,7 @@ async def test_only_what_a_gateway_has_written_can_be_an_orphan(ceph, pool, stor
         used = zone.known(await zone.create_active(SMALL))["locations"][0]["key"]
         await zone.drained()
         for name in theirs:
-            with pytest.raises(NotFound, match="is no orphan"):
+            with pytest.raises(NotFound, match="is not an orphan"):
                 await zone.gateway.blobs.orphans.delete([name])
         assert {orphan.key for orphan in await zone.gateway.blobs.orphans.delete(None)} == {lost, unfinished}
         await soon(lambda: set(ceph.rbd("ls", pool).split()) == {used, *theirs})

@@ -46,7 +46,7 @@ class DataCache:
         self._incoming = directory / INCOMING
         self._images = images
         self._receiver = receiver
-        self._passing = FairQueue(2 * FETCHES_MAX, "downloads past the cache")
+        self._passing = FairQueue(2 * FETCHES_MAX, "downloads that bypass the cache")
         self._limits = limits
         self.disk = Disk("the data cache", limits)
         self._fetches: dict[str, Fetch] = {}
@@ -142,7 +142,7 @@ class DataCache:
             return source
         if not wanted:
             raise DataUnavailable(
-                "the data cache has no room for the image: see limits.data_cache_max_bytes and its disk"
+                "the data cache has no free space for the image: see limits.data_cache_max_bytes and its disk"
             )
         return Passing(expected, self._receiver, self._passing, partial(self.begin, expected), self._report)
 
@@ -363,7 +363,7 @@ class DataCache:
             raise DataUnavailable(f"zone {expected.copies[0].zone} has lost the image's data")
         if (other := self._fetches.get(key)) is not None:
             if expected.sha512 and other.expected.sha512:
-                raise DataUnavailable("other data are being fetched under the key of the image's data")
+                raise DataUnavailable("the image's data key is already being fetched with another size or digest")
             return None  # the data may have got their digests meanwhile
         if uuid in self._parts and self._parts[uuid].fingerprint != expected.fingerprint:
             self._drop_part(uuid)
@@ -393,7 +393,7 @@ class DataCache:
                 fetch.fail(error if isinstance(error, DataUnavailable) else other)
             if not isinstance(error, Exception):
                 raise
-            logger.warning("data %s of image %s were not fetched: %s", expected.key, fetch.uuid, error)
+            logger.warning("fetching data key %s of image %s has failed: %s", expected.key, fetch.uuid, error)
         finally:
             del self._fetches[expected.key]
             fetch.moved()
@@ -446,7 +446,7 @@ class DataCache:
                     break
             self._keep(fetch, *await fetch.finish())
         except BaseException:
-            fetch.fail(DataUnavailable("the file was not taken"))
+            fetch.fail(DataUnavailable("the uploaded file was not added to the data cache"))
             remove(fetch.part.path)
             raise
         fetch.file.close()

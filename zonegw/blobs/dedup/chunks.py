@@ -40,7 +40,7 @@ class Damaged(DataUnavailable):
     """Stored or received deduplicated data are corrupt or incomplete."""
 
     def __init__(self, cause: str) -> None:
-        super().__init__("the image data are damaged", cause=cause)
+        super().__init__("the image data are corrupt", cause=cause)
 
 
 class Entry(NamedTuple):
@@ -146,7 +146,7 @@ def expand(digest: bytes, size: int, payload: bytes) -> bytes:
     except zstandard.ZstdError:
         raise Damaged("a chunk can't be decompressed") from None
     if len(data) != size or blake3(data).digest() != digest:
-        raise Damaged("a chunk has another digest than recorded")
+        raise Damaged("a chunk doesn't match its recorded digest")
     return data
 
 

@@ -31,7 +31,7 @@ async def reserve(store: KeptStore, pack: bytes, lowest: int, slots: Slots) -> i
         if generation < _LAST:
             txn.put_row("meta", _key(store, pack), [generation, content])
         elif slots != COMPLETE:
-            raise Damaged(f"pack {pack.hex()} has no generation left for a partial repair")
+            raise Damaged(f"pack {pack.hex()} has been rewritten too often to allow a partial repair")
     await store.database.durable()
     return generation
 

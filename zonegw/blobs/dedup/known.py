@@ -341,4 +341,4 @@ async def known_from(
 
 
 def _log_skipped_parent(key: str, error: DataUnavailable) -> None:
-    logger.warning("a new image does not build on data %s: %s", key, error)
+    logger.warning("deduplication can't reuse the chunks of data key %s for a new image: %s", key, error)

@@ -106,7 +106,7 @@ class Index:
         """
         checked = len(tail) - TRAILER_BYTES + _COUNTS.size
         if blake3(tail[:checked]).digest() != tail[checked : checked + 32]:
-            raise Damaged("an index has another digest than recorded")
+            raise Damaged("the index of a pack or manifest doesn't match its recorded digest")
         length, number = _COUNTS.unpack_from(tail, checked - _COUNTS.size)
         if number != FORMAT:
             raise DataUnavailable(f"deduplicated data have format {number}, and this release reads {FORMAT}: upgrade")
@@ -153,7 +153,7 @@ def tail_bytes(last: bytes, size: int) -> int:
         length: int = _COUNTS.unpack_from(last, len(last) - TRAILER_BYTES)[0]
         if length <= min(_INDEX_MAX_BYTES, size - TRAILER_BYTES):
             return length + TRAILER_BYTES
-    raise Damaged("a trailer is missing")
+    raise Damaged("a pack or manifest has no valid trailer")
 
 
 def tail_of(description: Description, rows: bytes) -> bytes:

@@ -59,7 +59,7 @@ class Manifest:
     async def pages(self, *numbers: int) -> bytes:
         pages = await self._pack_store.chunks(self._id, numbers)
         if len(pages) < len(numbers):
-            raise Damaged(f"manifest {self.description.id} is damaged, or was deleted")
+            raise Damaged(f"manifest {self.description.id} is corrupt, or was deleted")
         return b"".join(map(pages.__getitem__, numbers))
 
     async def used(self) -> AsyncGenerator[dict[bytes, Slots]]:
@@ -235,5 +235,5 @@ async def chunks_of(pack_store: PackStore, spans: Iterable[Span]) -> dict[bytes,
 
 def _record_or_raise_gap(gap: Gap, gaps: list[Gap] | None) -> None:
     if gaps is None:
-        raise Damaged(f"{layout.described(gap.container)} is damaged or missing")
+        raise Damaged(f"{layout.described(gap.container)} is corrupt or missing")
     gaps.append(gap)

@@ -48,10 +48,10 @@ class Directory:
                     yield file.name, 0, 0.0
 
     async def write(self, name: str, body: AsyncIterator[bytes], size: int | None) -> None:
-        raise Forbidden(f"{self._path} is only read")
+        raise Forbidden(f"{self._path} is opened read-only")
 
     async def delete(self, name: str) -> None:
-        raise Forbidden(f"{self._path} is only read")
+        raise Forbidden(f"{self._path} is opened read-only")
 
 
 async def manifests_in(pack_store: PackStore) -> dict[str, Manifest | None]:
@@ -84,4 +84,4 @@ async def what_is_left(manifest: Manifest, gaps: list[Gap]) -> AsyncGenerator[by
             await asyncio.to_thread(digest.update, piece)
             yield piece
     if not gaps and digest.hexdigest() != manifest.description.sha512:
-        raise Damaged("they have another sha512 than their manifest")
+        raise Damaged("the data don't match the sha512 in their manifest")

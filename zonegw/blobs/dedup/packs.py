@@ -76,7 +76,7 @@ async def tend(store: KeptStore, pack: Counted, is_damaged: bool) -> int:
         return 0
     if pack.live:
         if index is None:
-            raise Damaged(f"pack {pack.id.hex()} has no index of its live chunks")
+            raise Damaged(f"pack {pack.id.hex()} has no intact index that lists all its used chunks")
         if len(sizes) < 2 and not is_damaged and not await in_thread(_is_wasteful, index, pack.live, 0):
             return 0
         sizes = sizes or await _sizes(pack_store, pack.id)
@@ -193,6 +193,6 @@ async def mend(pack_store: PackStore, container: bytes) -> tuple[int, bool]:
             good = intact[copy.name]
             async with aclosing(good.pieces(0, good.size)) as body:
                 await copy.place.write(copy.name, body, good.size)
-            logger.warning("a damaged copy of %s is replaced by a good one", copy.name)
+            logger.warning("replaced a corrupt copy of %s by a good copy", copy.name)
     is_sound = all(copy.name in intact if index is None else not index.lost for copy, index in copies)
     return sum(index is None for _, index in copies), is_sound

@@ -130,12 +130,12 @@ class Repair:
                 owners.note_checked(txn, key, "", is_damaged=True)
             self.withheld += 1
             what = layout.described(cause)
-            logger.error("image %s is withheld in store %s: %s is damaged or missing", image, self._name, what)
+            logger.error("image %s is marked corrupt in store %s: %s is corrupt or missing", image, self._name, what)
         elif cause is None and self._is_marked_unreadable(key):
             with self._database.transaction() as txn:
                 owners.note_checked(txn, key, owners.measured(txn, key) or "", is_damaged=False)
             self.released += 1
-            logger.warning("image %s is whole again in store %s", image, self._name)
+            logger.warning("image %s is intact again in store %s", image, self._name)
 
     async def _hand_over(self) -> None:
         """Finish with the corrupt objects from which no image lacks a chunk.

@@ -217,7 +217,7 @@ class Sweep:
                 advice = f"image {uuid} will be copied again from another zone"
             else:
                 advice = f"restore it, or delete image {uuid}"
-        self.unreadable[key] = f"the manifest {key} is damaged or missing: {advice}"
+        self.unreadable[key] = f"the manifest {key} is corrupt or missing: {advice}"
         return True
 
     def _is_expected(self, key: str) -> bool:
@@ -320,7 +320,7 @@ class Sweep:
                     if isinstance(result, BaseException) and not isinstance(result, Damaged | StorageFull):
                         raise result
                     if isinstance(result, StorageFull):
-                        self._space_problem = f"there is no room for repacking: {result}"
+                        self._space_problem = f"there is no free space for rewriting packs: {result}"
                         DUE.add(txn, self._name, pack.id)
                         continue
                     DUE.remove(txn, self._name, pack.id)

@@ -75,7 +75,9 @@ class Upkeep:
 
     @property
     def problem(self) -> str | None:
-        problems = (f"store {name} can't free all dead chunks: {text}" for name, text in self._problems.items() if text)
+        problems = (
+            f"store {name} can't free all unused chunks: {text}" for name, text in self._problems.items() if text
+        )
         return next(problems, None)
 
     def document(self) -> dict[str, int]:
@@ -177,7 +179,7 @@ class Upkeep:
                 backoff.reset()
                 due_at = time.monotonic() + min(_REST * (time.monotonic() - began), _REST_MAX_S)
             except (GatewayError, OSError) as error:
-                logger.warning("the repair of store %s is put off: %s", store.name, error)
+                logger.warning("the repair of store %s has failed, will retry: %s", store.name, error)
                 await asyncio.sleep(backoff.next_s())
             finally:
                 if repair.withheld or repair.released:
@@ -202,10 +204,12 @@ class Upkeep:
             try:
                 self._check_mounted(name)
                 if self._is_contested(name):
-                    raise DataUnavailable("gateways of this zone that are no group may share it: revoke all but one")
+                    raise DataUnavailable(
+                        "gateways of this zone that are not a group may share the store: revoke all but one"
+                    )
                 has_more = await sweeper.take_turn()
             except (GatewayError, OSError) as error:
-                logger.warning("the sweep of store %s is put off: %s", name, error)
+                logger.warning("garbage collection in store %s has failed, will retry: %s", name, error)
                 self._problems[name] = str(error)
                 seen = None
                 await asyncio.sleep(backoff.next_s())
@@ -237,7 +241,7 @@ class Upkeep:
 
     def _check_mounted(self, name: str) -> None:
         if self._own.is_absent(name):
-            raise DataUnavailable("its disk is not mounted")
+            raise DataUnavailable("the store's disk is not mounted")
 
     def _is_contested(self, name: str) -> bool:
         return self._has_rivals() and all(store.is_shared for store in self._own.files() if store.name == name)

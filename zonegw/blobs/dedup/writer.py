@@ -213,7 +213,7 @@ class _Writer:
         offset = 0
         while offset < image.size:
             if not (entries := await image.chunks(offset)):
-                raise NotAsListed("no zone lists the rest of the image")
+                raise NotAsListed("no zone can send a chunk list for the rest of the image")
             size = sum(entry.size for entry in entries)
             await self._known.advance(size)
             parts = await on_disk(self._known.parts, Entries(entries))
@@ -221,7 +221,7 @@ class _Writer:
             offset += size
         await self._end()
         if (self._description.size, self._description.chunks_blake3) != (image.size, image.chunks_blake3):
-            raise NotAsListed("the list of chunks has another digest than at the upload")
+            raise NotAsListed("the received chunk list doesn't match the digest recorded at the upload")
         return await self._complete(image.md5, image.sha512)
 
     async def _fetch(self, image: Listed, offset: int, parts: list[Part]) -> None:
@@ -261,7 +261,7 @@ class _Writer:
                 part = Chunk(part.digest, part.size, held[: part.size])
                 held = held[part.size :]
                 if blake3(part.data).digest() != part.digest:
-                    raise NotAsListed("a received chunk has another digest than listed")
+                    raise NotAsListed("a received chunk doesn't match its digest in the chunk list")
             ready.append(part)
         self._tail = bytes(held)
         self._append(ready, new)
@@ -307,7 +307,7 @@ class _Writer:
         free = free_bytes(self._directory)
         reserve_bytes = self._options.reserve_bytes
         if free < reserve_bytes // 2:
-            raise StorageFull("this gateway has no room to buffer the upload", cause=f"{self._directory} is full")
+            raise StorageFull("this gateway has no free space to buffer the upload", cause=f"{self._directory} is full")
         return PACK_BYTES if free > 2 * reserve_bytes else PACK_BYTES // 16
 
     def _begin_pack(self) -> None:

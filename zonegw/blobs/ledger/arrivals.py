@@ -92,7 +92,7 @@ class Arrivals:
     def begin(self, txn: Txn, ticket: Ticket, target: Target, row: UploadRow) -> None:
         """Record data that are about to be written. Raises Conflict if the key is in use, or has been."""
         if self._is_used(txn, ticket.key) or txn.get("garbage", ticket.key.encode()) is not None:
-            raise Conflict("there are data under this key already")
+            raise Conflict("this data key is already in use")
         zone, store = target
         place = {"store": store} if zone == self._zone else {"zone": zone}
         epoch, _ = txn.row("meta", POSITION_ROW) or (0, 0)

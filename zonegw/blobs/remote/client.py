@@ -194,10 +194,10 @@ class InterzoneClient:
             async with response:
                 text = _text(await whole_body(response, ANSWER_BYTES_MAX))
             kind = ZoneBusy if text == BUSY else ZoneFails
-            raise kind(f"it answered {response.status}: {text}")
+            raise kind(f"the other gateway returned HTTP {response.status}: {text}")
         if response.status not in (200, 206) or (offset and response.status != 206):
             response.release()
-            raise NotThere(f"zone {zone} has no such data", cause=f"{endpoint} answered {response.status}")
+            raise NotThere(f"zone {zone} has no such data", cause=f"{endpoint} returned HTTP {response.status}")
         return response
 
     # Uploads to other zones.
@@ -250,9 +250,9 @@ class InterzoneClient:
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             if sent.problem is not None:
                 raise sent.problem from None
-            raise DataUnavailable(f"zone {zone} did not take the data", cause=error) from error
+            raise DataUnavailable(f"the upload to zone {zone} has failed", cause=error) from error
         if stored != sent.stored(stored.store):
-            raise DataUnavailable(f"zone {zone} stored other data than were sent: they are discarded")
+            raise DataUnavailable(f"zone {zone} has stored data that differ from those sent; they are discarded")
         if not ready.takes_frames:
             self.traffic.count_sent(zone, stored.size)
         return stored
@@ -263,7 +263,7 @@ class InterzoneClient:
         headers = {"Content-Type": "application/octet-stream"} | headers
         status, content = await self._request_short(zone, "PUT", url, data=body, headers=headers, timeout=timeout)
         if status == StorageFull.http_status:
-            raise StorageFull(f"zone {zone} has no room for the data", cause=_text(content))
+            raise StorageFull(f"zone {zone} has no free space for the data", cause=_text(content))
         if status == BadRequest.http_status:
             raise BadRequest(_text(content))
         if status != 201:
@@ -404,7 +404,7 @@ def _decoded(zone: str, content: bytes, form: type[T]) -> T:
     try:
         return msgspec.json.decode(content, type=form)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-        raise DataUnavailable(f"zone {zone} gave an invalid answer", cause=error) from None
+        raise DataUnavailable(f"zone {zone} returned an invalid response", cause=error) from None
 
 
 def _text(content: bytes) -> str:
@@ -413,7 +413,7 @@ def _text(content: bytes) -> str:
 
 
 def _refusal(zone: str, status: int, content: bytes) -> DataUnavailable:
-    return DataUnavailable(f"zone {zone} can't do this now", cause=f"it answered {status}: {_text(content)}")
+    return DataUnavailable(f"zone {zone} has refused the request", cause=f"HTTP {status}: {_text(content)}")
 
 
 class _Sent:

@@ -61,7 +61,9 @@ class Expected(msgspec.Struct, frozen=True):
         """Raise WrongData unless the given size and the strongest known digest match the expected values."""
         has_digest = sha512 == self.sha512 if self.sha512 else self.md5 in (None, md5)
         if size != self.size or not has_digest:
-            raise WrongData(f"the source's bytes do not match their {'sha512' if self.sha512 else 'md5'}: dropped")
+            raise WrongData(
+                f"the source's bytes do not match their {'sha512' if self.sha512 else 'md5'} and were discarded"
+            )
 
     async def verified(self, body: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
         """Yield `body` while verifying it. Wrong data raise WrongData before their last piece, so no reader keeps
@@ -97,7 +99,7 @@ def expected_of(uuid: str, locations: Sequence[Location], image_size: int | None
         if not is_plain_key(location["key"]):
             problem = f"the data in zone {location['zone']} have a key that this gateway can't read"
         elif location["zone"] is None or own_size is None:
-            problem = f"zone or size of the data {location['key']} are not known"
+            problem = f"the location with data key {location['key']} has no zone or no size"
         elif all(known is None or own is None or known == own for known, own in pairs):
             size = own_size
             sha512 = sha512 or location["sha512"]

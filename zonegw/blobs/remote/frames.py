@@ -43,7 +43,7 @@ def unpack(frame: bytes, decompressor: zstandard.ZstdDecompressor) -> Unpacked:
     rest = memoryview(frame)[_LENGTH.size :]
     try:
         if not 0 < zstandard.frame_content_size(rest) <= FRAME_BYTES:
-            raise _invalid("it has no size, or is too large")
+            raise _invalid("the frame states no size, or is too large")
         piece = Unpacked(decompressor.decompress(rest))
     except zstandard.ZstdError as error:
         raise _invalid(str(error)) from None
@@ -77,13 +77,13 @@ async def _raw_and_unpacked(read: Callable[[], Awaitable[bytes]]) -> AsyncGenera
         while len(held) >= _LENGTH.size:
             end = _LENGTH.size + _LENGTH.unpack_from(held)[0]
             if end > PACKED_BYTES_MAX:
-                raise _invalid("it is too large")
+                raise _invalid("the frame is too large")
             if len(held) < end:
                 break
             yield unpack(bytes(memoryview(held)[:end]), decompressor)
             del held[:end]
     if held:
-        raise _invalid("it is incomplete")
+        raise _invalid("the frame is incomplete")
 
 
 def _invalid(cause: str) -> DataUnavailable:

@@ -153,7 +153,7 @@ class Journal:
         share = self._journals.share()
         if share > 1 / 2:
             self._path.unlink(missing_ok=True)
-            raise OSError("the disk needs the room")
+            raise OSError("the journal was deleted, because the disk is low on space")
         if share > 1 / 3:
             return
         with self._path.open("ab") as file:
@@ -174,7 +174,7 @@ class Journal:
             await self._journals.disk.call(work)
         except (OSError, DataUnavailable) as error:
             self._has_failed = True
-            logger.warning("a copy goes on without its journal %s: %s", self._path, error)
+            logger.warning("a copy from another zone continues without its resume journal %s: %s", self._path, error)
 
 
 def _checksum(offset: int, frame: bytes) -> int:

@@ -69,7 +69,11 @@ class Link:
         self._unreachable_until.pop(zone, None)
 
     def distrust(self, uuid: str, source: Copy) -> None:
-        logger.error("other data came than image %s has, most likely from zone %s", uuid, source.zone)
+        logger.error(
+            "the received data of image %s don't match its digest; they most likely came from zone %s",
+            uuid,
+            source.zone,
+        )
         self._demoted_until[source] = time.monotonic() + self.limits.fetch_outage_max_s
 
 
@@ -101,4 +105,4 @@ async def from_shared_store(
             return
     except (NotFound, DataUnavailable, OSError) as error:
         logger.warning("store %s of zone %s can't be read directly: %s", store.name, source.zone, error)
-    raise NotThere(f"store {store.name} of zone {source.zone} can't give the data")
+    raise NotThere(f"store {store.name} of zone {source.zone} lacks the data or can't be read")

@@ -199,7 +199,7 @@ class Pull:
                     link.note_slow(source.zone)
                     if isinstance(error, ZoneAway):
                         raise error from None
-                    raise _Slow(f"zone {source.zone} is slow") from None
+                    raise _Slow(f"zone {source.zone} is slow to respond") from None
                 link.note_answer(source.zone)
                 self.received[source] += link_bytes(piece)
                 await link.bandwidth.take(link_bytes(piece), urgent=self._is_urgent)

@@ -69,4 +69,4 @@ async def selected(body: AsyncGenerator[bytes], ranges: Sequence[Range]) -> Asyn
                 yield b"".join(parts)
             if not left:
                 return
-    raise DataUnavailable("the data have fewer bytes than the image")
+    raise DataUnavailable("the image data ended before the end of the requested range")

@@ -24,8 +24,16 @@ class Traffic:
 
     def metrics(self) -> Iterator[Metric]:
         for name, text, values in (
-            ("zonegw_interzone_received_bytes_total", "Image data and lists of chunks, as received", self.received),
-            ("zonegw_interzone_sent_bytes_total", "Image data and lists of chunks, as sent", self.sent),
+            (
+                "zonegw_interzone_received_bytes_total",
+                "Bytes of image data and chunk lists received from a zone, as transferred",
+                self.received,
+            ),
+            (
+                "zonegw_interzone_sent_bytes_total",
+                "Bytes of image data and chunk lists sent to a zone, as transferred",
+                self.sent,
+            ),
             ("zonegw_interzone_copied_bytes_total", "Size of the images that were copied from a zone", self.copied),
         ):
             yield readings(name, text, "other_zone", values)

@@ -267,7 +267,7 @@ async def test_mistakes_of_an_operator_are_refused_with_what_to_do(tmp_path: Pat
             (("peer", "add", "a", "--raft", "h:1", "--witness"), "votes already.*`zonegw rejoin`"),
             (("peer", "add", "x y", "--raft", "h:1", "--witness"), "use up to 63 letters"),
             (("peer", "move", "a", "--raft", "h:1"), "needs --api"),
-            (("peer", "remove", "z"), "there are a, b"),
+            (("peer", "remove", "z"), "the peers are a, b"),
             (("leader", "transfer", "z"), "the gateways that vote are a, b"),
             (("rejoin",), "is running on .*: stop it first"),
         ]:

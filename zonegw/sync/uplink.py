@@ -8,8 +8,8 @@ followers and observers respond to heartbeats.
 import asyncio
 import logging
 import random
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, cast
@@ -24,35 +24,21 @@ from raftreg.credentials.revocations import Revocation
 from raftreg.protocol import cloud_size, wire
 from raftreg.protocol.zone_report import BYTES_MAX, ERRORS_CHARS_MAX, FIGURE_MAX, STORES_CHARS_MAX, ZoneReport
 from raftreg.service.age_clock import age_now
-from raftreg.service.findings import Finding
 from raftreg.service.logs import STATE_CHANGE
-from raftreg.service.public_images import Holdings
-from raftreg.state.schema import Project
 from raftreg.wan.idle_timeout import IdleTimeout
 from zonegw.config.gateway import Config
-from zonegw.errors import AnswerUnreadable, FeedGone, RegistryAway, RegistryFull, RegistryRefused
+from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.records import (
     Access,
-    BlockGrant,
     BootstrapChunk,
-    CopyRef,
-    CopyStanding,
-    DataOwner,
-    DeletionStatus,
     FeedMessage,
     Handshake,
     HandshakeAnswer,
     Image,
-    ImageReference,
-    Location,
-    Metadef,
-    OperationResult,
-    Place,
     Position,
-    SessionOperation,
 )
-from zonegw.sync import copy_records, registry_images
 from zonegw.sync.bulk_reads import BulkReads, OnFailure
+from zonegw.sync.registry_calls import RegistryCalls, parse_position, translated_errors
 from zonegw.sync.takeover import Takeover
 
 logger = logging.getLogger(__name__)
@@ -60,10 +46,6 @@ logger = logging.getLogger(__name__)
 FEATURE_LEVEL = 7
 """The highest feature level of the registry that this gateway understands; the registry does not rise above it while
 the gateway is live."""
-
-# Refusals of the request itself. After any other error the same request is sent again.
-_REFUSALS = (errors.BadRequest, errors.TooLarge, errors.Forbidden, errors.NotFound, errors.Conflict)
-_MALFORMED = (errors.BadRequest, errors.TooLarge)
 
 _DOUBLINGS_MAX = 8
 # While the link is down, the client's own deadline expires this much earlier, because its error names the cause.
@@ -133,7 +115,7 @@ def _report(status: StatusSource, every_s: float, stores: list[str]) -> ZoneRepo
         return None
 
 
-class Uplink:
+class Uplink(RegistryCalls):
     """A gateway's connection to the registry, with heartbeats that track whether the link is up.
 
     With `was_up`, the link starts as up, as it was at the group's previous leader, until a heartbeat fails. Without the
@@ -143,15 +125,14 @@ class Uplink:
     def __init__(
         self, config: Config, client: Client | None = None, *, holder: Holder | None = None, was_up: bool = False
     ) -> None:
-        self._config = config
+        super().__init__(config, client or _registry_client(config, holder))
         self._limits = config.limits
-        self._client = client or _registry_client(config, holder)
         self._holder = holder
         self.paths = self._client.paths
         self.traffic = self._client.traffic
         self._wanted = FeedFilter(tenants=frozenset(config.tenants), replica_zone=config.zone)
-        self.bulk = BulkReads(self._client, _translated)
-        self.takeover = Takeover(self._client, config.zone, _translated)
+        self.bulk = BulkReads(self._client, translated_errors)
+        self.takeover = Takeover(self._client, config.zone, translated_errors)
         self._failures = config.limits.heartbeat_failures_max
         if was_up:
             self._failures -= 1
@@ -298,7 +279,7 @@ class Uplink:
         return deadline_s + min(2 * self.round_trip_s, deadline_s) + self._pause_s
 
     async def _register_and_heartbeat(self, deadline_s: float, status: StatusSource | None) -> None:
-        with _translated():
+        with translated_errors():
             zone = self._config.zone
             gateway = self._config.gateway
             if not self._registered:
@@ -364,154 +345,16 @@ class Uplink:
         """Send a heartbeat to the registry's leader, and return a lower bound of its position; None if not known
         yet.
         """
-        with _translated():
+        with translated_errors():
             return await self._heartbeat()
-
-    async def confirmed_position(self) -> Position:
-        """Fetch the registry's current position (epoch, revision) with a read that a quorum confirms."""
-        with _translated():
-            async for chunk in self._client.bootstrap(chunk_rows=1):
-                return _position(chunk["start"])
-        raise RegistryAway("the registry did not tell its position")
 
     async def open_session(self, handshake: Handshake) -> HandshakeAnswer:
         """Send the session handshake to the registry, and return its response."""
         if self._holder is not None and (own := self._holder.revocation("gateway", self._config.gateway, 0)):
             # Offered later, the revocation of an earlier certificate would fence the session of the present one.
             await self.offer_revocations([own])
-        with _translated():
+        with translated_errors():
             return cast("HandshakeAnswer", await self._client.open_session(**handshake))
-
-    async def session_operations(self, session: str, operations: list[SessionOperation]) -> list[OperationResult]:
-        """Send a batch of session operations to the registry, and return their results in order, without validating
-        them.
-        """
-        with _translated():
-            try:
-                results = await self._client.session_operations(session, operations, gateway=self._config.gateway)
-            except (LookupError, TypeError, AttributeError) as error:
-                raise AnswerUnreadable(f"the registry's answer has no results: {error!r}") from error
-        if not isinstance(results, list):
-            raise AnswerUnreadable(f"the registry's answer has no list of results, but {results!r:.60}")
-        return cast("list[OperationResult]", results)
-
-    async def grant_block(self, *, gateway: str, session: str, size: int, token: int) -> BlockGrant:
-        with _translated():
-            block = await self._client.grant_block(gateway=gateway, session=session, size=size, token=token)
-            return {"first": block["first"], "last": block["last"], "token": block["token"]}
-
-    async def deletion_status(self, images: list[ImageReference]) -> list[DeletionStatus]:
-        """Fetch the deletion status of each image from the registry, in the order of `images`."""
-        with _translated():
-            return [status["fate"] for status in await self._client.deletion_statuses(images)]
-
-    async def standings(self, copies: list[CopyRef]) -> list[CopyStanding]:
-        """Fetch the registry's facts that decide whether each of this zone's copies may be deleted, in the order of
-        `copies`.
-        """
-        with _translated():
-            zone = self._config.zone
-            with suppress(errors.NotFound):  # a registry of an older release
-                results, epoch = await self._client.standings(zone, cast("list[Any]", copies))
-                return [cast("CopyStanding", {**standing, "epoch": epoch}) for standing in results]
-            named = [{"number": copy.get("number", 1), "uuid": copy["uuid"]} for copy in copies]
-            statuses = await self._client.deletion_statuses(named)
-            return [copy_records.from_status(*pair, zone) for pair in zip(copies, statuses, strict=True)]
-
-    async def offer_copy(self, image: Image, *, is_deleted: bool) -> None:
-        """Register this zone's copy of an image again with a registry that has lost it. All locations must be in this
-        zone.
-        """
-        with _translated():
-            zone = self._config.zone
-            await self._client.offer_copy(zone, copy_records.offer(image, zone, is_deleted=is_deleted))
-
-    async def kept_copies(self) -> AsyncIterator[list[Image]]:
-        """Yield pages of the deleted images of which this zone retains a copy by rule. An older registry reports
-        none.
-        """
-        with _translated(), suppress(errors.NotFound):
-            async for images in self._client.kept_copies(self._config.zone):
-                yield [cast("Image", image) for image in images if registry_images.is_valid(image)]
-
-    async def project(self, project: str) -> Project:
-        """Fetch the project's usage across all zones, and its quota, from the registry."""
-        with _translated():
-            return await self._client.project(project)
-
-    async def image(self, uuid: str) -> Image | None:
-        """Fetch the current version of an image from the registry; None if it doesn't exist or is deleted."""
-        with _translated():
-            try:
-                return cast("Image", await self._client.get_image(uuid))
-            except (errors.ImageNotFound, errors.ImageDeleted):
-                return None
-
-    async def holders_of_deleted(self, image: ImageReference) -> list[str] | None:
-        """Return the zones that have yet to remove a deleted image's data; None if the registry has not deleted it."""
-        with _translated(), suppress(errors.ImageNotFound):
-            try:
-                await self._client.get_image(image["uuid"])
-            except errors.ImageDeleted as error:
-                if image["number"] in (None, error.details["number"]):
-                    return list(error.details["holders"])
-        return None
-
-    async def images_with_data(self, keys: list[str]) -> dict[str, DataOwner]:
-        """Look up in the registry which image owns each data key. Keys without an image are omitted from the result."""
-        with _translated():
-            owners = await self._client.images_with_data(keys)
-            return {key: image for key, image in zip(keys, owners, strict=True) if image is not None}
-
-    async def set_places(
-        self, places: Mapping[str, list[str] | None], others: list[str]
-    ) -> dict[str, dict[str, Place]]:
-        """Report the IDs that identify the storage behind this zone's data stores, so that shared storage can be
-        detected.
-
-        Returns these records by zone and data store: for this zone, for zones that share storage with it, and for the
-        zones in `others`.
-        """
-        with _translated():
-            return await self._client.set_places(self._config.zone, places, others)
-
-    async def confirm_deletions(self, numbers: list[int]) -> None:
-        """Confirm that this zone holds no data of these deleted images."""
-        with _translated():
-            await self._client.confirm_deletions(self._config.zone, numbers)
-
-    async def set_doubts(
-        self, problem: str | None, owners: list[str], kept: list[int], verified: dict[str, int]
-    ) -> None:
-        """Replace this zone's health report on its copies in the registry, with the times its data stores were
-        verified.
-        """
-        with _translated():
-            await self._client.set_doubts(
-                self._config.zone, {"problem": problem, "owners": owners, "kept": kept}, verified
-            )
-
-    async def record_drill(self, backup: str, failure: str | None) -> None:
-        """Report the result of a restore drill to the registry: `backup` has booted in this zone, unless `failure` is
-        given.
-        """
-        with _translated():
-            await self._client.record_drill(self._config.zone, backup, failure)
-
-    async def report_servers(self, findings: list[Finding], last_run_us: int | None) -> None:
-        """Send the findings of this zone's server backup runs, and the time of the last run, to the registry."""
-        with _translated():
-            await self._client.report_servers(self._config.zone, findings, last_run_us)
-
-    async def set_prefetched(self, uuid: str, location: Location | None) -> None:
-        """Replace or remove this zone's prefetched location. Raises RegistryRefused, also for a deleted image."""
-        with _translated():
-            await self._client.set_prefetched(self._config.zone, uuid, location)
-
-    async def report_holdings(self, holdings: Holdings) -> None:
-        """Replace this zone's report of the base images that it has and lacks."""
-        with _translated():
-            await self._client.report_holdings(self._config.zone, holdings)
 
     async def directory(self, known: str | None) -> Directory:
         """Fetch the zones with their gateways' endpoints, and the list's digest. The list is None if its digest is
@@ -519,15 +362,8 @@ class Uplink:
         """
         if self._slack_s and not self.up:
             raise RegistryAway("in a large cloud, the zones are read once the link is up")
-        with _translated():
+        with translated_errors():
             return await self._client.directory(known)
-
-    async def reach(self) -> None:
-        """Check that the registry serves a linearizable read, and raise RegistryAway or RegistryRefused if it
-        doesn't.
-        """
-        with _translated():
-            await self._client.request("GET", "zones", params={"limit": 1})
 
     async def revocations(self, *, spare_leader: bool = False) -> list[Revocation] | None:
         """Fetch the certificate revocations that any of several peers has, unverified; None if no peer responds.
@@ -543,7 +379,7 @@ class Uplink:
         reasons.
         """
         refused = {}
-        with _translated():
+        with translated_errors():
             registered = {
                 (revocation.role, revocation.name): revocation.issued_until
                 for revocation in await self._client.revocations()
@@ -563,35 +399,12 @@ class Uplink:
                         self._registered = False
         return refused
 
-    async def metadefs(self) -> list[Metadef]:
-        """Fetch all namespaces of metadata definitions from the registry."""
-        with _translated():
-            try:
-                return cast("list[Metadef]", [*(await self._client.metadefs()).values()])
-            except errors.NotFound:
-                return []  # a registry of an older release, which has none
-
-    async def metadef(self, namespace: str) -> Metadef | None:
-        """Fetch a namespace of metadata definitions from the registry; None if it doesn't exist."""
-        with _translated():
-            try:
-                return await self._client.metadef(namespace)
-            except errors.NotFound:
-                return None
-
-    async def set_metadef(self, namespace: str, definition: dict[str, Any] | None, base_revision: int) -> int:
-        """Replace a namespace, or delete it with None; returns the revision. Raises RegistryRefused with `conflict` if
-        its last change is not `base_revision`."""
-        with _translated():
-            done = await self._client.set_metadef(namespace, definition, base_revision=base_revision)
-            return done["revision"]
-
     async def bootstrap(self, on_failure: OnFailure | None = None) -> AsyncIterator[BootstrapChunk]:
         """Yield all images of the configured tenants from the registry, in chunks."""
-        with _translated():
+        with translated_errors():
             async for chunk in self._client.bootstrap(wanted=self._wanted, on_failure=on_failure):
                 images = cast("list[Image]", chunk["images"])
-                yield {"images": images, "start": _position(chunk["start"]), "total": chunk.get("total", 0)}
+                yield {"images": images, "start": parse_position(chunk["start"]), "total": chunk.get("total", 0)}
 
     def feed_progress(self) -> object:
         """Return a value that changes while the changefeed receives data."""
@@ -626,7 +439,7 @@ class Uplink:
         wanted = replace(self._wanted, quiet=True) if self._slack_s else self._wanted
         every_s = 1.0 if self._slack_s else 0.5
         feed = self._client.changes(after, wanted=wanted, widened_from=known, heartbeat_s=every_s, brief=brief)
-        with _translated():
+        with translated_errors():
             async for message in feed:
                 if _retires(message, self._config.zone):
                     # The next changes take this zone's locations from its images, and would make garbage of its data.
@@ -634,7 +447,7 @@ class Uplink:
                     raise errors.GatewayRetired(f"zone {self._config.zone} is retired")
                 if message.get("kind") == "revocation":
                     self._report_revocation(message)
-                yield cast("FeedMessage", message | {"position": _position(message["cursor"])})
+                yield cast("FeedMessage", message | {"position": parse_position(message["cursor"])})
 
 
 def _describe_failed_heartbeat(error: Exception) -> str:
@@ -647,29 +460,3 @@ def _describe_failed_heartbeat(error: Exception) -> str:
 def _retires(message: Mapping[str, Any], name: str) -> bool:
     zone = message.get("zone") if message.get("kind") == "zone" else None
     return isinstance(zone, dict) and zone.get("zone") == name and "retired" in zone
-
-
-def _position(cursor: Any) -> Position:
-    parsed = wire.parse_cursor(str(cursor))
-    return parsed.epoch, parsed.revision
-
-
-@contextmanager
-def _translated() -> Iterator[None]:
-    """Translate errors of the registry's client into those of this package."""
-    try:
-        yield
-    except (errors.Compacted, errors.WrongEpoch) as error:
-        raise FeedGone(str(error)) from error
-    except errors.CertificateRevoked as error:  # no verdict on the request: it waits for a new certificate
-        raise RegistryAway(f"{error.code}: {error.message}") from error
-    except _REFUSALS as error:
-        malformed = isinstance(error, _MALFORMED)
-        raise RegistryRefused(error.code, error.message, malformed=malformed) from error
-    except errors.InternalError as error:
-        raise AnswerUnreadable(f"{error.code}: {error.message}") from error
-    except errors.RegistryError as error:
-        kind = RegistryFull if error.http_status == errors.StorageFull.http_status else RegistryAway
-        raise kind(f"{error.code}: {error.message}") from error
-    except OSError as error:  # TimeoutError among them
-        raise RegistryAway(str(error) or type(error).__name__) from error

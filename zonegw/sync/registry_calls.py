@@ -1,0 +1,246 @@
+"""The gateway's plain requests to the registry, which neither depend on the state of the uplink nor change it."""
+
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from typing import Any, cast
+
+from raftreg import errors
+from raftreg.client.client import Client
+from raftreg.protocol import wire
+from raftreg.service.findings import Finding
+from raftreg.service.public_images import Holdings
+from raftreg.state.schema import Project
+from zonegw.config.gateway import Config
+from zonegw.errors import AnswerUnreadable, FeedGone, RegistryAway, RegistryFull, RegistryRefused
+from zonegw.records import (
+    BlockGrant,
+    CopyRef,
+    CopyStanding,
+    DataOwner,
+    DeletionStatus,
+    Image,
+    ImageReference,
+    Location,
+    Metadef,
+    OperationResult,
+    Place,
+    Position,
+    SessionOperation,
+)
+from zonegw.sync import copy_records, registry_images
+
+# Refusals of the request itself. After any other error the same request is sent again.
+_REFUSALS = (errors.BadRequest, errors.TooLarge, errors.Forbidden, errors.NotFound, errors.Conflict)
+_MALFORMED = (errors.BadRequest, errors.TooLarge)
+
+
+class RegistryCalls:
+    """The request methods that `Uplink` inherits. Each may raise RegistryAway or RegistryRefused."""
+
+    def __init__(self, config: Config, client: Client) -> None:
+        self._config = config
+        self._client = client
+
+    # The registry's state.
+
+    async def confirmed_position(self) -> Position:
+        """Fetch the registry's current position (epoch, revision) with a read that a quorum confirms."""
+        with translated_errors():
+            async for chunk in self._client.bootstrap(chunk_rows=1):
+                return parse_position(chunk["start"])
+        raise RegistryAway("the registry did not tell its position")
+
+    async def reach(self) -> None:
+        """Check that the registry serves a linearizable read, and raise RegistryAway or RegistryRefused if it
+        doesn't.
+        """
+        with translated_errors():
+            await self._client.request("GET", "zones", params={"limit": 1})
+
+    # The session.
+
+    async def session_operations(self, session: str, operations: list[SessionOperation]) -> list[OperationResult]:
+        """Send a batch of session operations to the registry, and return their results in order, without validating
+        them.
+        """
+        with translated_errors():
+            try:
+                results = await self._client.session_operations(session, operations, gateway=self._config.gateway)
+            except (LookupError, TypeError, AttributeError) as error:
+                raise AnswerUnreadable(f"the registry's answer has no results: {error!r}") from error
+        if not isinstance(results, list):
+            raise AnswerUnreadable(f"the registry's answer has no list of results, but {results!r:.60}")
+        return cast("list[OperationResult]", results)
+
+    async def grant_block(self, *, gateway: str, session: str, size: int, token: int) -> BlockGrant:
+        with translated_errors():
+            block = await self._client.grant_block(gateway=gateway, session=session, size=size, token=token)
+            return {"first": block["first"], "last": block["last"], "token": block["token"]}
+
+    # Images and their copies.
+
+    async def deletion_status(self, images: list[ImageReference]) -> list[DeletionStatus]:
+        """Fetch the deletion status of each image from the registry, in the order of `images`."""
+        with translated_errors():
+            return [status["fate"] for status in await self._client.deletion_statuses(images)]
+
+    async def standings(self, copies: list[CopyRef]) -> list[CopyStanding]:
+        """Fetch the registry's facts that decide whether each of this zone's copies may be deleted, in the order of
+        `copies`.
+        """
+        with translated_errors():
+            zone = self._config.zone
+            with suppress(errors.NotFound):  # a registry of an older release
+                results, epoch = await self._client.standings(zone, cast("list[Any]", copies))
+                return [cast("CopyStanding", {**standing, "epoch": epoch}) for standing in results]
+            named = [{"number": copy.get("number", 1), "uuid": copy["uuid"]} for copy in copies]
+            statuses = await self._client.deletion_statuses(named)
+            return [copy_records.from_status(*pair, zone) for pair in zip(copies, statuses, strict=True)]
+
+    async def offer_copy(self, image: Image, *, is_deleted: bool) -> None:
+        """Register this zone's copy of an image again with a registry that has lost it. All locations must be in this
+        zone.
+        """
+        with translated_errors():
+            zone = self._config.zone
+            await self._client.offer_copy(zone, copy_records.offer(image, zone, is_deleted=is_deleted))
+
+    async def kept_copies(self) -> AsyncIterator[list[Image]]:
+        """Yield pages of the deleted images of which this zone retains a copy by rule. An older registry reports
+        none.
+        """
+        with translated_errors(), suppress(errors.NotFound):
+            async for images in self._client.kept_copies(self._config.zone):
+                yield [cast("Image", image) for image in images if registry_images.is_valid(image)]
+
+    async def project(self, project: str) -> Project:
+        """Fetch the project's usage across all zones, and its quota, from the registry."""
+        with translated_errors():
+            return await self._client.project(project)
+
+    async def image(self, uuid: str) -> Image | None:
+        """Fetch the current version of an image from the registry; None if it doesn't exist or is deleted."""
+        with translated_errors():
+            try:
+                return cast("Image", await self._client.get_image(uuid))
+            except (errors.ImageNotFound, errors.ImageDeleted):
+                return None
+
+    async def holders_of_deleted(self, image: ImageReference) -> list[str] | None:
+        """Return the zones that have yet to remove a deleted image's data; None if the registry has not deleted it."""
+        with translated_errors(), suppress(errors.ImageNotFound):
+            try:
+                await self._client.get_image(image["uuid"])
+            except errors.ImageDeleted as error:
+                if image["number"] in (None, error.details["number"]):
+                    return list(error.details["holders"])
+        return None
+
+    async def images_with_data(self, keys: list[str]) -> dict[str, DataOwner]:
+        """Look up in the registry which image owns each data key. Keys without an image are omitted from the result."""
+        with translated_errors():
+            owners = await self._client.images_with_data(keys)
+            return {key: image for key, image in zip(keys, owners, strict=True) if image is not None}
+
+    # This zone's reports.
+
+    async def set_places(
+        self, places: Mapping[str, list[str] | None], others: list[str]
+    ) -> dict[str, dict[str, Place]]:
+        """Report the IDs that identify the storage behind this zone's data stores, so that shared storage can be
+        detected.
+
+        Returns these records by zone and data store: for this zone, for zones that share storage with it, and for the
+        zones in `others`.
+        """
+        with translated_errors():
+            return await self._client.set_places(self._config.zone, places, others)
+
+    async def confirm_deletions(self, numbers: list[int]) -> None:
+        """Confirm that this zone holds no data of these deleted images."""
+        with translated_errors():
+            await self._client.confirm_deletions(self._config.zone, numbers)
+
+    async def set_doubts(
+        self, problem: str | None, owners: list[str], kept: list[int], verified: dict[str, int]
+    ) -> None:
+        """Replace this zone's health report on its copies in the registry, with the times its data stores were
+        verified.
+        """
+        with translated_errors():
+            await self._client.set_doubts(
+                self._config.zone, {"problem": problem, "owners": owners, "kept": kept}, verified
+            )
+
+    async def record_drill(self, backup: str, failure: str | None) -> None:
+        """Report the result of a restore drill to the registry: `backup` has booted in this zone, unless `failure` is
+        given.
+        """
+        with translated_errors():
+            await self._client.record_drill(self._config.zone, backup, failure)
+
+    async def report_servers(self, findings: list[Finding], last_run_us: int | None) -> None:
+        """Send the findings of this zone's server backup runs, and the time of the last run, to the registry."""
+        with translated_errors():
+            await self._client.report_servers(self._config.zone, findings, last_run_us)
+
+    async def set_prefetched(self, uuid: str, location: Location | None) -> None:
+        """Replace or remove this zone's prefetched location. Raises RegistryRefused, also for a deleted image."""
+        with translated_errors():
+            await self._client.set_prefetched(self._config.zone, uuid, location)
+
+    async def report_holdings(self, holdings: Holdings) -> None:
+        """Replace this zone's report of the base images that it has and lacks."""
+        with translated_errors():
+            await self._client.report_holdings(self._config.zone, holdings)
+
+    # Metadata definitions.
+
+    async def metadefs(self) -> list[Metadef]:
+        """Fetch all namespaces of metadata definitions from the registry."""
+        with translated_errors():
+            try:
+                return cast("list[Metadef]", [*(await self._client.metadefs()).values()])
+            except errors.NotFound:
+                return []  # a registry of an older release, which has none
+
+    async def metadef(self, namespace: str) -> Metadef | None:
+        """Fetch a namespace of metadata definitions from the registry; None if it doesn't exist."""
+        with translated_errors():
+            try:
+                return await self._client.metadef(namespace)
+            except errors.NotFound:
+                return None
+
+    async def set_metadef(self, namespace: str, definition: dict[str, Any] | None, base_revision: int) -> int:
+        """Replace a namespace, or delete it with None; returns the revision. Raises RegistryRefused with `conflict` if
+        its last change is not `base_revision`."""
+        with translated_errors():
+            done = await self._client.set_metadef(namespace, definition, base_revision=base_revision)
+            return done["revision"]
+
+
+def parse_position(cursor: Any) -> Position:
+    parsed = wire.parse_cursor(str(cursor))
+    return parsed.epoch, parsed.revision
+
+
+@contextmanager
+def translated_errors() -> Iterator[None]:
+    """Translate errors of the registry's client into those of this package."""
+    try:
+        yield
+    except (errors.Compacted, errors.WrongEpoch) as error:
+        raise FeedGone(str(error)) from error
+    except errors.CertificateRevoked as error:  # no verdict on the request: it waits for a new certificate
+        raise RegistryAway(f"{error.code}: {error.message}") from error
+    except _REFUSALS as error:
+        malformed = isinstance(error, _MALFORMED)
+        raise RegistryRefused(error.code, error.message, malformed=malformed) from error
+    except errors.InternalError as error:
+        raise AnswerUnreadable(f"{error.code}: {error.message}") from error
+    except errors.RegistryError as error:
+        kind = RegistryFull if error.http_status == errors.StorageFull.http_status else RegistryAway
+        raise kind(f"{error.code}: {error.message}") from error
+    except OSError as error:  # TimeoutError among them
+        raise RegistryAway(str(error) or type(error).__name__) from error

@@ -194,7 +194,7 @@ def test_a_gateway_does_not_take_the_authority_of_the_cluster_for_that_of_its_gr
     site.zonegw("config", "check", "--config", site.file("x"), status=2)
     site.start("x")
     assert wait_until(lambda: not site.processes["x"].running, WAIT_S)
-    assert "whose key no gateway may get" in site.log("x")
+    assert "whose key no gateway may hold" in site.log("x")
 
 
 def test_two_empty_disks_of_three_neither_found_a_cluster_nor_elect_and_the_survivor_can_go_on(site):

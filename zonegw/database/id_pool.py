@@ -97,8 +97,8 @@ class IdPool:
         low = self._is_low(left)
         if low and not self._warned:
             logger.warning(
-                "%d image numbers are left, enough for %.1f hours at this rate; then new images have none until the "
-                "registry is reachable",
+                "%d image numbers are left, enough for %.1f hours at this rate; after that, new images get no number "
+                "until the registry is reachable",
                 left,
                 left / max(self.rate_per_s(), 1e-9) / 3600,
             )
@@ -119,11 +119,16 @@ class IdPool:
         """
         state = self._state(txn)
         if not 1 <= first <= last <= NUMBER_MAX:
-            raise ValueError(f"the registry granted the impossible block {first}..{last}")
+            raise ValueError(f"the registry granted the invalid ID block {first}..{last}")
         if any(first <= block["last"] and block["first"] <= last for block in state["blocks"]):
-            raise ValueError(f"the registry granted {first}..{last}, which overlaps a block on hand")
+            raise ValueError(
+                f"the registry granted the ID block {first}..{last}, which overlaps a block that this gateway holds"
+            )
         if first <= state["highest"]:
-            raise ValueError(f"the registry granted {first}..{last}, but {state['highest']} was handed out already")
+            raise ValueError(
+                f"the registry granted the ID block {first}..{last}, but image number {state['highest']} was already "
+                "issued"
+            )
         state["blocks"].append({"first": first, "last": last, "next": first, "token": token, "sealed": None})
         state["blocks"].sort(key=lambda block: block["first"])
         txn.put_row("meta", POOL_ROW, state)

@@ -239,7 +239,7 @@ class LocalStore(Store):
             yield _LocalTxn(child, self._dbs, self._report, callbacks)
         except lmdb.MapFullError as error:
             child.abort()
-            raise StorageFull("the metadata store is full; delete images to make room") from error
+            raise StorageFull("the metadata store is full; delete images to free space") from error
         except BaseException:
             child.abort()
             raise

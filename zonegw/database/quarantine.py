@@ -64,7 +64,7 @@ def skipped(what: str) -> Iterator[None]:
     except Exception as error:
         if not concerns_record(error):
             raise
-        logger.exception("%s is skipped", what)
+        logger.exception("%s is skipped because it can't be processed", what)
 
 
 class Quarantine:
@@ -85,7 +85,12 @@ class Quarantine:
         """
         self.resolve(txn, source, key)
         reason = f"{type(error).__name__}: {error}"[: self._limits.quarantine_reason_max_chars]
-        logger.error("%s record %s is set aside (zonegw quarantine list): %s", source, key.hex(), reason)
+        logger.error(
+            "%s record %s can't be processed and is quarantined (see `zonegw quarantine list`): %s",
+            source,
+            key.hex(),
+            reason,
+        )
         if txn.count("quarantine") >= self._limits.quarantine_records_max:
             if source == REGISTRY:
                 txn.put_row("meta", _DROPPED, self.dropped(txn) + 1)
@@ -223,8 +228,8 @@ class Quarantine:
         if first is None:
             return None
         return (
-            f"{self.count(txn)} records are set aside, see `zonegw quarantine list`; the first, of {first['source']}: "
-            f"{first['reason']}"
+            f"{self.count(txn)} records can't be processed and are quarantined, see `zonegw quarantine list`; the "
+            f"first is from {first['source']}: {first['reason']}"
         )
 
 
@@ -239,7 +244,7 @@ def _decode_row(row_key: bytes, data: bytes) -> QuarantineRow:
         return msgspec.convert(unpack(data), QuarantineRow)
     except (ValueError, TypeError, msgspec.ValidationError):
         source, _, key = row_key.partition(b"\x00")
-        reason = "its row in the quarantine is damaged"
+        reason = "its row in the quarantine is corrupt"
         return {"source": source.decode(errors="replace"), "key": key, "data": None, "reason": reason, "since_us": 0}
 
 

@@ -66,7 +66,7 @@ def unpack(data: bytes) -> Any:
 def uuid_text(key: bytes) -> str:
     """Format 16 bytes as a UUID string, four times as fast as `uuid.UUID`."""
     if len(key) != 16:
-        raise ValueError(f"{len(key)} bytes are no UUID")
+        raise ValueError(f"a UUID must have 16 bytes, not {len(key)}")
     digits = key.hex()
     return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
 
@@ -148,7 +148,7 @@ class Txn(ABC):
         """Call `callback` once the rows of this transaction are on the disk; never if the transaction fails. It is
         called once per commit, however often it was registered, and may write to the store."""
         if self._callbacks is None:
-            raise AssertionError("a view has no commit of its own")
+            raise AssertionError("after_commit needs a write transaction, but this is a read view")
         self._callbacks[callback] = None
 
     def row(self, table: str, key: bytes) -> Any:
@@ -312,7 +312,7 @@ class Store(ABC):
         problem = self._lack(reserve_bytes)
         if not reserve_bytes and (problem is not None) != self._is_full:
             self._is_full = problem is not None
-            logger.warning("%s", problem or "there is room for new metadata again")
+            logger.warning("%s", problem or "there is free space for new metadata again")
         if problem is not None:
             raise StorageFull(problem)
 
@@ -352,4 +352,4 @@ def call_back(callbacks: Iterable[Callable[[], object]]) -> None:
         try:
             callback()
         except Exception:  # the others wait for this commit too
-            logger.exception("%r failed after a commit", callback)
+            logger.exception("callback %r failed after a commit", callback)

@@ -159,7 +159,10 @@ class WriteQueue:
         """
         depth = txn.count("queue")
         if depth and depth + writes > self.depth_max:
-            raise StorageFull("the write-ahead queue is full (limits.queue_depth_max) until the registry is back")
+            raise StorageFull(
+                "the write-ahead queue is full (limits.queue_depth_max); try again when the registry has applied the "
+                "queued writes"
+            )
 
     def check_share(self, txn: Txn, project: str) -> None:
         """Raise StorageFull if the queue is full, or is nearly full and the project has used up its fair share.
@@ -333,7 +336,7 @@ class WriteQueue:
         with queue_shares.summed(txn) as count:
             for write, result in answered:
                 if write.payload is None or write.previous_hash is None or write.sequence != session.acked_sequence + 1:
-                    raise AssertionError(f"answer for position {write.position} out of order")
+                    raise AssertionError(f"the registry's response for queue position {write.position} is out of order")
                 session.acked_sequence += 1
                 session.acked_hash = chain_hash(write.previous_hash, write.payload)
                 _delete_row(txn, "queue", write, count)
@@ -547,5 +550,5 @@ def _delete_row(txn: Txn, table: str, write: PendingWrite, count: queue_shares.A
 def _share_used_up(project: str) -> StorageFull:
     return StorageFull(
         f"project {project} has used up its share of this zone's write-ahead queue (limits.scarce_part): try again "
-        "when the registry has taken its earlier writes"
+        "when the registry has applied its earlier writes"
     )

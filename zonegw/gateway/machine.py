@@ -46,8 +46,8 @@ def open_store(config: Config | WitnessConfig, *, sync: bool = True) -> LocalSto
     if config.group is None and store.read().get("meta", GROUP_ROW) is not None:
         store.close()
         raise ConfigError(
-            f"{config.data_dir} belongs to a group of gateways, and the configuration has no [group]: put that table "
-            "back. On its own this gateway would end the group's session with the registry"
+            f"{config.data_dir} belongs to a group of gateways, and the configuration has no [group]: restore that "
+            "table. On its own this gateway would end the group's session with the registry"
         )
     return store
 

@@ -133,7 +133,11 @@ class Role:
         if self.store.was_copied(txn):
             # The original of a copied or restored data directory may still issue numbers of the same blocks.
             lost = self.db.ids.seal(txn, "store identity changed")
-            logger.error("this store is a copy, or the rest of a group: %d IDs sealed, which others may issue", lost)
+            logger.error(
+                "this gateway's database was copied, restored, or recovered from a group: %d unused image numbers "
+                "are discarded, because another gateway may issue them",
+                lost,
+            )
         self.db.queue.index_parked(txn)
         self.blobs.leases.recover(txn)
         usage.begin(txn, self.db.catalogue.all(txn))

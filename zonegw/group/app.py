@@ -84,7 +84,7 @@ def _check_caller(request: web.Request, replica: Replica) -> None:
     members = replica.raft.members.effect
     member = None if subject is None or subject.role != "peer" else members.members.get(subject.name)
     if subject is None or member is None or not member.api or member.incarnation != subject.incarnation:
-        raise Forbidden("this API is for the present gateways of the group")
+        raise Forbidden("only current gateways of the group may use this API")
 
 
 class PeerHandlers:
@@ -145,7 +145,9 @@ class PeerHandlers:
     def _store(self, request: web.Request) -> FilesystemStore:
         name = request.match_info["store"]
         if name not in self._stores.replicated:
-            raise Conflict(f"it keeps no copies in a store {name!r:.80}: all gateways need the same [[stores]]")
+            raise Conflict(
+                f"this gateway has no replicated data store {name!r:.80}: all gateways need the same [[stores]]"
+            )
         return self._stores.replicated[name]
 
     async def sizes(self, request: web.Request) -> web.Response:
@@ -163,7 +165,7 @@ class PeerHandlers:
         key = request.match_info["key"]
         data = await self._stores.find_here(store.name, key)
         if data is None or not await self._roles.current.blobs.checks.admits(Copy(store.name, key), data):
-            raise NotFound("there is no such copy here")
+            raise NotFound("this gateway has no usable copy of the requested data")
         return await send_data(request, data, self._limits)
 
     async def write(self, request: web.Request) -> web.Response:
@@ -180,7 +182,7 @@ class PeerHandlers:
             del self._arriving[id(request)]
         if key in self._deleted:
             await store.delete(key)
-            raise Conflict("these data were deleted meanwhile")
+            raise Conflict("the image data were deleted before this copy was complete")
         return web.Response(status=201, text=stored.sha512)
 
     async def _receive_copy(self, request: web.Request) -> AsyncIterator[bytes]:
@@ -194,7 +196,7 @@ class PeerHandlers:
             async for piece in incoming(partial(request.content.read, PIECE_BYTES), idle_s, 1):
                 yield piece
         except TimeoutError:
-            raise DataUnavailable("the data came too slowly; nothing was kept") from None
+            raise DataUnavailable("the copy from another gateway arrived too slowly, and was discarded") from None
 
     async def break_off_copies(self, _app: web.Application) -> None:
         """Abort the connections of copies that are still arriving when the listener shuts down.

@@ -111,7 +111,7 @@ class GroupHandlers:
         known = self._replica.raft.members.effect.members.get(name)
         if known is not None and bool(known.api) != bool(api):
             raise BadRequest(
-                f"{name} is a gateway, which needs --api" if known.api else f"{name} is a witness: no --api"
+                f"{name} is a gateway, which needs --api" if known.api else f"{name} is a witness: omit --api"
             )
         if len(self._replica.gateways()) > 1:
             await self._resign_if_affected(name)
@@ -143,9 +143,9 @@ class GroupHandlers:
     async def _check_removable(self, name: str) -> None:
         if await self._repair.is_needed(self._roles.current.store, name):
             raise Conflict(
-                f"no other connected gateway has some image data that {name} may have. Let it run until `zonegw "
-                "status` shows no missing copies (group.copies must be 2 or more). --force removes it anyway; `raftreg "
-                "image lost` then lists the images without data"
+                f"{name} may have image data that no other connected gateway has. Let it run until `zonegw status` "
+                "shows no missing copies (group.copies must be 2 or more). --force removes it anyway; `raftreg image "
+                "lost` then lists the images without data"
             )
 
     async def transfer(self, request: web.Request) -> web.Response:

@@ -116,7 +116,9 @@ class ReplicatedStores(OwnStores):
                 able = [name for name in others if await self._has_store(name, store.name)]
                 if len(able) < self.copies_needed:
                     raise
-                logger.warning("an upload goes to other gateways only: %s", error)
+                logger.warning(
+                    "this gateway's data store can't take an upload, so only other gateways store it: %s", error
+                )
                 more = [name for name in able if name not in others[: len(branches)]]
                 lacking = self.copies - (len(able) - len(more))
                 branches += [_Branch(self, name, store.name, key, size) for name in more[:lacking]]
@@ -221,7 +223,9 @@ class ReplicatedStores(OwnStores):
         max_s = self._limits.file_sync_max_s + self._limits.file_call_max_s
         response = await self._peers.ask(name, "PUT", path, body, headers=headers, max_s=max_s)
         if response.status == StorageFull.http_status:
-            raise StorageFull("another gateway of this zone has no room for a copy", cause=f"{name}: {response.text}")
+            raise StorageFull(
+                "another gateway of this zone has no free space for a copy", cause=f"{name}: {response.text}"
+            )
         if response.status != 201:
             raise PeerAway(name, response.text)
         return response.body.decode()
@@ -370,11 +374,15 @@ def _too_few(needed: int, cause: str) -> GatewaysAway:
 
 
 def _may_be_elsewhere() -> GatewaysAway:
-    return GatewaysAway("the image's data may be at a gateway of this zone that is away", retry_after_s=1)
+    return GatewaysAway("the image's data may be at a gateway of this zone that is unreachable", retry_after_s=1)
 
 
 def _mismatch(name: str, sha512: str, stored: Stored) -> GatewayError | None:
-    return None if sha512 == stored.sha512 else PeerAway(name, "it has stored other data than were sent")
+    return (
+        None
+        if sha512 == stored.sha512
+        else PeerAway(name, "the SHA-512 of its copy differs from that of the data sent")
+    )
 
 
 class _Branch:
@@ -402,7 +410,7 @@ class _Branch:
         while not self._pieces.empty():
             self._pieces.get_nowait()
         if not sending.cancelled() and sending.exception() is not None:
-            logger.warning("a copy of an upload failed: %s", sending.exception())
+            logger.warning("copying an upload to another gateway failed: %s", sending.exception())
 
     async def take(self, piece: bytes | None, max_s: float) -> None:
         """Queue the next piece for sending, or None for the end. Abort this copy if the buffer stays full for
@@ -422,7 +430,7 @@ class _Branch:
         """
         await asyncio.wait([self._sending])
         if self._sending.cancelled():
-            return PeerAway(self.name, "it took the data too slowly")
+            return PeerAway(self.name, "it received the copy too slowly")
         try:
             return _mismatch(self.name, self._sending.result(), stored)
         except GatewayError as error:

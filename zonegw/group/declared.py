@@ -120,4 +120,4 @@ def _create_peer(
             initialise_as(unfinished, identity, recovering=members[name].votes and not is_first)
             if is_first:
                 offline.fill(config, rules, unfinished, None, members)
-    logger.info("%s has a store of group %s", name, identity.cluster_id, extra=STATE_CHANGE)
+    logger.info("peer %s has created its Raft store for group %s", name, identity.cluster_id, extra=STATE_CHANGE)

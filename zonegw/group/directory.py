@@ -81,13 +81,13 @@ class PeerDirectory:
         file = self.path / _RECORD
         if not self.exists:
             raise ConfigError(
-                f"there is no {file}. For the first gateway of a zone, run `zonegw group init`. For a further one, run "
-                "`zonegw peer add` at one that runs, and `zonegw join` here"
+                f"there is no {file}. For the first gateway of a zone, run `zonegw group init`. For an additional "
+                "gateway, run `zonegw peer add` at a running gateway, and then `zonegw join` here"
             )
         try:
             return msgspec.json.decode(file.read_bytes(), type=PeerRecord)
         except msgspec.DecodeError as error:
-            raise ConfigError(f"{file} is damaged ({error}): restore it, or remove the peer and add it again") from None
+            raise ConfigError(f"{file} is corrupt ({error}): restore it, or remove the peer and add it again") from None
 
     def create(self, record: PeerRecord, files: Mapping[str, bytes]) -> None:
         """Create the peer's directory atomically, with its record and files. Raises ConfigError if it is not empty."""
@@ -140,8 +140,8 @@ def declared_authority(directory: Path, tls: certificates.PemFiles | None) -> Au
         trusted = x509.load_pem_x509_certificates(tls.ca.read_bytes()) if tls else []
     if any(certificate.public_key() == authority.key.public_key() for certificate in trusted):
         raise ConfigError(
-            f"group.authority: {directory} has the authority of the whole cluster, whose key no gateway may get: "
-            "give the group one from `zonegw group authority NEW-DIR`"
+            f"group.authority: {directory} has the certificate authority of the whole cluster, whose key no gateway "
+            "may hold: create a separate one with `zonegw group authority NEW-DIR`"
         )
     return authority
 

@@ -97,7 +97,9 @@ class Fitness:
                 return
             await asyncio.sleep(_ROUND_PAUSE_S)
         fault_names = " and ".join(sorted(faults))
-        logger.warning("this leader can't use %s; handing over to %s", fault_names, candidates[0], extra=STATE_CHANGE)
+        logger.warning(
+            "this leader can't use %s; transferring leadership to %s", fault_names, candidates[0], extra=STATE_CHANGE
+        )
         try:
             await self._roles.hand_over(candidates[0])
             self._rests_until = now() + _REST_S

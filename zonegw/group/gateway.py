@@ -65,7 +65,10 @@ class GroupGateway:
             raise ConfigError(f"{record.name} was added as a witness: start it with `zonegw serve --witness`")
         check_names(record, config)
         if rules.name not in ("", record.name):
-            raise ConfigError(f"group.name is {rules.name!r}, but {rules.directory} is of {record.name}: correct one")
+            raise ConfigError(
+                f"group.name is {rules.name!r}, but {rules.directory} belongs to peer {record.name}: correct "
+                "group.name or group.directory"
+            )
         self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.connections = Connections(limits)
         self._background = Background(limits)
@@ -199,7 +202,9 @@ class GroupGateway:
         async def send(leader: str) -> None:
             response = await self._router.ask(leader, "POST", TOKENS_PATH, msgspec.msgpack.encode(changes))
             if response.status != 204:
-                raise Unavailable("the leader has not recorded the tokens", cause=response.text)
+                raise Unavailable(
+                    "the group's leader failed to store the validated Keystone tokens", cause=response.text
+                )
 
         await self._router.at_leader(lambda: self.roles.write(lambda role: tokens.record(role.store, changes)), send)
 
@@ -305,7 +310,7 @@ class Witness:
 def _fail(failed: asyncio.Future[None], error: BaseException | None) -> None:
     """Resolve `failed` with a fatal error, such as a failure of the database or memory, so that the process stops."""
     if not failed.done():
-        failed.set_exception(error or RuntimeError("a background task ended"))
+        failed.set_exception(error or RuntimeError("a background task ended unexpectedly"))
 
 
 def _end(failed: asyncio.Future[None]) -> None:

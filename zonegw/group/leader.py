@@ -133,10 +133,13 @@ class Leader:
             return Verdict(refusal=Refusal.of(refusal), is_unknown_step=True)
         if response.status == web.HTTPInternalServerError.status_code:
             raise GatewayError(
-                "The gateway failed to answer; its log has the reason.", cause=f"see the log of {leader}"
+                "The gateway failed to process the request; its log has the reason.", cause=f"see the log of {leader}"
             )
         if response.status != 200:
-            raise OutcomeUnknown("the leading gateway of this zone has not decided", cause=response.text)
+            raise OutcomeUnknown(
+                "the leading gateway of this zone did not confirm the request, which may or may not have taken effect",
+                cause=response.text,
+            )
         verdict = msgspec.msgpack.decode(response.body, type=Verdict)
         return verdict if verdict.refusal else Verdict(msgspec.convert(verdict.result, _result_type(kind)))
 
@@ -146,7 +149,7 @@ class Leader:
     async def _serve(self, request: web.Request) -> web.Response:
         kind = self._roles.current.blobs.steps.kinds.get(request.match_info["kind"])
         if kind is None:
-            raise errors.NotFound("this release has no such step")
+            raise errors.NotFound("this gateway's release doesn't support the requested kind of step")
         step = msgspec.msgpack.decode(await request.clone(client_max_size=_STEP_MAX_BYTES).read(), type=kind)
         if not self._roles.takes(is_long=False):
             return misdirected(request)

@@ -201,8 +201,8 @@ def join(config: Config | WitnessConfig, token_text: str) -> PeerRecord:
     with _lock_stopped_peer(config) as (store, _, directory):
         if is_single(store):
             raise ConfigError(
-                f"{config.data_dir} is that of a single gateway, whose writes would be lost. Let it send its queue, "
-                "then give this peer an empty data_dir"
+                f"{config.data_dir} belongs to a single gateway, whose writes would be lost. Let it drain its write "
+                "queue, then give this peer an empty data_dir"
             )
         token = Token.parse(token_text, "zonegw peer add")
         with claim_of(config.data_dir, token.join) as claim:
@@ -216,7 +216,7 @@ def join(config: Config | WitnessConfig, token_text: str) -> PeerRecord:
             check_names(record, config)
         is_repeated = directory.exists and directory.tls.cert.read_bytes() == invitation.files["cert.pem"]
         if not is_repeated and has_store(target):
-            raise ConfigError(f"{target} is of an earlier peer: move it away, and {directory.path} too")
+            raise ConfigError(f"{target} belongs to an earlier peer: move it away, and {directory.path} too")
         mark(store, GROUP_ROW)
         if not is_repeated:
             directory.create(record, invitation.files)
@@ -234,8 +234,8 @@ def _fetch_invitation(token: Token, claim: str) -> bytes:
             body = response.read(1 << 20)
         except (OSError, http.client.HTTPException) as error:
             raise ConfigError(
-                f"the gateway that made the token does not answer at {address} ({cause_of(error)}): check the network, "
-                "or run `zonegw peer add` again"
+                f"the gateway that issued the token does not respond at {address} ({cause_of(error)}): check the "
+                "network, or run `zonegw peer add` again"
             ) from None
     if response.status != 200:
         raise ConfigError(body.decode(errors="replace")[:300])
@@ -252,7 +252,7 @@ def rejoin(config: Config | WitnessConfig) -> PeerRecord:
         target = replica_directory(config.data_dir)
         check_unfinished(store)
         if has_store(target):
-            raise ConfigError(f"{target} has a store. If that is damaged, move it away and run this again")
+            raise ConfigError(f"{target} already has a Raft store. If that is corrupt, move it away and run this again")
         mark(store, GROUP_ROW)
         record.make_store(target, recovering=True)
         return record
@@ -284,7 +284,7 @@ def survivor(config: Config) -> Survivor:
 
 def _store_of(config: Config, directory: PeerDirectory) -> Path:
     if directory.read().is_witness:
-        raise ConfigError("a witness has no image data, so a zone can't go on from it: choose a gateway")
+        raise ConfigError("a witness has no image data, so the zone can't be recovered from it: choose a gateway")
     if not has_store(replica_directory(config.data_dir)):
         raise ConfigError(f"{replica_directory(config.data_dir)} is empty: choose a gateway that has its disk")
     return replica_directory(config.data_dir)
@@ -334,8 +334,8 @@ def recover(config: Config) -> Survivor:
         summary = _summarize_log(replica)
         if running := asyncio.run(answering(summary.others.values())):
             raise ConfigError(
-                f"a peer answers at {', '.join(running)}. If a majority can still be started, start it: then nothing "
-                "is lost. If not, stop that peer first"
+                f"another peer is still running at {', '.join(running)}. If a majority of the peers can be started, "
+                "start them instead: then nothing is lost. If not, stop that peer first"
             )
         with store.transaction() as txn:
             store_identity.forget(txn, is_copy=True)

@@ -188,4 +188,4 @@ def _decode_fetch_request(body: bytes) -> _FetchRequest:
 
 def _not_cached(request: web.Request) -> NotFound:
     note(request, outcome="read")  # a cache miss is normal, and no failure
-    return NotFound("these data are not cached here")
+    return NotFound("the requested data are not in this gateway's cache")

@@ -60,7 +60,7 @@ class PeerAway(GatewaysAway):
     """A request to another gateway of the group failed. With `is_unsent`, it certainly had no effect there."""
 
     def __init__(self, name: str, cause: str, *, is_unsent: bool = False) -> None:
-        super().__init__("another gateway of this zone does not answer", cause=f"{name}: {cause}", retry_after_s=1)
+        super().__init__("another gateway of this zone does not respond", cause=f"{name}: {cause}", retry_after_s=1)
         self.is_unsent = is_unsent
 
 
@@ -269,8 +269,8 @@ class Peers:
         """
         urls = self._replica.addresses.api()
         unreachable = [
-            f"no answer at {urls.get(name)} from {cause}. That address must lead to its group.api_listen; `zonegw "
-            "peer move` corrects it"
+            f"no response at {urls.get(name)} from {cause}. That address must lead to the gateway's group.api_listen; "
+            "`zonegw peer move` corrects it"
             for name, cause in self._unreachable.items()
         ]
         differences = [
@@ -322,7 +322,7 @@ class Peers:
     ) -> aiohttp.ClientResponse:
         url = self._replica.addresses.api().get(name)
         if url is None:
-            raise PeerAway(name, "it has no API", is_unsent=True)
+            raise PeerAway(name, "it has no API address in the group", is_unsent=True)
         target = URL(url + path, encoded=True)
         if (request_id := request_log.CURRENT_ID.get()) is not None:
             options["headers"] = CIMultiDict(options.get("headers") or ())
@@ -367,9 +367,9 @@ class Peers:
                 response = await self._request(self._bulk, name, "GET", path, headers=headers)
             async with response:
                 if response.status == NotFound.http_status:
-                    raise NotFound("the image's data are gone")
+                    raise NotFound("the image's data no longer exist at the gateway that had them")
                 if response.status != (206 if headers else 200):
-                    raise PeerAway(name, f"it answered {response.status}")
+                    raise PeerAway(name, f"it responded with HTTP status {response.status}")
                 while True:
                     async with watching():
                         piece = await response.content.read(min(PIECE_BYTES, self._limits.data_chunk_bytes))

@@ -46,7 +46,7 @@ class AtGateway:
                 break
             await asyncio.sleep(_POLL_INTERVAL_S)
         if self.gateway not in self.peers.linked():
-            raise GatewaysAway("a gateway of this zone is away", cause=self.gateway, retry_after_s=1)
+            raise GatewaysAway("a gateway of this zone is unreachable", cause=self.gateway, retry_after_s=1)
 
     async def size(self, name: str) -> int | None:
         await self._require_connected()

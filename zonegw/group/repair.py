@@ -288,7 +288,7 @@ class Repair:
             elif sizes[target] is not None:
                 is_whole = False
         if len(sizes) < self._stores.copies:
-            problems[:] = ["too few gateways can take them"]
+            problems[:] = ["too few gateways are available to store copies"]
         return (is_whole and len(holders) >= self._stores.copies) or _is_gone(store, file.key)
 
     async def _copy(self, store: Store, file: _File, target: str, problems: list[str]) -> bool:
@@ -299,7 +299,9 @@ class Repair:
                 await self._stores.send(target, file.store, file.key, self._read_verified(source, file), file.size)
             except GatewayError as error:
                 problems[:] = [str(error)]
-                logger.warning("data %s can't be copied from %s to %s now: %s", file.key, source, target, error)
+                logger.warning(
+                    "data key %s can't be copied from gateway %s to %s now: %s", file.key, source, target, error
+                )
                 continue
             if _is_gone(store, file.key):
                 await self._stores.delete_at(target, file.store, file.key)
@@ -309,7 +311,7 @@ class Repair:
     async def _check_container(self, source: str, file: _File) -> None:
         if not await Copy(AtGateway(self._stores, self._peers, source, file.store), file.key, file.size).is_intact():
             self._stores.pack_stores[file.store].suspect(id_of(file.key))
-            raise DataUnavailable(f"the copy of {file.key} at {source} is damaged")
+            raise DataUnavailable(f"the copy of {file.key} at {source} is corrupt")
 
     async def _read_verified(self, source: str, file: _File) -> AsyncIterator[bytes]:
         body = self._stores.read_at(source, file.store, file.key, file.size)

@@ -380,8 +380,9 @@ class Replica(Host):
     def _why_removed(self) -> str | None:
         if self.links.newer_epoch_at is not None:
             return (
-                f"{self.links.newer_epoch_at} has gone on without this peer (`zonegw recover`). Move data_dir and "
-                "group.directory away; `zonegw peer add` there can make a new peer of this machine"
+                f"{self.links.newer_epoch_at} has recovered the group without this peer (`zonegw recover`). Move "
+                "data_dir and group.directory away; then `zonegw peer add` at that gateway can add this machine as a "
+                "new peer"
             )
         return super()._why_removed()
 
@@ -394,7 +395,7 @@ class Replica(Host):
             try:
                 await self.changes.add(name, *self._declared[name])
             except engine_errors.RegistryError as error:
-                logger.warning("%s is not added yet: %s", name, error.message)
+                logger.warning("gateway %s can't be added to the group yet: %s", name, error.message)
         for name in learners:
             with suppress(engine_errors.RegistryError):
                 await self.changes.promote(name)

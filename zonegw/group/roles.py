@@ -294,7 +294,7 @@ class Roles:
             return to
         self._check_successor(to)
         if self._held:
-            raise Conflict("another transfer is under way; ask again when it is over")
+            raise Conflict("another leadership transfer is in progress; try again when it has finished")
         try:
             await self._hold(self._rules.drain_max_s, is_long=True)
             await self._hold(self._config.limits.shutdown_grace_s, is_long=False)
@@ -327,7 +327,9 @@ class Roles:
         if to is not None and to not in replica.gateways():
             raise BadRequest(f"{to[:80]!r} can't lead; the gateways that vote are {', '.join(replica.gateways())}")
         if to is not None and not replica.can_lead(to):
-            raise Conflict(f"{to} can't be reached, recovers, or has a wrong clock: see `zonegw peer list`")
+            raise Conflict(
+                f"{to} can't lead now: it is unreachable, is recovering, or has a wrong clock; see `zonegw peer list`"
+            )
         successor = to or replica.successor()
         if successor is None:
             raise Conflict("no other gateway is connected and able to lead: see `zonegw peer list`")

@@ -28,7 +28,7 @@ KEY_BYTES_MAX: Final = 510
 # The size of the changes in one entry. With one more row it stays far below the 2 MiB that the engine accepts.
 PART_BYTES_MAX: Final = 512 << 10
 DIGEST_MODULUS: Final = 1 << 64
-OTHER_ROWS: Final = "the rows of the state are not those that its digest was made of"
+OTHER_ROWS: Final = "the rows of the group's state don't match its digest"
 
 Changes = list[tuple[bytes, bytes | None]]
 """A list of row changes: each key with its table's code, and its new value with checksum, or None to delete the row."""
@@ -93,7 +93,8 @@ def applied_index(view: View) -> int:
 def _check_format(stored_format: int) -> None:
     if stored_format > FORMAT:
         raise UnknownLevel(
-            f"the group's database has format {stored_format}, this release reads {FORMAT}: run a newer one"
+            f"the group's database has format {stored_format}, but this release reads format {FORMAT}: run a newer "
+            "release"
         )
 
 

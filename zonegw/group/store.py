@@ -88,10 +88,10 @@ class Rows(Txn):
         return value
 
     def put(self, table: str, key: bytes, value: bytes) -> None:
-        raise AssertionError("a view is for reading")
+        raise AssertionError("a read view can't be written to; open a transaction")
 
     def delete(self, table: str, key: bytes) -> bool:
-        raise AssertionError("a view is for reading")
+        raise AssertionError("a read view can't be written to; open a transaction")
 
     def scan(
         self, table: str, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
@@ -135,7 +135,7 @@ class _Pending(Rows):
     def put(self, table: str, key: bytes, value: bytes) -> None:
         # Refused now, as LMDB does. In the log, such a key would stop every gateway.
         if not 0 < len(key) <= state.KEY_BYTES_MAX:
-            raise lmdb.BadValsizeError(f"a key of {len(key)} bytes")
+            raise lmdb.BadValsizeError(f"a key must have 1 to {state.KEY_BYTES_MAX} bytes, not {len(key)}")
         if self.get(table, key) is None:
             self._counts[_TABLE_INDEXES[table]] += 1
         self._written(table)[key] = bytes(value)
@@ -149,7 +149,7 @@ class _Pending(Rows):
 
     def _written(self, table: str) -> dict[bytes, bytes | None]:
         if self._callbacks is None:
-            raise AssertionError("a view is for reading")
+            raise AssertionError("a read view can't be written to; open a transaction")
         return self._layers[0].setdefault(table, {})
 
     def scan(

@@ -153,7 +153,7 @@ class BulkCopy:
             return None
         try:
             if not progress.spool or not (self._directory / progress.spool).is_dir():
-                raise SpoolLost("its files are not on this machine")
+                raise SpoolLost("its spool files are not on this machine")
             self._check(progress, is_wanted)
             if progress.after is not None:
                 await self._fetch(progress, progress.after)
@@ -161,14 +161,14 @@ class BulkCopy:
                 await self._write(progress, table)
             self._check(progress, is_wanted)
         except (SpoolLost, NoBulkReads, _Outdated) as error:
-            logger.warning("the bulk copy is given up, and the images are read again: %s", error)
+            logger.warning("the bulk copy of the catalogue is abandoned, and the images will be read again: %s", error)
             await self._give_up(progress)
             return None
         return progress.start
 
     def _check(self, progress: _Progress, is_wanted: Callable[[Position], bool]) -> None:
         if progress.feed_pass != self._catalogue.present_pass(self._store.read()):
-            raise _Outdated("an earlier release has read images meanwhile")
+            raise _Outdated("an earlier release of the gateway has started another bootstrap meanwhile")
         if not is_wanted(progress.start):
             raise _Outdated("the registry's epoch or the zone's projects have changed")
 

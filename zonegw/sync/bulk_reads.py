@@ -161,8 +161,8 @@ class BulkReads:
             try:
                 return await self._client.once(attempt, endpoint, _BATCH_IDLE_MAX_S + 4 * endpoints.slack_s)
             except errors.NotFound:
-                failure = NoBulkReads("the registry has an earlier release")
+                failure = NoBulkReads("the registry runs an earlier release, which doesn't support bulk reads")
             except (errors.Unavailable, errors.TooManyRequests, errors.Indefinite) as error:
                 endpoints.avoid(endpoint)
                 failure = failure or error
-        raise failure or errors.Unreachable("no peer is known")
+        raise failure or errors.Unreachable("no registry peer is known to read images from")

@@ -171,8 +171,8 @@ class Drainer:
             if future.done() and not future.cancelled():  # in time, but a slow commit has held this task
                 return future.result()
             raise OutcomeUnknown(
-                f"the registry did not answer within {wait_s:g} s; this zone holds the write durably as position "
-                f"{position} of its queue, and will drain it, or park it if the registry refuses it"
+                f"the registry did not respond within {wait_s:g} s; this zone holds the write durably as position "
+                f"{position} of its queue, and will send it, or park it for an operator if the registry refuses it"
             ) from None
         finally:
             del self._verdicts[position]
@@ -373,7 +373,10 @@ class Drainer:
         epoch = session.epoch
         applied = await self._sessions.compare(session) > session.acked_sequence
         if session.epoch != epoch:
-            raise RegistryAway(f"the registry began epoch {session.epoch} while position {write.position} was sent")
+            raise RegistryAway(
+                f"the registry began epoch {session.epoch} while the write at queue position {write.position} was in "
+                "flight"
+            )
         if applied or isinstance(problem, AnswerUnreadable):
             self._count_unreadable(write, problem)
         parking = self._sessions.parking
@@ -400,7 +403,9 @@ class Drainer:
         tries = tries + 1 if position == write.position else 1
         self._unreadable = write.position, tries
         if tries < self._limits.unreadable_answers_max:
-            raise RegistryAway(f"the answer to position {write.position} can't be understood: {problem}")
+            raise RegistryAway(
+                f"the registry's response to the write at queue position {write.position} can't be parsed: {problem}"
+            )
 
     async def _settle(self, session: Session, batch: list[PendingWrite], results: list[OperationResult]) -> None:
         """Apply the registry's results for a batch to the queue and the overlay, in order.
@@ -570,7 +575,10 @@ class Drainer:
 
     def _notify_parked(self, parked: list[PendingWrite]) -> None:
         for write in parked:
-            message = f"the write is parked as position {write.position}: an operator retries or discards it"
+            message = (
+                f"the write is parked as position {write.position} in the dead-letter queue: an operator must retry "
+                "or discard it"
+            )
             self._notify_client(write, OutcomeUnknown(message))
 
     def _prune(self) -> None:

@@ -149,7 +149,7 @@ class FeedConsumer:
                 while self._state.complete_to is None or self._state.complete_to < called_at:
                     await self._moved.wait()
         except TimeoutError:
-            raise Degraded("this needs an answer of the registry, which is away: try again when it is back") from None
+            raise Degraded("this operation needs the registry, which is unreachable: try again later") from None
 
     def _silence_max_s(self) -> float:
         return self._source.paths.extend_deadline(self._limits.feed_silence_max_s + 2 * self._source.slack_s)
@@ -189,11 +189,11 @@ class FeedConsumer:
                 while await self._consume():
                     await self._learn(self._catalogue.position(self._store.read()))
             except FeedGone as error:
-                logger.warning("changefeed: resync because of %s", error)
+                logger.warning("the changefeed can't continue, so the catalogue will be resynced: %s", error)
                 self._has_gap = True
                 self.resyncs += 1
             except (RegistryAway, RegistryRefused, StorageFull, TimeoutError) as error:
-                self.last_error = str(error) or "the feed fell silent"
+                self.last_error = str(error) or "the changefeed timed out without a message from the registry"
                 self._last_contact.save(self._state.complete_to, every_s=0)
             finally:
                 self._state.is_current = False
@@ -288,7 +288,7 @@ class FeedConsumer:
                 metadefs.replace_all(txn, namespaces)
         position = self._catalogue.position(self._store.read())
         if position is None:
-            raise AssertionError("a bootstrap leaves a position")
+            raise AssertionError("the catalogue has no feed position after its bootstrap")
         widened_from = self._begin_fill()
         changes = self._source.changes
         messages = self._own.follow(
@@ -359,7 +359,9 @@ class FeedConsumer:
         self._history.check()
         position = self._catalogue.position(self._store.read())
         if position is not None and message["position"][0] != position[0]:
-            raise FeedGone(f"epoch {message['position'][0]} instead of {position[0]}")
+            raise FeedGone(
+                f"the changefeed is in epoch {message['position'][0]}, but the catalogue is in epoch {position[0]}"
+            )
         if position is None or message["position"] > position:
             self._apply(message)
         self._last_contact.save(self._state.complete_to)
@@ -414,13 +416,16 @@ class FeedConsumer:
                 if await self._try_bulk_copy(start, chunk.get("total", 0)):
                     return await self._finish_resync(start, quarantined)
             if chunk["start"][0] != start[0] or chunk["start"] < start:
-                raise RegistryAway(f"the registry has gone from {start} to {chunk['start']} while its images were read")
+                raise RegistryAway(
+                    f"the registry changed its epoch or moved backwards, from position {start} to {chunk['start']}, "
+                    "while its images were read"
+                )
             self._check_start(start)
             self._intake.images(chunk["images"], start[1])
             self.last_error = None
             await self._store.durable()
         if start is None:
-            raise RegistryAway("the bootstrap was empty: not even its position arrived")
+            raise RegistryAway("the registry's response to the bootstrap was empty, and had no feed position")
         await self._run_in_batches(self._forget_unseen, learn_at=start)  # long, if the zone has held all images
         return await self._finish_resync(start, quarantined)
 
@@ -434,7 +439,7 @@ class FeedConsumer:
         self.last_error = None
         await self._copy.begin(start, images)
         if await self._copy.complete(self._is_copy_wanted) is None:
-            raise RegistryAway("the bulk copy was given up, and the images are read again")
+            raise RegistryAway("the bulk copy of the catalogue was abandoned, and the images will be read again")
         return True
 
     async def _finish_resync(self, start: Position, quarantined: dict[bytes, int]) -> None:
@@ -457,15 +462,21 @@ class FeedConsumer:
         self._session.wake()
         self._data.resynced(in_new_epoch=in_new_epoch)
         self._zones.refresh_soon()  # the feed will not contain changes from before the bootstrap
-        logger.info("bootstrapped up to %s", start)
+        logger.info("the catalogue is bootstrapped up to feed position %s", start)
 
     async def _check_epoch(self, start: Position) -> None:
         # Writes that a new epoch lacks are laid over the catalogue before its bootstrap removes their images.
         if not self._session.may_enter(start[0]):
-            raise RegistryAway(f"the registry is in epoch {start[0]}, where the session has no handshake yet")
+            raise RegistryAway(
+                f"the bootstrap must wait for this gateway's session handshake in the registry's epoch {start[0]}"
+            )
         epoch = self._catalogue.epoch(self._store.read())
         if epoch not in (0, start[0]):
-            logger.warning("the registry is in epoch %d, this catalogue in epoch %d", start[0], epoch)
+            logger.warning(
+                "the registry is in epoch %d, but this catalogue is in epoch %d: all images are read again",
+                start[0],
+                epoch,
+            )
             await self._run_in_batches(self._catalogue.forget_epoch)
 
     def _check_start(self, start: Position) -> None:
@@ -475,7 +486,10 @@ class FeedConsumer:
         """
         for known in (self._catalogue.position(self._store.read()), self._session.entered_at()):
             if known is not None and known[0] == start[0] and start < known:
-                raise RegistryAway(f"the registry's peer is at {start}, and this zone knows changes up to {known}")
+                raise RegistryAway(
+                    f"the registry's peer lags behind: it is at position {start}, and this zone knows changes up to "
+                    f"{known}"
+                )
 
     def _forget_unseen(self, txn: Txn, after: bytes, rows: int) -> bytes | None:
         unseen_keys, next_key = self._catalogue.unseen(txn, after, rows)

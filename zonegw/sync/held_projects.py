@@ -54,9 +54,9 @@ class HeldProjects:
         while missing := self._missing_projects(projects):
             if polls % _POLLS_PER_REQUEST == 0 and not await self._run_at_leader(LearnProjects(missing)):
                 raise Degraded(
-                    "this zone does not hold the project's images yet, and can't reach the registry now. Public images "
-                    "(list them with --public, or visibility=public) and those made here can be used by their ID; for "
-                    "others, try again when it is back"
+                    "this zone does not hold the project's images yet, and can't reach the registry now. Public "
+                    "images (list them with --public, or visibility=public) and images created in this zone can be "
+                    "used by their ID; for other images, try again later"
                 )
             if now() > deadline:
                 raise Unavailable("this zone is still receiving the project's images: try again")

@@ -21,8 +21,9 @@ from zonegw.records import Position
 logger = logging.getLogger(__name__)
 
 _ADVICE = (
-    "the disks of its peers were put back to an older state, or it began anew: stop all peers and run `raftreg recover "
-    "--from-survivor DIR` for the newest; then the zones send again what is missing"
+    "the disks of the registry's peers were rolled back, or it was bootstrapped again: stop all peers and run "
+    "`raftreg recover --from-survivor DIR` for the peer with the newest state; the zones then resend the missing "
+    "writes"
 )
 _KEY = b"history_lost"
 _CLUSTER_KEY = b"history_cluster"
@@ -89,8 +90,9 @@ class History:
         self._cluster_mismatch = None
         if known is not None and cluster_id not in (None, known[1]):
             self._cluster_mismatch = (
-                f"the registry is cluster {cluster_id}, and this zone belongs to {known[1]}: its peers began anew on "
-                "empty disks. Stop them, and bring their disks back or restore a backup (`raftreg restore`)"
+                f"the registry is cluster {cluster_id}, and this zone belongs to {known[1]}: its peers have "
+                "bootstrapped a new cluster on empty disks. Stop them, and reattach their original disks or restore "
+                "a backup (`raftreg restore`)"
             )
         return self._cluster_mismatch is not None
 
@@ -141,7 +143,7 @@ class History:
         Call this before a handshake. A zone that has seen nothing accepts any leader.
         """
         if seen is not None and position is None:
-            raise RegistryAway("the registry's new leader can't tell yet whether it has everything")
+            raise RegistryAway("the registry's new leader has not yet confirmed that it has all committed changes")
         if seen is not None and position is not None and _is_older(position, seen):
             raise RegistryAway(
                 f"the registry has {position[1]} changes in epoch {position[0]}, and this zone has seen {seen[1]}. "

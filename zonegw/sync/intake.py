@@ -183,7 +183,7 @@ class Intake:
             if not concerns_record(error):
                 raise
             return False
-        logger.info("image %s is no longer set aside", record["uuid"])
+        logger.info("image %s was processed and has left the quarantine", record["uuid"])
         return True
 
     # One image.

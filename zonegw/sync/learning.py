@@ -141,9 +141,14 @@ class Learning:
             self._follow_new()
             chunk, done, after = await self._page(self._parts)
             if chunk["start"][0] != position[0]:
-                raise FeedGone(f"epoch {chunk['start'][0]} instead of {position[0]}")
+                raise FeedGone(
+                    f"the registry is in epoch {chunk['start'][0]}, but the catalogue is in epoch {position[0]}"
+                )
             if chunk["start"] < position:
-                raise RegistryAway(f"the registry is at {chunk['start']}, and this zone knows changes up to {position}")
+                raise RegistryAway(
+                    f"the registry's peer lags behind: it is at position {chunk['start']}, and this zone knows "
+                    f"changes up to {position}"
+                )
             self._intake.images(chunk["images"], chunk["start"][1])
             projects = [part.value for part in self._parts]
             with self._store.transaction() as txn:
@@ -170,7 +175,7 @@ class Learning:
         free_slots = PROJECTS_MAX - self._config.limits.tenants_max - count  # some is kept for `registry.tenants`
         if new and (len(new) > free_slots or size_bytes > _PROJECTS_MAX_BYTES):
             raise Unavailable(
-                f"this zone holds the images of {count} projects, and takes no more: use another zone, or ask the "
+                f"this zone holds the images of {count} projects, which is its limit: use another zone, or ask the "
                 "operator to switch registry.learn_tenants off"
             )
         self._add(new)
@@ -186,7 +191,7 @@ class Learning:
             self._listener()
 
     async def _find_owners(self, step: FindOwners) -> list[str]:
-        message = "this zone does not hold that image, and can't ask the registry now: try again when it is back"
+        message = "this zone does not hold that image, and can't reach the registry to look it up: try again later"
         if not self._uplink.up:
             raise Degraded(message)
         try:

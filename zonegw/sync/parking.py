@@ -57,7 +57,7 @@ def check_complete(txn: Txn, queue: WriteQueue, catalogue: Catalogue, head: Park
     write = PendingWrite(**head["write"])
     is_needed_create = write.command["op"] == "create_image" and catalogue.has_pending(txn, write.uuid)
     if is_needed_create or has_sent_dependent(txn, queue, catalogue, write):
-        raise Conflict("the registry has yet to answer later writes to the image: try again after that")
+        raise Conflict("the registry has yet to respond to later writes to the image: try again after that")
 
 
 def has_sent_dependent(txn: Txn, queue: WriteQueue, catalogue: Catalogue, write: PendingWrite) -> bool:

@@ -48,7 +48,7 @@ class RegistryCalls:
         with translated_errors():
             async for chunk in self._client.bootstrap(chunk_rows=1):
                 return parse_position(chunk["start"])
-        raise RegistryAway("the registry did not tell its position")
+        raise RegistryAway("the registry did not report its feed position")
 
     async def reach(self) -> None:
         """Check that the registry serves a linearizable read, and raise RegistryAway or RegistryRefused if it

@@ -158,7 +158,9 @@ class Retries:
         Raises Conflict if a job for another reason is running.
         """
         if (job := self.under_way()) is not None and job["code"] != code:
-            raise Conflict(f"writes that are parked for {job['code']} are being retried: wait for the end")
+            raise Conflict(
+                f"the writes parked with reason {job['code']} are being retried: wait until that has finished"
+            )
         with self.store.transaction() as txn:
             upto = next((int.from_bytes(key, "big") for key, _ in txn.scan("parked", reverse=True)), 0)
             job = {"code": code, "after": 0, "upto": upto, "retried": 0, "left": 0}
@@ -266,7 +268,11 @@ class Retries:
             else:
                 txn.put_row("meta", _JOB, job)
         if done:
-            logger.warning("parked for %(code)s: %(retried)d writes retried, %(left)d left parked", job)
+            logger.warning(
+                "finished retrying the writes parked with reason %(code)s: %(retried)d writes retried, %(left)d left "
+                "parked",
+                job,
+            )
 
     # Queries.
 

@@ -195,11 +195,16 @@ class Rewind:
         }
         listed = [*self.reoffers(txn), reoffer]
         txn.put_row("meta", _REOFFERS, listed[-REOFFERS_MAX:])
-        logger.warning("epoch %(epoch)d lacks %(writes)d drained writes: they are sent again", state)
+        logger.warning(
+            "the restored registry (epoch %(epoch)d) lacks %(writes)d writes that it had acknowledged: they are sent "
+            "again",
+            state,
+        )
         if state["missing"]:
             logger.error(
-                "epoch %(epoch)d lacks up to %(missing)d more operations, which are no longer retained "
-                "(limits.queue_retain_h) or in quarantine: compare the registry's images with this zone's data",
+                "the restored registry (epoch %(epoch)d) lacks up to %(missing)d more operations, which can't be "
+                "resent because they have expired (limits.queue_retain_h) or are quarantined: compare the registry's "
+                "images with this zone's data",
                 state,
             )
 

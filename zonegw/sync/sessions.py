@@ -150,7 +150,11 @@ class Sessions:
                 sealed = self._ids.seal(txn, "the registry began a new epoch")
                 self.parking.hold_dependents(txn)
                 self.rewind.begin(txn, session, response)
-                logger.warning("the registry is in epoch %d now: %d IDs sealed", session.epoch, sealed)
+                logger.warning(
+                    "the registry is in epoch %d now: %d unused image numbers from the previous epoch are discarded",
+                    session.epoch,
+                    sealed,
+                )
         if lost:
             raise SessionLost(
                 f"session_diverged: the registry has applied operation {last} of the session, this gateway's store has "
@@ -236,7 +240,13 @@ class Sessions:
             new.entered_revision = session.entered_revision
             self._queue.save_session(txn, new)
         self._opened = False
-        logger.error("session lost (%s): %d pending writes will be parked, %d IDs sealed", reason, pending, lost_ids)
+        logger.error(
+            "the session with the registry is lost (%s): %d pending writes will be parked, and %d unused image "
+            "numbers are discarded",
+            reason,
+            pending,
+            lost_ids,
+        )
         if reason.startswith("session_fenced"):
             logger.warning(
                 "unless an operator has fenced this gateway, another one runs as %s: give each its own name, or make "

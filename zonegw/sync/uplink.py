@@ -111,7 +111,9 @@ def _report(status: StatusSource, every_s: float, stores: list[str]) -> ZoneRepo
             {"state": document["state"], "every_s": every_s, "errors": names, **figures, **group}, ZoneReport
         )
     except Exception as error:
-        logger.warning("heartbeats go without a report, since the status can't be read: %r", error)
+        logger.warning(
+            "heartbeats are sent without the zone's status report, since the status can't be read: %r", error
+        )
         return None
 
 
@@ -227,7 +229,9 @@ class Uplink(RegistryCalls):
         if age_now() - began < self._limits.uplink_connect_s:
             return 0.0
         wait_s = random.uniform(0, cloud_size.start_spread_s(self._slack_s))
-        logger.info("the registry answers slowly, as when many zones start; connecting in %.0f s", wait_s)
+        logger.info(
+            "the registry responds slowly, perhaps because many zones are starting; connecting in %.0f s", wait_s
+        )
         return wait_s
 
     async def close(self) -> None:
@@ -361,7 +365,7 @@ class Uplink(RegistryCalls):
         `known`.
         """
         if self._slack_s and not self.up:
-            raise RegistryAway("in a large cloud, the zones are read once the link is up")
+            raise RegistryAway("the uplink is down, and in a large cloud the zone list is fetched only while it is up")
         with translated_errors():
             return await self._client.directory(known)
 
@@ -394,7 +398,11 @@ class Uplink(RegistryCalls):
                         raise
                     refused[revocation] = error.message
                 else:
-                    logger.warning("the registry was reminded that %s", revocation, extra=STATE_CHANGE)
+                    logger.warning(
+                        "restored a certificate revocation that the registry had lost: %s",
+                        revocation,
+                        extra=STATE_CHANGE,
+                    )
                     if revocation.name == self._config.gateway:
                         self._registered = False
         return refused
@@ -454,7 +462,7 @@ def _describe_failed_heartbeat(error: Exception) -> str:
     """Describe a heartbeat's failure for the status, without wording that suggests an uncertain write by a tenant."""
     if isinstance(error.__cause__, errors.OutcomeUnknown):
         return f"no response to a heartbeat: {error.__cause__.message.removesuffix('; it may have been applied')}"
-    return str(error) or "no answer in time"
+    return str(error) or "the heartbeat timed out"
 
 
 def _retires(message: Mapping[str, Any], name: str) -> bool:

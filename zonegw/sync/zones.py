@@ -128,8 +128,9 @@ class Zones:
         if self._gateway in gateways and others != self._other_gateways:
             self._other_gateways = others
             logger.warning(
-                "zone %s has had other gateways: %s. If one still runs, no balancer may spread clients over it and "
-                "this one, since they share neither queue nor data; `zonegw group init` makes a group that does",
+                "zone %s has had other gateways: %s. If one of them still runs, don't balance clients across it and "
+                "this gateway, since they share neither write queue nor image data; `zonegw group init` creates a "
+                "group that shares both",
                 zone,
                 ", ".join(others),
             )

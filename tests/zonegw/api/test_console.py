@@ -64,7 +64,7 @@ async def test_heartbeats_report_the_zone_and_go_on_when_its_status_fails(
 
     await eventually(is_reported)
     monkeypatch.setattr(fra.gateway.db.ids, "low", lambda txn: 1 / 0)
-    await until(lambda: "heartbeats go without a report" in caplog.text, "the status to fail")
+    await until(lambda: "heartbeats are sent without the zone's status report" in caplog.text, "the status to fail")
     beats: list[object] = []
     fra.gateway.uplink.on_position(lambda position, age_s: beats.append(position))
     await until(lambda: len(beats) > 1, "further heartbeats")

@@ -69,7 +69,7 @@ def test_sealed_numbers_are_never_taken_not_even_if_granted_again(store: LocalSt
 
 @pytest.mark.parametrize(("first", "last"), [(0, 5), (5, 4), (1, NUMBER_MAX + 1), (-3, -1)])
 def test_impossible_blocks_are_refused(store: LocalStore, first: int, last: int) -> None:
-    with pytest.raises(ValueError, match="impossible"):
+    with pytest.raises(ValueError, match="invalid ID block"):
         add(IdPool(Limits()), store, first, last)
 
 

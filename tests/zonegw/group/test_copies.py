@@ -190,13 +190,13 @@ async def test_a_gateway_that_was_away_during_a_delete_removes_its_copy_later(tm
 async def test_data_whose_gateway_is_away_do_not_count_as_lost(tmp_path: Path) -> None:
     async with group(tmp_path, rules="copies = 1") as zone:
         image = await zone["a"].create_active(DATA)
-        with pytest.raises(RuntimeError, match="some image data that a may have"):
+        with pytest.raises(RuntimeError, match="a may have image data that no other connected gateway has"):
             await zone.command("b", "peer", "remove", "a")
         await zone.away("a")
-        with pytest.raises(RuntimeError, match="some image data that a may have"):
+        with pytest.raises(RuntimeError, match="a may have image data that no other connected gateway has"):
             await zone.command("b", "peer", "remove", "a")
         async with zone["b"].ask("GET", f"{image['self']}/file") as answer:
-            assert (answer.status, "a gateway of this zone that is away" in await answer.text()) == (
+            assert (answer.status, "a gateway of this zone that is unreachable" in await answer.text()) == (
                 503,
                 True,
             )

@@ -43,7 +43,7 @@ async def test_a_single_gateway_becomes_a_group_with_its_session_queue_numbers_a
             assert (await answer.json())["os_glance_v1_id"] == queued["os_glance_v1_id"] + 1
         assert [(await registry.get_image(image["id"]))["status"] for image in (sent, queued)] == ["active"] * 2
         assert (await zone["b"].get("/zonegw/v1/status"))["session"] == before["session"]
-    with pytest.raises(ConfigError, match=r"belongs to a group of gateways.*put that table back"):
+    with pytest.raises(ConfigError, match=r"belongs to a group of gateways.*restore that table"):
         async with running(tmp_path / "a"):
             pass
 
@@ -154,7 +154,7 @@ async def test_a_removed_leader_stops_and_its_name_can_be_given_to_another_machi
     await three.stop("a")
     assert list((await three.command("b", "peer", "list"))["peers"]) == ["b", "c"]
     await until(lambda: three.holders(b"data") == ["a", "b", "c"], "a copy at both others")
-    with pytest.raises(ConfigError, match="is of an earlier peer"):
+    with pytest.raises(ConfigError, match="belongs to an earlier peer"):
         await three.add("a")
     for directory in ("data", "group"):
         shutil.rmtree(three.directory / "a" / directory)
@@ -194,7 +194,7 @@ async def test_a_survivor_goes_on_alone_and_gives_up_the_numbers_that_others_may
         assert await zone["c"].names() == ["kept"]
         await zone.away("c")
         assert await number_of_new(zone, "a") == 2
-        with pytest.raises(ConfigError, match="a peer answers at"):
+        with pytest.raises(ConfigError, match="another peer is still running at"):
             await zone.command("c", "recover", "--yes")
         for name in "ba":
             await zone.stop(name)
@@ -326,7 +326,7 @@ async def test_a_leader_is_moved_by_its_successor_and_a_wrong_address_is_named(t
     assert leader != "a"
     await three["b"].create()
     await until(lambda: not three.gateway(leader).replica.works("a"), "a probe to fail")
-    assert f"no answer at https://{wrong} from a" in (await three.command(leader, "peer", "list"))["errors"][0]
+    assert f"no response at https://{wrong} from a" in (await three.command(leader, "peer", "list"))["errors"][0]
     with pytest.raises(RuntimeError, match="a can't be reached"):
         await three.command(leader, "leader", "transfer", "a")
 

@@ -177,5 +177,5 @@ async def test_a_key_that_lmdb_would_refuse_never_gets_into_the_log(log: Log, tm
 
 def test_the_state_of_a_newer_release_is_refused(log: Log) -> None:
     state.write_head(log.view(), state.Head(format=state.FORMAT + 1))
-    with pytest.raises(UnknownLevel, match="run a newer one"):
+    with pytest.raises(UnknownLevel, match="run a newer release"):
         state.read_head(log.view())

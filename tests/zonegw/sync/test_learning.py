@@ -144,7 +144,7 @@ async def test_the_option_takes_effect_with_the_level_and_can_be_switched_off(cl
         monkeypatch.setattr(learning, "PROJECTS_MAX", 1)
         assert await zone.names() == ["here"]
         async with zone.ask("GET", "/v2/images", user="bob") as answer:
-            assert (answer.status, "takes no more" in await answer.text()) == (503, True)
+            assert (answer.status, "which is its limit" in await answer.text()) == (503, True)
     async with running(tmp_path / "fra", registry=cluster) as zone:
         assert await held(zone) == ["elsewhere", "here"]
         assert learnt.projects(zone.gateway.store.committed()) == {}

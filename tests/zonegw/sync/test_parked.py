@@ -171,9 +171,9 @@ async def test_a_create_is_not_discarded_while_its_upload_is_unanswered(
             await until(lambda: len(zone.parked()) == 1, "the refused create")
     async with running(tmp_path) as zone:
         ((first, _),) = places(zone)
-        with pytest.raises(RuntimeError, match="has yet to answer"):
+        with pytest.raises(RuntimeError, match="has yet to respond"):
             await operator(zone, "POST", f"/parked/{first}/discard")
-        with pytest.raises(Conflict, match="has yet to answer"):
+        with pytest.raises(Conflict, match="has yet to respond"):
             await zone.gateway.sync.retries.retry(zone.parked()[0], str(uuid4()))
     async with running(tmp_path, registry=cluster) as zone:
         await zone.drained_but_parked()

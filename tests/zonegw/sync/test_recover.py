@@ -67,7 +67,7 @@ async def test_a_registry_whose_disks_were_put_back_gets_no_writes_before_a_new_
     shutil.copytree(cluster.directory / "snapshot", store)
     await cluster.start("a")
     drainer = fra.gateway.sync.drainer
-    await until(lambda: "put back to an older state" in (drainer.last_error or ""), "the gateway to notice")
+    await until(lambda: "peers were rolled back" in (drainer.last_error or ""), "the gateway to notice")
     await until(lambda: "lacks changes up to" in (drainer.last_error or ""), "the gateway to be sure")
     seen = fra.gateway.db.catalogue.position(fra.gateway.store.committed())
     assert seen is not None

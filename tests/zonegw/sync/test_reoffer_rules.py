@@ -258,7 +258,10 @@ async def test_the_catalogue_enters_an_epoch_only_after_missing_writes_are_in_th
     gate = asyncio.Event()
     zone.gateway.sync.drainer._sessions._link = SilentLink(zone.gateway.uplink, gate)
     await registry.restore(file, zone)
-    await until(lambda: "no handshake yet" in (zone.gateway.sync.feed.last_error or ""), "the feed to wait")
+    await until(
+        lambda: "must wait for this gateway's session handshake" in (zone.gateway.sync.feed.last_error or ""),
+        "the feed to wait",
+    )
     assert zone.gateway.db.catalogue.epoch(zone.gateway.store.committed()) == 1
     assert await zone.data(image) == BLOB
     gate.set()
@@ -310,7 +313,7 @@ async def test_a_gateway_refuses_a_registry_of_an_older_epoch(zone: Zone, regist
     await zone.drained()
     await registry.restore(file, zone, epoch=4)
     await in_epoch(zone, 4)
-    for epoch, error in ((4, "put back to an older state"), (3, "restore it once more with --epoch 5 or higher")):
+    for epoch, error in ((4, "peers were rolled back"), (3, "restore it once more with --epoch 5 or higher")):
         await registry.restore(file, zone, epoch=epoch)
         await drain_error(zone, error)
         offline = await zone.create_active(BLOB, name=f"while it waits {epoch}")

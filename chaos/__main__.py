@@ -77,6 +77,7 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
+    """Parse the command line. Return the plan, and the load of the night workload (None for other workloads)."""
     parser = argparse.ArgumentParser(prog="python -m chaos", description=__doc__)
     parser.add_argument("--time", type=float, default=DEFAULT_TIME_S, metavar="S", help="seconds of faults")
     parser.add_argument("--seed", type=int, default=None, help="seed of faults and clients (default: random)")
@@ -129,7 +130,10 @@ def _plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
 
 
 def _of_night(plan: Plan, parser: argparse.ArgumentParser, given: argparse.Namespace) -> Plan:
-    """The plan with the night's cluster and order of faults. Refuses options that would have no effect."""
+    """Return the plan, adapted to the night workload's fixed cluster and order of faults.
+
+    Exits with a usage error for options that would have no effect.
+    """
     if len(_names(given.workload)) > 1:
         parser.error("the workload night runs alone: leave the others out")
     for name in ("time", "peers", "observers", "zones", "groups", "cut_off", "link", "each_once"):
@@ -161,7 +165,7 @@ async def _with_progress(plan: Plan, load: night.Load | None) -> Ran:
 
 
 def _print_results(ran: Ran, command: str) -> int:
-    """Print the results and write the report; returns the exit status."""
+    """Print the results, write the HTML report and clean up the run's directory. Return the exit status."""
     acknowledged = sum(operation.acknowledged for operation in ran.operations)
     print(f"{len(ran.operations)} operations, {acknowledged} acknowledged; {len(ran.faults)} faults; {ran.proxy}")
     for reason in dict.fromkeys(ran.left_out.values()):
@@ -203,7 +207,7 @@ def _facts(ran: Ran, command: str, measured: dict[str, str]) -> Facts:
 
 
 def command_of(plan: Plan, load: night.Load | None = None) -> str:
-    """The command that repeats a run: the same faults in the same order, and the same choices of the clients."""
+    """Return the command that repeats a run: the same faults in the same order, and the same choices of the clients."""
     named = ",".join(fault.name for fault in plan.faults)
     if load is not None:
         options = f"--uploads {load.uploads} --downloads {load.downloads} --image-mib {load.image_mib}"

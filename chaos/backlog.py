@@ -39,7 +39,10 @@ class Outages:
 
 
 async def buffer(zone: RemoteZone, backups: Sequence[NovaBackup], *, at_once: int) -> None:
-    """Partition the zone, and make the backups there. Raises ClusterError and the errors of `ImagesApi`."""
+    """Partition the zone and create the backups there, so that they wait in its write queue.
+
+    Raises ClusterError and the errors of `ImagesApi`.
+    """
     await asyncio.to_thread(zone.partition)
     async with ImagesApi(zone.cluster.zones[zone.name], config.RECOVERY_MAX_S) as api:
         await nova_backups.back_up(api, backups, at_once=at_once)
@@ -48,7 +51,9 @@ async def buffer(zone: RemoteZone, backups: Sequence[NovaBackup], *, at_once: in
 async def drain(
     zone: RemoteZone, backups: Sequence[NovaBackup], *, extra_bytes: int = 0, outages: Outages | None = None
 ) -> CatchUp:
-    """Heal the link, and wait until the zone has caught up or the checker's bound has passed."""
+    """Heal the link, and wait until the zone has caught up or the checker's time limit has passed. Return the
+    measurements for the checker.
+    """
     profile = zone.link.profile
     link = Link(
         up_bytes_per_s=profile.bytes_per_s("up"),

@@ -1,4 +1,4 @@
-"""The checkout that runs: its directories and its commit."""
+"""The directories and the commit of the Git checkout from which this code runs."""
 
 import shutil
 import subprocess
@@ -10,7 +10,7 @@ RUN_DIR = ROOT / ".run"
 
 
 def commit() -> str:
-    """The current commit, with the suffix -dirty when the checkout differs from it."""
+    """Return the current commit, with the suffix -dirty if the checkout differs from it; "unknown" without Git."""
     if shutil.which("git") is None:
         return "unknown"
     described = subprocess.run(["git", "describe", "--always", "--dirty"], capture_output=True, text=True, check=False)

@@ -1,6 +1,6 @@
-"""Limits of faults, links, records and waiting times."""
+"""Constants of the chaos suite: size limits, timeouts, and the parameters of faults."""
 
-# The proxy answers a control request on loopback at once, unless it hangs.
+# On loopback, the proxy responds to a control request at once, unless it hangs.
 CONTROL_TIMEOUT_S = 10.0
 # Toxiproxy removes a toxic only after it has passed on what the toxic holds, and waits up to 5 s for each chunk. It
 # gives up on a request after 25 s, and a link has a toxic in each of two directions.
@@ -8,34 +8,34 @@ TOXIC_REMOVAL_TIMEOUT_S = 60.0
 # Data that a proxy holds for a slow receiver or a delay. With more, the sender waits as on a real link.
 PROXY_CHUNK_BYTES_MAX = 64 * 1024
 PROXY_CHUNKS_HELD_MAX = 256
-# A throttled link sends what passes in this time at once, so that it flows evenly.
+# A throttled link sends its data in pieces of this duration, so that they flow evenly.
 PROXY_MOMENT_S = 0.02
 # A proxied cluster of five peers and four gateways has about forty links.
 PROXY_LINKS_MAX = 256
 PROXY_CONNECTIONS_PER_LINK_MAX = 1024
 PROXY_CONNECT_TIMEOUT_S = 10.0
-# A longer delay is a cut.
+# A longer delay is equivalent to a cut.
 LATENCY_MS_MAX = 60_000
 # Ends a `flap` that its caller has forgotten.
 FLAP_CUTS_MAX = 10_000
 
-# One event is a line of a few hundred bytes; a run of the story has a few thousand.
+# One event is a line of a few hundred bytes; a run of the demo has a few thousand.
 HISTORY_EVENTS_MAX = 5_000_000
 HISTORY_LINE_BYTES_MAX = 1024 * 1024
-# Counts are exact; the stored sentences fit on a screen.
+# All violations are counted, but only as many descriptions are kept as fit on a screen.
 PROBLEMS_SHOWN_MAX = 20
-# Configurations of one image. Twelve clients whose writes return no version make 2^12; a hundred times as many take
-# seconds and 100 MB.
+# The size limit of the linearizability search for one image. Twelve clients whose writes return no version make 2^12
+# configurations; a hundred times as many take seconds and 100 MB.
 CONFIGURATIONS_MAX = 400_000
-# Operations between two reviews of those with unknown outcome: often enough to keep them few, seldom enough to cost
-# little.
+# The search prunes operations of unknown outcome after this many completions: often enough to keep them few, seldom
+# enough to cost little.
 UNKNOWN_REVIEW_EVERY = 16
-# Operations before a violation in which the last possible answer is searched.
+# How many operations before a violation are searched for the point at which its response was last possible.
 WINDOW_MAX = 64
-# Possible states in a sentence; more don't help to understand it.
+# Possible states listed in a violation's description; more don't help to understand it.
 STATES_SHOWN_MAX = 3
 
-# An isolated gateway answers from its own disk. The limit allows for a machine that is busy with the cluster.
+# The response time limit of a partitioned gateway, which serves from its own disk. It allows for a busy machine.
 CUT_OFF_ANSWER_MAX_S = 5.0
 # HTTP status of refusals that the client has caused: the gateway works.
 ANSWERS_OF_HEALTH = (400, 403, 404, 409, 410, 413)
@@ -58,15 +58,14 @@ RECORDED_FILE_BYTES_MAX = 1024 * 1024 * 1024
 RECORDED_WRITE_BYTES_MAX = 64 * 1024 * 1024
 COMPILE_TIMEOUT_S = 120.0
 
-# -- the suite
-# A command starts Python and asks a cluster that may be busy.
+# A command starts Python and sends requests to a cluster that may be busy.
 COMMAND_TIMEOUT_S = 60.0
 # Every peer reads all its rows at a limited rate: a minute for the data of half an hour.
 SCRUB_MAX_S = 300.0
-# Longer than an election timeout, and than a zone needs to notice that it is isolated.
+# The duration of a fault: longer than an election timeout, and than a zone needs to notice a partition.
 FAULT_MIN_S = 1.5
 FAULT_MAX_S = 5.0
-# Between two faults, clients get some ordinary answers.
+# The pause between two faults, in which clients get some ordinary responses.
 CALM_MIN_S = 1.0
 CALM_MAX_S = 3.0
 # Below, at and above an election timeout (0.3 to 0.6 s), in each direction.
@@ -80,38 +79,38 @@ FAULT_SYNC_DELAYS_MS = (30, 150, 700)
 FAULT_CLOCK_OFFSETS_S = (-3600, -30, 30, 3600)
 # Beyond the time for which results of idempotency keys are stored, and within the validity of certificates.
 FAULT_CLOCK_AHEAD_DAYS = (2, 30, 400)
-# Room for the store of a run. Its image file only grows by what is written.
+# Enough space for a run's LMDB environment. The disk's image file only grows by what is written.
 SMALL_DISK_BYTES = 1024 * 1024 * 1024
-# Enough to test whether one can be mounted.
+# Enough to test whether a small disk can be mounted.
 SMALL_DISK_BYTES_MIN = 8 * 1024 * 1024
-# Half of what peers and gateways keep free (limits.disk_reserve_bytes), and nothing.
+# Free space on a "full" disk: half of what peers and gateways keep free (limits.disk_reserve_bytes), or none.
 FULL_DISK_BYTES_LEFT = (128 * 1024 * 1024, 0)
 # Limits of a link's throughput.
 BANDWIDTH_KIB_PER_S_MIN = 1
 BANDWIDTH_KIB_PER_S_MAX = 1024 * 1024
-# A cluster on a busy machine recovers long before. One that does not is reported.
+# Even on a busy machine, a cluster recovers much sooner. A cluster that takes longer is reported.
 RECOVERY_MAX_S = 60.0
-# The end of a run: the last fault heals, clients end, queues drain, states are read and compared.
+# Time for the end of a run: the last fault heals, clients end, queues drain, states are read and compared.
 GRACE_S = 480.0
-# Part of it: zones drain their queues. Writes of one image are sent in separate batches.
+# The part of GRACE_S in which zones drain their queues. Writes of one image are sent in separate batches.
 DRAIN_MAX_S = 180.0
 # Backups that a zone on a packet-level link buffers: several batches, and more than a slow link carries in seconds.
 BACKLOG_BACKUPS = 300
-# The time that they add to a run at most. The checker's bound is lower.
+# The most time that these backups may add to a run. The checker's limit is lower.
 BACKLOG_MAX_S = 900.0
 # One round of all faults takes up to ten minutes on two idle cores.
 ROUND_MAX_S = 1200.0
-# Between two status requests to every process of a cluster.
+# The interval for polling the status of a cluster's processes.
 LOOK_S = 0.1
-# Between two readings of all files of a group.
+# The interval for polling all files of a group.
 FILES_LOOK_S = 1.0
-# One request of a client: longer than an election, shorter than a fault.
+# The timeout of a client's request: longer than an election, and no longer than the longest fault.
 REQUEST_MAX_S = 5.0
-# Pause of a client: two cores run the whole cluster, its proxy and all clients, and must not become the limit.
+# A client's pause between requests. Two cores run the cluster, its proxy and all clients, and must not be saturated.
 CLIENT_PACE_S = 0.05
 # Images of one client, so that reading all of them at the end stays short.
 IMAGES_PER_CLIENT_MAX = 20_000
-# A consumer disconnects after this time and resumes.
+# A changefeed consumer disconnects after this time, and then resumes.
 FEED_STRETCH_S = 1.0
 # Changes in one operation, which is one line of the history.
 FEED_CHANGES_MAX = 2_000
@@ -120,12 +119,12 @@ IMAGES_WITH_DATA_MAX = 400
 # Gateways of a zone that is a group, and how many of them keep each file (the default of group.copies).
 GROUP_SIZE = 3
 GROUP_COPIES = 2
-# Image numbers of a zone that stays cut off: enough for hours, so that every create has one for the checker.
+# The ID block size if a zone stays partitioned: enough for hours, so that every create has a number for the checker.
 ID_BLOCK_CUT_OFF = 500_000
 # Blocks of image numbers so small that every zone uses several of them.
 ID_BLOCK = 100
 ID_RUNWAY_H = 0.02
-# Gateways remove data so soon after their delay that a run sees it.
+# Gateways check for expired retention periods this often, so that a run sees the data being removed.
 DELETIONS_LOOK_S = 2
 # Peers keep so little log that one which was down gets a snapshot.
 LOG_KEEP_ENTRIES = 200

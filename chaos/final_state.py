@@ -27,7 +27,9 @@ from raftreg.client.client import Client, client_ssl_context
 
 
 async def read(site: Site, troubles: list[str]) -> Evidence:
-    """Images of the registry and of all zones, all changes, dead-letter queues and digests of a settled cluster."""
+    """Read the final state of a settled cluster: the images of registry and zones, changes, parked writes and
+    digests.
+    """
     cluster = site.cluster
     async with cluster.client(config.RECOVERY_MAX_S) as registry:
         images = await registry_images(registry)
@@ -49,7 +51,7 @@ async def read(site: Site, troubles: list[str]) -> Evidence:
 
 
 async def _group(site: Site, zone: str, registry: Sequence[Image]) -> GroupEvidence:
-    """Ask each gateway of a group by itself, without the balancer."""
+    """Read a group's final state: its files and parked writes, and what each gateway serves without the balancer."""
     cluster = site.cluster
     group = site.cluster.groups[zone]
     found: GroupEvidence = {
@@ -75,12 +77,15 @@ async def _group(site: Site, zone: str, registry: Sequence[Image]) -> GroupEvide
 
 
 async def _served(api: ImagesApi, one: str) -> str:
+    """Download an image, and return the SHA-512 of its data, or else the status and body of the response."""
     answer = await api.ask("GET", f"/v2/images/{one}/file")
     return hashlib.sha512(answer.body).hexdigest() if answer.status == 200 else f"{answer.status} {answer.body!r:.300}"
 
 
 def _settled_files(group: Group, zone: str, registry: Sequence[Image], shared_dir: Path | None) -> Files:
-    """The files of all gateways when repair and garbage removal have done their work, or after RECOVERY_MAX_S."""
+    """Return the file hashes of a group's gateways, after waiting up to RECOVERY_MAX_S for repair and garbage
+    collection.
+    """
     files: dict[str, dict[str, str]] = {}
 
     def are_right() -> bool:
@@ -94,7 +99,7 @@ def _settled_files(group: Group, zone: str, registry: Sequence[Image], shared_di
 
 
 async def _changes(registry: Client) -> list[ImageChange]:
-    """All image changes up to the registry's present revision; nothing if it is not in its first epoch.
+    """Return all image changes up to the registry's present revision; nothing if it is not in its first epoch.
 
     A restored registry has no older changes. Workloads that need them don't run with a restore.
     """
@@ -116,7 +121,9 @@ async def _changes(registry: Client) -> list[ImageChange]:
 
 
 async def _digests(site: Site) -> dict[str, dict[str, str]]:
-    """Process -> applied index -> digest, at an index that all of them know."""
+    """Return the peers' state digests as process -> applied index -> digest. Peers that fail to respond are left
+    out.
+    """
     cluster = site.cluster
     tls = cluster.wiring.operator_tls()
     urls = [cluster.url(name) for name in cluster.voters_and_observers]

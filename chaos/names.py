@@ -1,4 +1,4 @@
-"""Faults and workloads selected by name."""
+"""Selects faults and workloads by the names given on the command line."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ class UnknownName(ValueError):
 
 
 def chosen(what: str, known: Mapping[str, T], names: Iterable[str]) -> list[T]:
-    """The named items in the order of `known`; all of them for no names. Raises UnknownName.
+    """Return the named items in the order of `known`; all of them for no names. Raises UnknownName.
 
     An unknown name selects all items that begin with it and a dash.
     """

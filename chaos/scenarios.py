@@ -1,4 +1,4 @@
-"""One run of the suite: faults and clients drawn by a seed on a cluster, then healing, draining and checks.
+"""Carries out one chaos run: starts a cluster, injects seeded faults while clients work, heals it, and checks it.
 
 The directory of a run contains history.jsonl, faults.jsonl, evidence.json, the logs of the processes and the report.
 """
@@ -38,7 +38,7 @@ FAULTS_FILE = "faults.jsonl"
 
 @dataclass
 class Plan:
-    """The parameters of a run. Faults are injected for `time_s`; the run ends GRACE_S later at the latest.
+    """The parameters of a chaos run. Faults are injected for `time_s`, and `longest_s` limits the whole run.
 
     With `each_once`, faults continue for up to ROUND_MAX_S more until each was injected.
     """
@@ -72,7 +72,7 @@ class Ran:
 
 
 Now = Callable[[str, float], None]
-"""Receives the present activity and the seconds of the run that have passed."""
+"""A progress callback, which receives the current activity and the run's elapsed seconds."""
 
 
 async def run(
@@ -105,7 +105,7 @@ async def run(
 
 
 def tidy(ran: Ran) -> None:
-    """Keep the logs. Keep the data of the cluster only if they may explain a violation."""
+    """Clean up after a run: move the logs to the run's directory, and delete the cluster's data if the run passed."""
     base = ran.plan.directory / "cluster"
     (base / "logs").rename(ran.plan.directory / "logs")
     if overall(ran.checks) == PASS:
@@ -160,7 +160,10 @@ async def _run(plan: Plan, cluster: ClusterUnderTest, now: Now) -> Ran:
 
 
 async def _catch_up(zone: RemoteZone, backups: Sequence[NovaBackup], catch_ups: list[CatchUp]) -> None:
-    """Add the backups to what the faults have left pending, and append to `catch_ups` how the zone drains all that."""
+    """Measure how the zone drains a backlog on its slow link, and append the result to `catch_ups`.
+
+    The backlog consists of `backups` and any writes that the faults have left pending. Afterwards the link is fast.
+    """
     try:
         # The creates fill whole batches, and each later write depends on an earlier one.
         await backlog.buffer(zone, backups, at_once=len(backups))
@@ -179,8 +182,9 @@ async def read_evidence(site: Site, troubles: list[str]) -> Evidence:
 
 
 async def _worked(site: Site, workloads: Sequence[Workload], faults: Coroutine[Any, Any, None]) -> list[str]:
-    """Run all clients while faults are injected. Returns a sentence for each client that failed, which no fault may
-    cause. HealingFailed cancels the clients and is raised.
+    """Run all clients while `faults` injects the faults. Return a description of each task that raised an exception.
+
+    No fault may make a client raise. HealingFailed cancels the clients and is raised.
     """
     troubles: list[str] = []
     try:
@@ -199,7 +203,7 @@ async def _worked(site: Site, workloads: Sequence[Workload], faults: Coroutine[A
 
 
 async def noting(whose: str, work: Coroutine[Any, Any, None], troubles: list[str]) -> None:
-    """Await `work`. Any exception but HealingFailed becomes a sentence in `troubles`, and the run continues."""
+    """Await `work`, and record an exception in `troubles` so that the run continues. Only HealingFailed is raised."""
     try:
         await work
     except HealingFailed:
@@ -215,7 +219,9 @@ def _causes(error: BaseException) -> str:
 
 
 def fitting_faults(plan: Plan, cluster: ClusterUnderTest) -> tuple[list[type[Fault]], dict[str, str]]:
-    """The faults that can be injected here, and the reason for each of the others."""
+    """Return the plan's faults that can be injected into this cluster, and by name the reason for skipping each other
+    fault.
+    """
     fitting = []
     left_out = {}
     running = {workload.name for workload in plan.workloads}

@@ -1,4 +1,4 @@
-"""`pytest chaos/`: every fault heals completely, and every workload keeps its promises under each basic fault.
+"""Short runs for `pytest chaos/`: every fault must heal completely, and every workload must pass under basic faults.
 
 SEED=number tries another schedule. `make chaos` makes longer runs, with all faults and workloads.
 """

@@ -1,7 +1,7 @@
-"""Compares the answers of clients with the final state: nothing is lost, duplicated, reordered or changed.
+"""Checks acknowledged writes against the final state: none may be lost, duplicated, reordered or changed.
 
-The input is a history, the registry's images and the zones' listings. Kinds of operations, with the values that are
-used of request and answer (all but `uuid` are optional):
+The input is a history, the registry's images and the zones' listings. These kinds of operations are used, written as
+`request values -> response values` (all but `uuid` are optional):
 
     create    uuid, gateway -> number              an image was created (`write`: a register, see models)
     upload    uuid, sha512, size                   its data were stored
@@ -60,7 +60,10 @@ def check_acknowledged(
 
 
 def _was_global(history: ImageHistory | None) -> bool:
-    """Whether the image was updated through another gateway than its own, which only the registry can have told."""
+    """Return whether the history proves that the image reached the registry.
+
+    The proof is an acknowledged update through a gateway that did not create the image.
+    """
     if history is None:
         return False
     homes = {create.value("gateway") for create in history.possible("create")}
@@ -74,6 +77,7 @@ def _check_presence(
     parked_creates: Collection[str],
     parked_deletes: Collection[str],
 ) -> None:
+    """Count the created images, and reject images that the registry has lost or still has after their deletion."""
     for history in histories.values():
         result.acknowledged += history.created
         result.unknown += bool(history.possible("create")) and not history.created
@@ -87,6 +91,7 @@ def _check_presence(
 def _check_phantoms(
     result: Result, histories: Mapping[str, ImageHistory], rows: Mapping[str, Image], known: set[str]
 ) -> None:
+    """Reject images in the registry that no client can have created and that did not exist before the run."""
     for uuid in rows.keys() - known:
         history = histories.get(uuid)
         if history is None or not (history.possible("create") or history.possible("write")):
@@ -102,7 +107,7 @@ def _check_zone(
     listing: Sequence[Image],
     parked_creates: Collection[str],
 ) -> None:
-    """A zone lists every image that must exist, once, and with the registry's number.
+    """Check that a zone lists every image that must exist, once, and with the registry's number.
 
     An image whose create is in a dead-letter queue exists only in its own zone.
     """

@@ -10,8 +10,11 @@ FIRST_EPOCH = 1
 
 
 class ImageChange(TypedDict):
-    """One change of an image. Only the feed that is read after the run has the owner, and whether every tenant sees the
-    image."""
+    """One change of an image in the changefeed.
+
+    `owner` and `public` (whether every tenant sees the image) are set only in the reference feed that is read after the
+    run.
+    """
 
     revision: int
     uuid: str
@@ -21,16 +24,19 @@ class ImageChange(TypedDict):
 
 
 def change_of(message: Mapping[str, Any]) -> ImageChange:
-    """Revision, UUID and version of an image change, or of the message that an image has left a filter."""
+    """Return the revision, UUID and version of a changefeed message: an image has changed, or has left the filter."""
     return {"revision": revision_of(message["cursor"]), "uuid": message["uuid"], "version": message["version"]}
 
 
 def seen_by(message: Mapping[str, Any]) -> tuple[str | None, bool] | None:
-    """The owner of the image, and whether every tenant sees it; None if the message does not contain it."""
+    """Return the owner of a changefeed message's image, and whether every tenant sees the image.
+
+    Returns None if the message contains no image.
+    """
     image = message.get("image")
     return None if image is None else (image["owner"], image["visibility"] in ("public", "community"))
 
 
 def revision_of(cursor: str) -> int:
-    """The revision of a cursor EPOCH.REVISION."""
+    """Return the revision in a cursor of the form EPOCH.REVISION."""
     return int(cursor.partition(".")[2])

@@ -70,12 +70,12 @@ class Evidence:
 
     @classmethod
     def load(cls, directory: Path) -> Evidence:
-        """Raises OSError, ValueError or TypeError."""
+        """Read the evidence that `save` wrote to a run's directory. Raises OSError, ValueError or TypeError."""
         return cls(**json.loads((directory / EVIDENCE_FILE).read_text(encoding="utf-8")))
 
 
 def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check]:
-    """All checks, the most important ones first."""
+    """Run all checks that apply to a run's history and final state. Return their results, the most important first."""
     of_servers = check_servers(operations)
     operations = list(takewhile(lambda one: one.kind != FINAL_STATE, operations))
     once = merged(operations)
@@ -112,18 +112,22 @@ def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check
 
 
 def _register(operation: Operation) -> str | None:
+    """Return the UUID by which the linearizability check groups a register operation; None for other operations."""
     return operation.asked.get("uuid") if operation.kind in ("write", "cas", "read") else None
 
 
 def _image(operation: Operation) -> str | None:
-    """Images that are written at the registry itself, with their linearizable reads."""
+    """Return the UUID by which the linearizability check groups an image operation, or None to skip the operation.
+
+    Only writes and linearizable reads that went directly to the registry are checked.
+    """
     if operation.kind not in ("create", "update", "delete", "get") or "gateway" in operation.asked:
         return None
     return operation.asked.get("uuid") if operation.asked.get("consistency", "linearizable") == "linearizable" else None
 
 
 def allocation(operation: Operation) -> str | None:
-    """Key of allocations for `linearizability.check`."""
+    """Return the key under which `linearizability.check` groups all ID allocations; None for other operations."""
     return "IDs" if operation.kind == "allocate" else None
 
 
@@ -137,7 +141,11 @@ def _linearizable(name: str, operations: Iterable[Operation], model: Any, key: A
 
 
 def _ids_in_order(once: Sequence[Operation], attempts: Sequence[Operation]) -> Check:
-    """A client discards IDs that went back. That must not hide the registry's fault."""
+    """Check that the registry allocated IDs in increasing order.
+
+    `once` has one operation for all retries of a request. The single `attempts` are checked too, because the client
+    library discards IDs that are too low, which would hide the registry's error.
+    """
     check = _linearizable("IDs are allocated in order", once, models.IdAllocation(), allocation, promise="P3")
     for operation in attempts:
         if operation.answered.get("code") == "ids_went_back":
@@ -153,7 +161,7 @@ def _recovered(evidence: Evidence) -> Check:
     return check
 
 
-# Count in Result -> name of the check, and the promise.
+# Counter of `Result` -> the name of its check, and the promises that it tests.
 _COUNTED = {
     "lost": ("no acknowledged write is lost", "P1, P5"),
     "missing_in_zones": ("zones list all acknowledged images", "P5"),
@@ -167,7 +175,7 @@ _COUNTED = {
 
 
 def _final(result: Result) -> list[Check]:
-    """The result of `check_acknowledged` as checks."""
+    """Convert the result of `check_acknowledged` into one check for each kind of violation."""
     checks = []
     for count, (name, promise) in _COUNTED.items():
         verified = result.checksums_verified if count == "checksums_wrong" else result.acknowledged
@@ -178,7 +186,11 @@ def _final(result: Result) -> list[Check]:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """0 without violations, 1 with violations or undecided checks, 2 if the files can't be read."""
+    """Check the saved files of a run again, print the results, and return the exit status.
+
+    The status is 0 without violations, 1 with violations or undecided checks, and 2 for wrong usage or unreadable
+    files.
+    """
     if len(arguments) != 1:
         print(__doc__, file=sys.stderr)
         return 2

@@ -1,8 +1,8 @@
-"""Histories: requests of clients and their answers, one JSON object per line.
+"""Writes and reads histories: the requests of clients and their responses, one JSON object per line.
 
 An operation is an `invoke` event and at most one completion:
 
-- `ok`    it succeeded, with the values of the answer
+- `ok`    it succeeded, with the values of the response
 - `fail`  it had no effect (a definite refusal)
 - `info`  its outcome is unknown; an operation without completion counts as this
 
@@ -39,7 +39,10 @@ class BadHistory(Exception):
 
 @dataclass
 class Operation:
-    """One operation: client, request, times, outcome and answer."""
+    """One request in a history. `asked` has the values of the request, and `answered` those of the response.
+
+    `completed` is infinite if the outcome is unknown.
+    """
 
     number: int
     process: str
@@ -56,15 +59,15 @@ class Operation:
 
     @property
     def possible(self) -> bool:
-        """Whether it succeeded or may have succeeded."""
+        """Whether the operation succeeded or may have succeeded."""
         return self.outcome != FAIL
 
     def precedes(self, other: Operation) -> bool:
-        """Whether it was completed before the other one was invoked."""
+        """Return whether this operation completed before `other` was invoked."""
         return self.completed < other.invoked
 
     def value(self, name: str) -> Any:
-        """A value of the answer, or else of the request."""
+        """Return the named value of the response, or else of the request; None if neither has it."""
         return self.answered.get(name, self.asked.get(name))
 
 
@@ -88,15 +91,15 @@ class History:
             return self._last
 
     def ok(self, operation: int, **values: Any) -> None:
-        """Record a success. Call this before the result is used."""
+        """Record that the operation succeeded. Call this before its result is used."""
         self._complete(OK, operation, values)
 
     def fail(self, operation: int, **values: Any) -> None:
-        """Record a definite refusal."""
+        """Record that the operation was refused and certainly had no effect."""
         self._complete(FAIL, operation, values)
 
     def info(self, operation: int, **values: Any) -> None:
-        """Record an unknown outcome."""
+        """Record that the operation's outcome is unknown: it may have taken effect."""
         self._complete(INFO, operation, values)
 
     def close(self) -> None:
@@ -120,7 +123,7 @@ class History:
 
 
 def read(path: Path) -> list[Operation]:
-    """The operations of a file in the order of invocation. Raises BadHistory.
+    """Return the operations of a history file in the order of invocation. Raises BadHistory.
 
     An incomplete last line, as a killed writer leaves it, is ignored.
     """
@@ -129,7 +132,7 @@ def read(path: Path) -> list[Operation]:
 
 
 def parse(lines: Iterable[bytes]) -> list[Operation]:
-    """The operations of the given lines. Raises BadHistory."""
+    """Parse the JSON lines of a history into operations, in the order of invocation. Raises BadHistory."""
     operations: dict[int, Operation] = {}
     done: set[int] = set()
     for number, line in enumerate(lines, 1):

@@ -1,4 +1,4 @@
-"""Operations grouped by image, and access to the image documents of both APIs."""
+"""Groups operations by image, and reads UUID and number from image documents of the registry and the Images API."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ class ImageHistory:
 
     @property
     def surely_there(self) -> bool:
-        """Whether its create was acknowledged and no delete can have succeeded."""
+        """Whether the image must exist: its create was acknowledged, and no delete can have succeeded."""
         return self.created and not self.possible("delete")
 
 
 def histories(operations: Iterable[Operation]) -> dict[str, ImageHistory]:
-    """The history of every image, by UUID."""
+    """Return the history of every image, by UUID."""
     found: dict[str, ImageHistory] = {}
     for operation in operations:
         if uuid := operation.value("uuid"):
@@ -43,16 +43,16 @@ def histories(operations: Iterable[Operation]) -> dict[str, ImageHistory]:
 
 
 def rows(images: Iterable[Image]) -> dict[str, Image]:
-    """Images by UUID."""
+    """Return the images, keyed by UUID."""
     return {uuid_of(image): image for image in images}
 
 
 def uuid_of(image: Image) -> str:
-    """The UUID of an image of the registry or of the Images API."""
+    """Return the UUID in an image document of the registry or of the Images API."""
     return str(image["uuid"] if "uuid" in image else image["id"])
 
 
 def number_of(image: Image) -> int | None:
-    """The image number in either API; None if it has none yet."""
+    """Return the image number in a document of the registry or of the Images API; None if it has none yet."""
     number = image["number"] if "number" in image else image.get("os_glance_v1_id")
     return None if number is None else int(number)

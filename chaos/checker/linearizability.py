@@ -1,16 +1,16 @@
-"""Checks linearizability: for each image, one order of its operations must explain every answer.
+"""Checks linearizability: for each image, one order of its operations must explain every response.
 
 The search is that of Wing and Gong in Lowe's just-in-time form. It passes the beginnings and ends of the operations in
 order of time and keeps the set of all *configurations* that are possible so far: a state of the model, and the open
 operations that have taken effect in it. At the end of an operation, it must have taken effect: every configuration is
 extended by each order of open operations that leads there. Equal configurations are merged. If none is left, no order
-explains the answers.
+explains the responses.
 
 The set stays small because:
 - a read takes effect as soon as possible, since it changes nothing;
-- a configuration in which an operation can no longer get its answer (`excluded`) is dropped at once;
+- a configuration in which an operation can no longer get its response (`excluded`) is dropped at once;
 - an operation of unknown outcome is forgotten when no configuration can take it any more;
-- of equal operations (same kind, request and known answer), the oldest takes effect first.
+- of equal operations (same kind, request and known response), the oldest takes effect first.
 
 The number of configurations is limited. Beyond the limit the result is `unknown`, which is not a pass.
 """
@@ -33,12 +33,11 @@ UNKNOWN = "unknown"
 
 @dataclass(frozen=True)
 class Finding:
-    """The result for one key, such as an image.
+    """The result of the linearizability check for one key, such as an image.
 
-    For a violation, `operations` is the smallest window that shows it: the operation whose answer can't be explained is
-    last; before it come those that were open at its end, and those that ended since its answer was last possible.
-    `states`
-    are the states that were possible before it.
+    For a violation, `operations` is the smallest window that shows it. The operation whose response can't be explained
+    is last. Before it come the operations that were open at its end, or that ended since its response was last
+    possible. `states` are the states that were possible before it.
     """
 
     key: Hashable
@@ -48,7 +47,7 @@ class Finding:
     states: Sequence[State] = ()
 
     def sentence(self) -> str:
-        """The finding for a person."""
+        """Describe the finding in one sentence for the report."""
         if self.result == LINEARIZABLE:
             return f"{self.key}: an order explains all {self.checked} operations"
         if self.result == UNKNOWN:
@@ -77,7 +76,7 @@ class Linearizability:
 
 
 def check(operations: Iterable[Operation], model: Model, key: Callable[[Operation], Hashable]) -> Linearizability:
-    """Check the operations of each key separately. `key` returns None for operations that are not checked."""
+    """Check linearizability separately for the operations of each key. `key` returns None for operations to skip."""
     by_key: dict[Hashable, list[Operation]] = defaultdict(list)
     for operation in operations:
         if (one := key(operation)) is not None and operation.possible:
@@ -86,7 +85,7 @@ def check(operations: Iterable[Operation], model: Model, key: Callable[[Operatio
 
 
 def check_one(key: Hashable, operations: Sequence[Operation], model: Model) -> Finding:
-    """Check the operations on one object. Operations that failed must be left out."""
+    """Check that the operations on one object are linearizable. The caller must leave out failed operations."""
     relevant = [o for o in operations if o.acknowledged or not model.reads(o)]
     search = _Search(model)
     originals = {operation.number: operation for operation in relevant}
@@ -100,7 +99,10 @@ def check_one(key: Hashable, operations: Sequence[Operation], model: Model) -> F
 
 
 def _events(operations: Iterable[Operation]) -> Iterable[tuple[float, bool, int, Operation]]:
-    """Beginnings and ends. At equal times beginnings come first, because such operations are concurrent."""
+    """Yield (time, is end, number, operation) for the start of each operation and the end of each successful one.
+
+    At equal times, starts sort first, because such operations are concurrent.
+    """
     for operation in operations:
         yield operation.invoked, False, operation.number, operation
         if operation.outcome == OK:
@@ -108,23 +110,30 @@ def _events(operations: Iterable[Operation]) -> Iterable[tuple[float, bool, int,
 
 
 def _effect(operation: Operation) -> str:
-    """Everything that distinguishes operations of unknown outcome, except the time of their beginning."""
+    """Return a key that is equal for operations with the same kind, request and known response values.
+
+    The search treats operations of unknown outcome with equal keys as interchangeable.
+    """
     return repr((operation.kind, sorted(operation.asked.items()), sorted(operation.answered.items())))
 
 
 Configuration = tuple[Any, int]
-"""A state, and a bit for each open operation that has taken effect in it."""
+"""A state of the model, and a bit mask of the open operations that have taken effect in that state."""
 
 
 class _Search:
-    """The possible configurations, and the open operations. Each open operation has its own bit."""
+    """The search for a linearization of one object's operations, which are fed to `begin` and `end` in order of time.
+
+    It holds the configurations that are still possible, and the open operations, each with its own bit.
+    """
 
     def __init__(self, model: Model) -> None:
         self._model = model
         self._possible: set[Configuration] = {(model.initial(), 0)}
         self._bits: dict[int, int] = {}
         self._free: list[int] = []
-        # Bit -> operation: those that end later, and per effect those of unknown outcome, oldest first.
+        # Open operations by bit: `_ending` will succeed later; `_unknown` have unknown outcomes, and are grouped by
+        # effect, oldest first.
         self._ending: dict[int, Operation] = {}
         self._unknown: dict[str, dict[int, Operation]] = {}
         self._past: deque[tuple[Operation, list[State]]] = deque(maxlen=config.WINDOW_MAX)
@@ -132,7 +141,7 @@ class _Search:
         self.exhausted = False
 
     def begin(self, operation: Operation) -> bool:
-        """Whether a configuration is left in which the operation can get its answer."""
+        """Add an invoked operation to the search. Return False if no configuration can lead to its response."""
         bit = self._free.pop() if self._free else 1 << len(self._bits)
         self._bits[operation.number] = bit
         if operation.outcome != OK:
@@ -148,7 +157,10 @@ class _Search:
         return bool(left)
 
     def end(self, operation: Operation) -> bool:
-        """Whether a configuration is left in which the operation has taken effect with its answer."""
+        """Process an operation's completion: keep only the configurations in which it has taken effect.
+
+        Returns False if none is left, or if the search has exceeded its limit (`exhausted`).
+        """
         bit = self._bits[operation.number]
         found = self._forced(bit)
         if not found or self.exhausted:
@@ -163,7 +175,9 @@ class _Search:
         return True
 
     def _forced(self, bit: int) -> set[Configuration]:
-        """All configurations that are reached by taking open operations until the one with `bit` has taken effect."""
+        """Return the configurations reached by applying open operations, in any order, until the operation with `bit`
+        has taken effect. Stops early and sets `exhausted` beyond CONFIGURATIONS_MAX.
+        """
         found: set[Configuration] = set()
         seen = set(self._possible)
         waiting = list(self._possible)
@@ -189,7 +203,10 @@ class _Search:
                 yield settled
 
     def _candidates(self, taken: int) -> Iterable[tuple[int, Operation]]:
-        """The open writes that have not taken effect; of equal ones, the oldest."""
+        """Yield the open writes that can be applied next, with their bits, skipping those in the bit mask `taken`.
+
+        Among interchangeable writes of unknown outcome, only the oldest is yielded.
+        """
         for bit, operation in self._ending.items():
             if not taken & bit and not self._model.reads(operation):
                 yield bit, operation
@@ -199,7 +216,10 @@ class _Search:
                 yield oldest
 
     def _settled(self, state: State, taken: int) -> Configuration | None:
-        """The configuration after all reads that can take effect now; None if a given answer is now impossible."""
+        """Apply every open read whose response matches `state`, and return the resulting configuration.
+
+        Returns None if `state` rules out the response of an open operation.
+        """
         for bit, operation in self._ending.items():
             if taken & bit:
                 continue
@@ -217,7 +237,9 @@ class _Search:
             self._free.clear()
 
     def _review_unknown(self) -> None:
-        """Forget operations of unknown outcome that every configuration has taken or can never take."""
+        """Drop from the search each operation of unknown outcome that every configuration has applied or can never
+        apply.
+        """
         for effect, equals in list(self._unknown.items()):
             for bit, operation in list(equals.items()):
                 if not all(taken & bit or self._model.excluded(state, operation) for state, taken in self._possible):
@@ -229,11 +251,14 @@ class _Search:
                 del self._unknown[effect]
 
     def states(self) -> list[State]:
-        """The possible states, without duplicates."""
+        """Return the model states that are still possible, without duplicates."""
         return list(dict.fromkeys(state for state, _ in self._possible))
 
     def window(self, offending: Operation) -> list[Operation]:
-        """The open operations, and those that ended since the answer was last possible, in order of time."""
+        """Return the operations to show with a violation, in order of invocation.
+
+        These are the open operations, and those that ended since the response of `offending` was last possible.
+        """
         since: list[Operation] = []
         for operation, states in reversed(self._past):
             since.append(operation)

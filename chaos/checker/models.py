@@ -1,7 +1,7 @@
-"""Sequential specifications: the answers of a register, an image or the counter of IDs without concurrency.
+"""Models for the linearizability check: how a register, an image and the ID counter respond without concurrency.
 
-A model is pure, and its states are hashable. Kinds of operations, with the values that are used of request and answer
-(missing values of an answer are not checked):
+A model is pure, and its states are hashable. These kinds of operations are used, written as
+`request values -> response values` (missing values of a response are not checked):
 
     Register         write  value -> version                  create the register, or change it in any version
                      cas    base, value -> version            change it if it is in version `base`
@@ -26,36 +26,37 @@ State = Hashable
 
 
 class Model(Protocol):
-    """One sequential specification."""
+    """The sequential specification of an object, against which a history is checked for linearizability."""
 
     def initial(self) -> State:
-        """The state before the first operation."""
+        """Return the state before the first operation."""
         ...
 
     def step(self, state: Any, operation: Operation) -> State | None:
-        """The state after this operation with this answer; None if the answer is impossible in `state`."""
+        """Return the state after the operation; None if its recorded response is impossible in `state`."""
         ...
 
     def excluded(self, state: Any, operation: Operation) -> bool:
-        """Whether the answer is impossible in `state` and in every later state. False when in doubt."""
+        """Return whether the operation's response is impossible in `state` and in every later state; False if
+        unsure.
+        """
         ...
 
     def reads(self, operation: Operation) -> bool:
-        """Whether the operation never changes the state."""
+        """Return whether the operation never changes the state."""
         ...
 
     def learn(self, operations: Sequence[Operation]) -> list[Operation]:
-        """The operations, with what reads reveal about those of unknown outcome.
+        """Return the operations, after adding what reads reveal about the writes of unknown outcome.
 
-        A write whose value was read in some version happened there, or not at all. The values of writes that no client
-        has read
-        don't matter: they become equal, so that the checker treats these writes as equal.
+        A write whose value was read in some version took effect in that version, or not at all. Values that no client
+        has read don't matter: they become UNSEEN, so that the checker treats their writes as interchangeable.
         """
         ...
 
 
 UNSEEN = "(unseen)"
-"""The value of an unknown write that no client has read."""
+"""The placeholder for a value that no client has read, in a write of unknown outcome."""
 
 
 class Value(NamedTuple):
@@ -66,7 +67,10 @@ class Value(NamedTuple):
 
 
 class Register:
-    """Values should be unique, so that a read identifies its write."""
+    """The model of a versioned register with read, write and compare-and-set.
+
+    Written values should be unique, so that a read identifies its write.
+    """
 
     def initial(self) -> Value:
         return Value(0, None)
@@ -110,7 +114,10 @@ class Register:
 
 
 class Image(NamedTuple):
-    """An image. `phase` is absent, present or deleted; `attributes` are those that clients have set, sorted."""
+    """The state of an image in the model `ImageLifecycle`.
+
+    `phase` is absent, present or deleted. `attributes` are the sorted names and values that clients have set.
+    """
 
     phase: str = "absent"
     version: int = 0
@@ -119,7 +126,10 @@ class Image(NamedTuple):
 
 
 class ImageLifecycle:
-    """An image is created once, changed, and deleted for ever. Versions start at 1 and increase by one."""
+    """The model of an image, which is created once, updated, and deleted permanently.
+
+    Versions start at 1 and increase by one.
+    """
 
     def initial(self) -> Image:
         return Image()
@@ -168,7 +178,7 @@ def _values(attributes: Iterable[Mapping[str, Any] | None]) -> Iterable[tuple[st
 
 
 def _blurred(update: Operation, seen: set[tuple[str, Any]]) -> Operation:
-    """The update, with UNSEEN for every value that no client has read."""
+    """Return the update with the placeholder UNSEEN in place of every value that no client has read."""
     changes = _merged((), update.asked.get("set") or {})
     blurred = {name: value if (name, value) in seen else UNSEEN for name, value in changes}
     return replace(update, asked=update.asked | {"set": blurred})
@@ -199,13 +209,13 @@ def _merged(attributes: tuple[tuple[str, Any], ...], changes: Mapping[str, Any])
 
 
 class IdAllocation:
-    """The registry's counter: every allocation is above all earlier ones. Gaps are allowed."""
+    """The model of the registry's ID counter: every allocation is above all earlier ones. Gaps are allowed."""
 
     def initial(self) -> int:
         return 0
 
     def reads(self, operation: Operation) -> bool:
-        # Without an answer it may have left a gap, which has no effect.
+        # An allocation without a response can at most leave a gap, so it counts as changing nothing.
         return not operation.acknowledged
 
     def step(self, state: int, operation: Operation) -> int | None:

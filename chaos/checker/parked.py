@@ -1,6 +1,7 @@
-"""Parked writes: a gateway acknowledged them, the registry did not take them, and they wait in a dead-letter queue.
+"""Adjusts a history for parked writes, which a gateway acknowledged and then moved to its dead-letter queue.
 
-Such a write is not lost. It excuses the operation that made it, and no other operation on its image.
+A parked write does not count as lost. This exempts only the operation that made it, and no other operation on its
+image.
 """
 
 from __future__ import annotations
@@ -14,8 +15,11 @@ from chaos.checker.history import FAIL, INFO, Operation
 
 
 class ParkedWrite(TypedDict):
-    """`op` is create_image, update_image or delete_image. `set` has the values that an update gives to attributes,
-    `data` the SHA-512 of the data that it adds. `reason` is the code with which it was parked."""
+    """A write in a gateway's dead-letter queue, reduced to what the checker needs.
+
+    `op` is create_image, update_image or delete_image. `set` has the attribute values of an update, and `data` the
+    SHA-512 hashes of the data that it adds. `reason` is the code with which the write was parked.
+    """
 
     uuid: str
     op: str
@@ -25,7 +29,7 @@ class ParkedWrite(TypedDict):
 
 
 def parked_write(row: Mapping[str, Any]) -> ParkedWrite:
-    """From a row of `zonegw parked list --json`."""
+    """Convert a row of `zonegw parked list --json` into a `ParkedWrite`."""
     command = row["write"]["command"]
     return {
         "uuid": row["write"]["uuid"],
@@ -37,18 +41,24 @@ def parked_write(row: Mapping[str, Any]) -> ParkedWrite:
 
 
 def images_with(parked: Iterable[ParkedWrite], op: str) -> set[str]:
-    """UUIDs of the images with a parked write of this `op`."""
+    """Return the UUIDs of the images that have a parked write with this `op`."""
     return {write["uuid"] for write in parked if write["op"] == op}
 
 
 def as_the_registry_saw(operations: Iterable[Operation], parked: Iterable[ParkedWrite]) -> list[Operation]:
-    """The operations without the acknowledgements of parked updates and uploads. One in conflict has failed; any other
-    may have been applied before its session was lost."""
+    """Return the operations with the outcomes that parked updates and uploads had at the registry.
+
+    An update that was parked for a conflict has failed. The others get an unknown outcome, because they may have been
+    applied before their session was lost.
+    """
     return _with_outcomes(operations, parked, in_conflict=FAIL)
 
 
 def as_readers_saw(operations: Iterable[Operation], parked: Iterable[ParkedWrite]) -> list[Operation]:
-    """The same for readers at a gateway, who see even a write in conflict until it is parked."""
+    """Return the operations with an unknown outcome for parked updates and uploads.
+
+    This is the view of a gateway's clients, who see even a conflicting write until it is parked.
+    """
     return _with_outcomes(operations, parked, in_conflict=INFO)
 
 

@@ -51,7 +51,7 @@ class Result:
         )
 
     def reject(self, count: str, sentence: str) -> None:
-        """Count a violation. The sentence is stored up to PROBLEMS_SHOWN_MAX."""
+        """Record a violation in the counter named `count`. Only the first PROBLEMS_SHOWN_MAX descriptions are kept."""
         setattr(self, count, getattr(self, count) + 1)
         if len(self.problems) < config.PROBLEMS_SHOWN_MAX:
             self.problems.append(sentence)
@@ -66,7 +66,7 @@ NOTHING = "nothing to check"
 
 @dataclass(frozen=True)
 class Violation:
-    """A sentence, and the numbers of the operations that show the violation."""
+    """A violation's description, and the numbers of the operations in the history that show it."""
 
     sentence: str
     operations: Sequence[int] = ()
@@ -74,7 +74,7 @@ class Violation:
 
 @dataclass
 class Check:
-    """One check of a run, with the promise that it tests.
+    """The result of one check of a run. `promise` names the product's guarantee that it tests, such as P1.
 
     `verified` counts the cases that were correct: a check without any has not passed. `unknown` contains a sentence for
     each case that was not decided.
@@ -88,13 +88,18 @@ class Check:
     unknown: list[str] = field(default_factory=list)
 
     def reject(self, sentence: str, *operations: int) -> None:
-        """Count a violation. The sentence is stored up to PROBLEMS_SHOWN_MAX."""
+        """Record a violation and the operations that show it. Only the first PROBLEMS_SHOWN_MAX descriptions are
+        kept.
+        """
         self.violations += 1
         if len(self.shown) < config.PROBLEMS_SHOWN_MAX:
             self.shown.append(Violation(sentence, operations))
 
     def verify(self, holds: bool, sentence: str, *operations: int) -> None:
-        """Count a correct case, or a violation. Expensive sentences belong behind an `if`."""
+        """Count a correct case if `holds`, or else record a violation that `sentence` describes.
+
+        If the sentence is expensive to build, test the condition first and call `reject`.
+        """
         if holds:
             self.verified += 1
         else:
@@ -110,6 +115,6 @@ class Check:
 
 
 def overall(checks: Sequence[Check]) -> str:
-    """The worst result. Checks without any case don't matter, unless no check had one."""
+    """Return a run's verdict: the worst result of its checks. Checks without cases are ignored, unless all are so."""
     results = {check.result for check in checks}
     return next((result for result in (FAIL, UNKNOWN, PASS) if result in results), NOTHING)

@@ -23,7 +23,7 @@ from zonegw.stores.rbd.library import library
 WAIT_MAX_S = 240
 CAPACITY_BYTES = 16 << 30
 POOLS = ("images", "vms", "volumes")
-# The rights at the monitor and at the OSD.
+# The capabilities of each Ceph user, at the monitor and at the OSD.
 _RIGHTS = {
     "mon.": ("allow *", ""),
     "osd.0": ("allow profile osd", "allow *"),
@@ -35,13 +35,13 @@ _RIGHTS = {
 
 
 def why_not() -> str | None:
-    """What is missing to run a cluster."""
+    """Return the reason why Ceph can't run here; None if its programs are installed."""
     missing = [name for name in ("ceph-mon", "ceph-osd", "rbd", "rados") if shutil.which(name) is None]
     return f"{missing[0]} is not installed; run make deps" if missing else None
 
 
 def bindings(directory: Path) -> Path:
-    """A directory for PYTHONPATH with the distribution's modules `rados` and `rbd`, and none of its others."""
+    """Create and return a directory for PYTHONPATH that exposes only the distribution's modules `rados` and `rbd`."""
     (linked := directory / "ceph-bindings").mkdir(parents=True, exist_ok=True)
     for name in ("rados", "rbd"):
         for module in Path("/usr/lib/python3/dist-packages").glob(f"{name}.*.so"):
@@ -51,7 +51,11 @@ def bindings(directory: Path) -> Path:
 
 
 class Ceph:
-    """`conf` names the keyring with all users: admin, glance for the pool `images`, and nova for all pools."""
+    """A Ceph cluster for tests, with one monitor and one OSD, and with its files in `directory`.
+
+    The configuration file `conf` names a keyring with all users: admin, glance for the pool `images`, and nova for all
+    pools.
+    """
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -65,12 +69,17 @@ class Ceph:
         self._admin = ctypes.c_void_p()
 
     def store(self, name: str = "ceph", pool: str = "images") -> dict[str, Any]:
-        """An entry of [[stores]], with a user who has rights in this pool only."""
+        """Return a gateway's [[stores]] entry for a pool.
+
+        Its user has access only to that pool, except for `vms` and `volumes`, which use nova.
+        """
         user = "glance" if pool == "images" else "nova" if pool in POOLS else pool
         return {"name": name, "type": "rbd", "pool": pool, "user": user, "ceph_conf": str(self.conf)}
 
     def run(self, program: str, *arguments: object, data: bytes = b"") -> bytes:
-        """The output of one of Ceph's programs. Raises ProcessError."""
+        """Run a Ceph program against this cluster with `data` as its input, and return its output. Raises
+        ProcessError.
+        """
         command = [program, "-c", str(self.conf), *map(str, arguments)]
         done = subprocess.run(command, input=data, capture_output=True, timeout=WAIT_MAX_S, check=False)
         if done.returncode != 0:
@@ -81,12 +90,15 @@ class Ceph:
         return self.run("rbd", *arguments).decode()
 
     def objects(self, pool: str = "images") -> list[str]:
-        """The RADOS objects that belong to images."""
+        """Return the names of the pool's RADOS objects, without RBD's pool-wide metadata objects."""
         of_the_pool = {"rbd_directory", "rbd_info", "rbd_trash", "rbd_children"}
         return sorted(set(self.run("rados", "-p", pool, "ls").decode().split()) - of_the_pool)
 
     def command(self, prefix: str, **arguments: object) -> Any:
-        """The monitor's answer to a command. The program `ceph` would take half a second for each."""
+        """Send a command to the monitor and return the parsed response. Raises ProcessError if it is refused.
+
+        This uses librados, because the program `ceph` would take half a second for each command.
+        """
         lib = library()
         request = json.dumps({"prefix": prefix, "format": "json", **arguments}).encode()
         texts = [(ctypes.c_void_p(), ctypes.c_size_t()) for _ in range(2)]
@@ -106,14 +118,14 @@ class Ceph:
         return json.loads(answer.strip() or "null")
 
     def new_pool(self, name: str = "") -> str:
-        """Make an empty pool, and a user of the same name."""
+        """Create an empty pool and a user of the same name. Return the name, which is random by default."""
         name = name or f"pool-{uuid4().hex[:8]}"
         self._create_pool(name)
         rights = ["mon", "profile rbd", "osd", f"profile rbd pool={name}"]
         (user,) = self.command("auth get-or-create", entity=f"client.{name}", caps=rights)
         with self.keyring.open("a") as keyring:
             keyring.write(f"[client.{name}]\nkey = {user['key']}\n")
-        self.objects(name)  # waits until it serves
+        self.objects(name)  # blocks until the pool serves requests
         return name
 
     def _create_pool(self, name: str) -> None:
@@ -121,13 +133,14 @@ class Ceph:
 
     @contextmanager
     def mirroring(self, source: Ceph, pool: str) -> Iterator[None]:
-        """This cluster gets a pool of that name, and rbd-mirror fills it with the journaled images of `source`."""
+        """Create `pool` in this cluster, and mirror the journaled images of `source` into it during the block."""
         self.new_pool(pool)
         for cluster in (source, self):
             cluster.rbd("mirror", "pool", "enable", f"--site-name={cluster.fsid}", pool, "pool")
         token = source.run("rbd", "mirror", "pool", "peer", "bootstrap", "create", pool)
         self.run("rbd", "mirror", "pool", "peer", "bootstrap", "import", "--direction=rx-only", pool, "-", data=token)
-        # It ignores -c for its connections to both clusters, and would ask DNS for monitors. So this file has no fsid.
+        # rbd-mirror ignores -c when it connects to the two clusters, and would look up monitors in DNS. CEPH_CONF
+        # applies to both connections, so that file has no fsid.
         conf = self.directory / "rbd-mirror.conf"
         conf.write_text(self.conf.read_text().replace(f"fsid = {self.fsid}\n", ""))
         daemon = Process("rbd-mirror", ["rbd-mirror", "-d"], log=self.directory / "rbd-mirror.log")
@@ -139,7 +152,7 @@ class Ceph:
 
     @contextmanager
     def paused(self) -> Iterator[None]:
-        """The OSD does not answer."""
+        """Pause the OSD with SIGSTOP during the block, so that reads and writes hang."""
         self.osd.send(signal.SIGSTOP)
         try:
             yield
@@ -199,7 +212,7 @@ class Ceph:
         _write_sections(self.keyring, users)
 
     def start(self, stack: ExitStack, on_disk: bool) -> None:
-        """Create the cluster. It ends with `stack`."""
+        """Create and start the cluster. Closing `stack` stops it."""
         (self.directory / "osd").mkdir(parents=True)
         stack.callback(shutil.rmtree, self.directory / "osd")
         stack.callback((port := Reservation()).release)
@@ -220,7 +233,10 @@ class Ceph:
         self.objects(POOLS[-1])
 
     def start_manager(self, stack: ExitStack) -> None:
-        """Without it, `ceph df` lists no pools, and Nova offers no disk. It ends with `stack`."""
+        """Start ceph-mgr, and wait until the pools report free space. Closing `stack` stops it.
+
+        Without a manager, `ceph df` lists no pools, and Nova offers no disk.
+        """
 
         def reports_room() -> bool:
             return any(pool["stats"]["max_avail"] for pool in self.command("df")["pools"])
@@ -245,7 +261,10 @@ class Ceph:
 
 @contextmanager
 def running(directory: Path, *, on_disk: bool = False) -> Iterator[Ceph]:
-    """A new cluster. Its data are in memory, or `on_disk` with BlueStore as in production. Raises ProcessError."""
+    """Run a new Ceph cluster during the block. Raises ProcessError.
+
+    Its data are in memory, or with `on_disk` in BlueStore as in production.
+    """
     with ExitStack() as stack:
         ceph = Ceph(directory.absolute())
         ceph.start(stack, on_disk)
@@ -253,7 +272,7 @@ def running(directory: Path, *, on_disk: bool = False) -> Iterator[Ceph]:
 
 
 def _new_key() -> str:
-    """Type (AES), time of creation, length, and the secret."""
+    """Generate a cephx key: the Base64 encoding of type (AES), creation time, length and a random secret."""
     return base64.b64encode(struct.pack("<HQH", 1, 0, 16) + os.urandom(16)).decode()
 
 

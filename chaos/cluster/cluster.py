@@ -1,6 +1,6 @@
 """A cluster of real processes on this machine: registry peers, observers, and a gateway or a group in each zone.
 
-The development cluster, the story, the chaos suite, measured runs and system tests use it, each in its own directory.
+The development cluster, the demo, the chaos suite, benchmarks and system tests use it, each in its own directory.
 """
 
 from __future__ import annotations
@@ -41,7 +41,10 @@ CONSOLE = "console"
 
 @dataclass(frozen=True)
 class Zone:
-    """The URL of a zone's Images API, and the token of its demo user. `status_token` replaces it for the status."""
+    """What a client needs to use a zone: the URL of its Images API, and the token of its demo user.
+
+    If `status_token` is set, status requests use it instead of `token`.
+    """
 
     url: str
     token: str
@@ -49,7 +52,9 @@ class Zone:
 
 
 class Cluster:
-    """One cluster in `base`. `start` starts everything; then processes can be killed, started and isolated singly.
+    """A registry and its gateways as local processes, with their files in `base`.
+
+    `start` starts everything. Afterwards, single processes can be killed, started and isolated.
 
     With `proxied`, every link passes a proxy process that can cut it. All methods block: call them in a thread.
 
@@ -117,12 +122,12 @@ class Cluster:
 
     @property
     def gateways(self) -> list[str]:
-        """The gateways as the registry and clients see them: a group is one."""
+        """The names of the gateways as the registry and clients see them: a whole group has one name."""
         return list(self.wiring.gateways)
 
     @property
     def gateway_processes(self) -> list[str]:
-        """The single gateways, and the peers of groups."""
+        """The names of all gateway processes: the single gateways, and each gateway of a group."""
         return [name for gateway in self.gateways for name in self.wiring.processes_of(gateway)]
 
     # -- processes ------------------------------------------------------------------------------------------------
@@ -164,7 +169,7 @@ class Cluster:
             raise
 
     def start_gateways(self, timeout_s: float = READY_TIMEOUT_S) -> None:
-        """Start the gateways for the first time, found the groups, and wait until all are ready."""
+        """Start the gateways for the first time, bootstrap the groups, and wait until all are ready."""
         if self.groups or self.wan:
             self.raise_level(timeout_s)
         self.start_processes(name for name in self.gateways if name in self.processes)
@@ -173,7 +178,9 @@ class Cluster:
         self.wait_ready(self.gateway_processes, timeout_s)
 
     def dialled(self) -> dict[str, str]:
-        """The address to connect to, by name of the link."""
+        """Return the address that processes connect to for each link: the proxy's if there is one, or else the
+        server's.
+        """
         return self.wiring.named(self._links.addresses()) if self._links else self.wiring.link_upstreams()
 
     def start_console(self, timeout_s: float = READY_TIMEOUT_S) -> None:
@@ -189,12 +196,15 @@ class Cluster:
         self.wait_ready([CONSOLE], timeout_s)
 
     def raise_level(self, timeout_s: float = READY_TIMEOUT_S) -> None:
-        """Put the highest feature level in force. Raises ClusterError."""
+        """Raise the registry to the highest feature level. Raises ClusterError if that is refused for `timeout_s`."""
         if not wait_until(self._raise_level, timeout_s):
             raise ClusterError(f"`raftreg level raise` was refused for {timeout_s:.0f} s")
 
     def _raise_level(self) -> bool:
-        """It is refused until the leader is connected with all voters."""
+        """Run `raftreg level raise` once, and return whether it succeeded.
+
+        The leader refuses the command until it is connected to all voters.
+        """
         try:
             self.raftreg("level", "raise", "--config", self.wiring.registry)
         except ProcessError:
@@ -207,7 +217,7 @@ class Cluster:
         self.save()
 
     def adopt(self, others: Iterable[Process]) -> None:
-        """Name other processes in the state file, and stop them with the cluster."""
+        """Add other processes to the cluster, so that the state file lists them and `stop` stops them."""
         self.processes |= {process.name: process for process in others}
         self.save()
 
@@ -221,7 +231,7 @@ class Cluster:
         self.wait_ready(names, timeout_s)
 
     def kill(self, *names: str) -> None:
-        """SIGKILL all of them at once, then wait until they have ended."""
+        """Send SIGKILL to all the named processes at once, then wait until they have ended."""
         for name in names:
             with contextlib.suppress(ProcessError):
                 self.processes[name].send(signal.SIGKILL)
@@ -229,16 +239,17 @@ class Cluster:
             self.processes[name].kill()
 
     def stop_process(self, name: str) -> None:
-        """SIGTERM, and wait until the process has ended."""
+        """Stop a process with SIGTERM, or with SIGKILL after the grace period, and wait until it has ended."""
         self.processes[name].stop()
 
     def stop(self) -> None:
         """Stop everything, clients before servers, and remove the state file."""
-        # One after another, each would wait for its balancer and transfer leadership.
+        # Signal the gateways of groups together. Stopped in turn, each would wait for its balancer and transfer
+        # leadership.
         for name in self.wiring.group_peers:
             with contextlib.suppress(KeyError, ProcessError):
                 self.processes[name].send(signal.SIGTERM)
-        # The voters that were added later are only among the processes.
+        # Voters that were added later are in `self.processes`, but not in `self.peers`.
         servers = [name for name in self.processes if name != PROXY]
         for name in dict.fromkeys((*self.gateway_processes, *self.observers, *servers, PROXY)):
             if name in self.processes:
@@ -259,7 +270,7 @@ class Cluster:
     # -- status ---------------------------------------------------------------------------------------------------
 
     def wait_ready(self, names: Iterable[str], timeout_s: float = READY_TIMEOUT_S) -> None:
-        """Wait until each of them is ready. Raises ClusterError after `timeout_s` for one, or when one has ended."""
+        """Wait up to `timeout_s` for each named process to be ready. Raises ClusterError if one times out or ends."""
         for name in names:
             process = self.processes[name]
             ready = wait_until(lambda name=name: self._is_ready_or_ended(name), timeout_s)  # type: ignore[misc]
@@ -270,7 +281,9 @@ class Cluster:
         return not self.processes[name].running or self.is_ready(name)
 
     def is_ready(self, name: str) -> bool:
-        """Whether a peer or observer serves linearizable reads, or a gateway is online."""
+        """Return whether a process is ready: a peer serves linearizable reads, a gateway is online, a console
+        listens.
+        """
         if name == CONSOLE:
             return listens(self.wiring.listen(CONSOLE))
         if name in (*self.peers, *self.observers):
@@ -280,16 +293,16 @@ class Cluster:
         return status is not None and status.get("state") == "online"
 
     def ask_peer(self, peer: str, path: str = STATUS) -> dict[str, Any] | None:
-        """GET from the API of one peer or observer; None without a successful answer."""
+        """Return the JSON response of one voter or observer to a GET of `path`; None if the request fails."""
         context = certificates.client_context(self.wiring.operator_tls())
         return get_json(self.wiring.listen(f"api-{peer}"), path, context)
 
     def gateway_status(self, gateway: str, address: str | None = None) -> dict[str, Any] | None:
-        """The status of a gateway at its own address or at `address`; None without a successful answer."""
+        """Return a gateway's status document, requested at `address` if given; None if the request fails."""
         return gateway_status(self.wiring, gateway, address)
 
     def leader(self) -> str | None:
-        """The peer that reports leadership in the highest term; None if no peer does."""
+        """Return the peer that reports leadership in the highest term; None if no peer does."""
         leading: dict[int, str] = {}
         for peer in self.peers:
             status = self.ask_peer(peer) if self.processes[peer].running else None
@@ -310,7 +323,7 @@ class Cluster:
         return found[0]
 
     def head(self) -> tuple[int, int]:
-        """Epoch and newest revision, from the leader. Raises ClusterError."""
+        """Return the registry's epoch and newest revision, as its leader reports them. Raises ClusterError."""
         while (status := self.ask_peer(self.wait_leader())) is None:
             pass
         return status["epoch"], status["revision"]
@@ -325,37 +338,37 @@ class Cluster:
         return self._links
 
     def isolate(self, name: str, mode: proxies.Mode = "blackhole") -> None:
-        """Cut a zone off from the registry and other zones, or a peer or observer off from the other peers.
+        """Partition a zone from the registry and other zones, or a peer or observer from the other peers.
 
         Clients can still connect to it. A peer of a group keeps its link to the registry.
         """
         self.links.cut(self.wiring.links_of(name), mode=mode)
 
     def delay(self, name: str, ms: int) -> None:
-        """Delay the same links by `ms` in each direction."""
+        """Add `ms` of latency in each direction to the links of a zone, peer or observer that `isolate` would cut."""
         self.links.latency(self.wiring.links_of(name), ms)
 
     def reconnect(self, name: str) -> None:
-        """Undo `isolate` and `delay`."""
+        """Heal the links of a zone, peer or observer, which undoes `isolate` and `delay`."""
         self.links.heal(self.wiring.links_of(name))
 
     # -- clients --------------------------------------------------------------------------------------------------
 
     def url(self, peer: str) -> str:
-        """The API of one peer or observer. The connection does not pass the proxy."""
+        """Return the API URL of one voter or observer. It bypasses the proxy."""
         return f"https://{self.wiring.listen(f'api-{peer}')}"
 
     @property
     def registry_urls(self) -> list[str]:
-        """The API of every voter."""
+        """The API URLs of the registry's voters."""
         return [self.url(peer) for peer in self.peers]
 
     def client_context(self) -> ssl.SSLContext:
-        """TLS with the operator's certificate, for HTTP clients of the registry."""
+        """Return a TLS context with the operator's certificate, for HTTP clients of the registry."""
         return certificates.api_client_context(self.wiring.operator_tls())
 
     def client(self, deadline_s: float = 10.0, *, at: str | None = None) -> Client:
-        """A client of the registry with the operator's certificate; `at` restricts it to one peer or observer.
+        """Return a client of the registry with the operator's certificate; `at` restricts it to one peer or observer.
 
         `deadline_s` limits each call, including retries.
         """
@@ -376,7 +389,10 @@ class Cluster:
 
     @property
     def consoles(self) -> dict[str, str]:
-        """Addresses with tokens: of each zone's console, as an administrator, and after `start_console` "registry"."""
+        """The URLs of the web consoles, including login tokens.
+
+        Each zone has an entry with an administrator's token. After `start_console`, there is also the entry "registry".
+        """
         found = {
             zone: f"{self.zones[zone].url}/console/#token={self.wiring.admin_token(gateway)}"
             for gateway, zone in self.wiring.gateways.items()
@@ -406,7 +422,7 @@ class Cluster:
         self.raftreg(*adding, timeout_s=READY_TIMEOUT_S)  # waits until it votes
 
     def voters(self) -> list[str]:
-        """The voters and learners that the registry has now."""
+        """Return the names of the registry's current voters and learners."""
         rows = json.loads(self.raftreg("peer", "list", "--json", "--config", self.wiring.registry))["peers"]
         return [row["name"] for row in rows]
 
@@ -423,7 +439,9 @@ class Cluster:
     # -- the state file -------------------------------------------------------------------------------------------
 
     def save(self) -> None:
-        """Write the state file."""
+        """Write the cluster's URLs, tokens and processes to the state file, from which other programs find the
+        cluster.
+        """
         tls = self.wiring.operator_tls()
         links = self._links
         state = {
@@ -440,7 +458,7 @@ class Cluster:
         write_private(self.state_file, json.dumps(state, indent=2))
 
     def _commands(self) -> list[str]:
-        """How an operator asks the registry and each gateway for its status."""
+        """Return the shell commands that show the status of the registry and of each gateway."""
         configs = [("raftreg", self.wiring.registry)]
         configs += [("zonegw", self.wiring.gateway_dir(gateway) / "zonegw.toml") for gateway in self.gateway_processes]
         programs = Path(sys.executable).parent
@@ -497,6 +515,6 @@ async def started(cluster: Cluster, *, gateways_run: bool = True) -> AsyncIterat
         await asyncio.shield(starting)
         yield cluster
     finally:
-        # When this task is cancelled, the thread goes on, and could start processes behind the back of `stop`.
+        # When this task is cancelled, the thread goes on, and could start processes that `stop` would miss.
         await asyncio.gather(starting, return_exceptions=True)
         await asyncio.to_thread(cluster.stop)

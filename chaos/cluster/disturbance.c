@@ -1,7 +1,7 @@
-/* LD_PRELOAD shim: disks that sync late or say that they are full, a wall clock that is wrong, and bad DNS.
+/* LD_PRELOAD shim: disks that sync late or report that they are full, a wall clock that is wrong, and bad DNS.
  *
  * The file that $DISTURBANCE names holds the numbers of the enum below. Each has eight bytes, and may change at any
- * time. The file is mapped at the first call, so that asking costs nothing. Monotonic clocks stay right, as they do on
+ * time. The file is mapped at the first call, so that reading it is cheap. Monotonic clocks stay right, as they do on
  * a machine whose clock is set. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -17,7 +17,7 @@
 #include <unistd.h>
 
 enum { SYNC_DELAY_US, CLOCK_AHEAD_NS, DISK_FULL, LOOKUP_DELAY_US, LOOKUPS_FAIL, NUMBERS };
-/* A call that waits notices so soon that its fault has healed. */
+/* A delayed call checks this often whether its fault was healed. */
 enum { WAIT_STEP_US = 200000 };
 static const int64_t NOTHING[NUMBERS];
 

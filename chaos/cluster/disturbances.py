@@ -1,4 +1,4 @@
-"""Effects on the disk, clock and name lookups of a running process, by a preloaded library (`disturbance.c`)."""
+"""Injects disk, clock and DNS faults into a running process through a preloaded library (`disturbance.c`)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,11 @@ NAME_IN_HOSTS_FILE = "keystone.localhost"
 
 
 class Disturbances:
-    """The library in `directory`, and a file with parameters for each process."""
+    """The controller of the preloaded library that injects disk, clock and DNS faults.
+
+    `directory` holds the compiled library, and a parameter file for each process. If the library can't be built,
+    `missing` is the reason.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -44,7 +48,7 @@ class Disturbances:
         return None if done.returncode == 0 else f"the library can't be compiled: {done.stderr.strip()}"
 
     def environment(self, name: str) -> Mapping[str, str]:
-        """The environment variables that a process needs; none without the library."""
+        """Return the environment variables that make the process `name` preload the library; none if it is missing."""
         if self.missing:
             return {}
         numbers = self._directory / name
@@ -62,7 +66,9 @@ class Disturbances:
         lookup_delay_s: int = 0,
         lookups_fail: bool = False,
     ) -> None:
-        """Set the effects on a process. Omitted ones end, also for calls that are waiting."""
+        """Set the disk, clock and DNS faults of a process. Omitted faults end, even for calls that are being
+        delayed.
+        """
         packed = _NUMBERS.pack(
             sync_delay_ms * 1000, clock_ahead_s * 1_000_000_000, disk_full, lookup_delay_s * 1_000_000, lookups_fail
         )

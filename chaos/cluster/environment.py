@@ -1,4 +1,4 @@
-"""The environment variables of our processes. Those of the caller must not change what they do.
+"""Prepares the environment of child processes, so that the caller's variables don't change their behaviour.
 
 `clean` is for all our programs. `for_pip` keeps the proxies and certificates that pip needs.
 """
@@ -38,7 +38,7 @@ _PIP_DROPPED = {
 
 
 def clean(environ: Mapping[str, str]) -> dict[str, str]:
-    """`environ` without variables that could change our programs. Text is UTF-8 in any locale."""
+    """Return `environ` without the variables that could change our programs' behaviour, and with UTF-8 enforced."""
     kept = {
         name: value
         for name, value in environ.items()
@@ -54,7 +54,9 @@ def clean_own() -> None:
 
 
 def for_pip(environ: Mapping[str, str]) -> dict[str, str]:
-    """The cleaned environment with the caller's proxies, certificates and package sources."""
+    """Return the environment for pip: as from `clean`, but with the caller's proxies, certificates and package
+    sources.
+    """
     proxies = {name: value for name, value in environ.items() if name.lower() in _PROXIES}
     kept = {name: value for name, value in (clean(environ) | proxies).items() if name not in _PIP_DROPPED}
     return kept | {"PIP_USER": "0", "PIP_DISABLE_PIP_VERSION_CHECK": "1", "PIP_NO_INPUT": "1"}
@@ -74,7 +76,7 @@ def raise_open_files_limit() -> int:
 
 
 def open_files_advice(limit: int) -> str:
-    """How to raise a limit of open files that is too low."""
+    """Return a message that explains how to raise a limit of open files that is too low."""
     return (
         f"Only {limit} files may be open at once (ulimit -n) and the hard limit forbids more; {OPEN_FILES_MIN} are "
         f"needed. Raise it, then run make again in a new login:\n"
@@ -84,7 +86,10 @@ def open_files_advice(limit: int) -> str:
 
 
 def _limits_to_try(soft: int, hard: int) -> list[tuple[int, int]]:
-    """(soft, hard) pairs, best first. Only root may raise the hard limit; macOS has a limit of its own."""
+    """Return the (soft, hard) limits of open files to try, best first.
+
+    Only root may raise the hard limit, and macOS has a further limit of its own.
+    """
     infinity = resource.RLIM_INFINITY
     if soft == infinity or soft >= OPEN_FILES_MAX:
         return []
@@ -95,7 +100,7 @@ def _limits_to_try(soft: int, hard: int) -> list[tuple[int, int]]:
 
 
 def _utf8_locale() -> str:
-    """A UTF-8 locale of this system; "C" if it has none (PYTHONUTF8 is then enough)."""
+    """Return a UTF-8 locale of this system; "C" if it has none (PYTHONUTF8 is then enough)."""
     before = locale.setlocale(locale.LC_CTYPE)
     try:
         for name in ("C.UTF-8", "C.utf8", "en_US.UTF-8"):

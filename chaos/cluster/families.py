@@ -1,4 +1,4 @@
-"""What processes use together with their descendants. It is read from /proc, and is 0 on other systems than Linux."""
+"""Measures the CPU time and memory of process trees. It reads /proc, so the results are 0 except on Linux."""
 
 import os
 import re
@@ -7,22 +7,24 @@ from pathlib import Path
 
 
 def cpu_s(pids: Iterable[int]) -> float:
-    """Processor seconds, also of descendants that have ended and were waited for."""
+    """Return the CPU seconds of the processes and their descendants, including descendants that were reaped."""
     # After the program's name: utime, stime, cutime and cstime are fields 11 to 14.
     fields = (_read(pid, "stat").rpartition(")")[2].split()[11:15] for pid in family(pids))
     return sum(int(ticks) for times in fields for ticks in times) / os.sysconf("SC_CLK_TCK")
 
 
 def memory_bytes(pids: Iterable[int]) -> int:
-    """Shared pages count once, and mapped files don't count."""
+    """Return the memory that the processes and their descendants use. Shared pages count once, mapped files not at
+    all.
+    """
     text = "".join(_read(pid, "smaps_rollup") for pid in family(pids))
     return 1024 * sum(map(int, re.findall(r"Pss_(?:Anon|Shmem): +(\d+) kB", text)))
 
 
 def family(roots: Iterable[int]) -> list[int]:
-    """The processes, their children, and so on."""
+    """Return the PIDs of the given processes and of all their descendants."""
     pids = list(roots)
-    for pid in pids:  # grows meanwhile
+    for pid in pids:  # the loop appends children to this list
         try:
             threads = os.listdir(f"/proc/{pid}/task")
         except (FileNotFoundError, ProcessLookupError):

@@ -1,9 +1,8 @@
 """TCP links between processes that can be cut, slowed and healed.
 
 A link is a listener on loopback that forwards to an upstream. The links of a cluster live in one proxy process:
-Toxiproxy
-if it is available ($TOXIPROXY_URL, `toxiproxy-server` in PATH or in .run/bin), or else our own. Both have the HTTP API
-of Toxiproxy.
+Toxiproxy if it is available ($TOXIPROXY_URL, `toxiproxy-server` in PATH or in .run/bin), or else `tcp_proxy`. Both
+have the HTTP API of Toxiproxy.
 
 Only `Links` uses toxiproxy-python. That client stores the address of its server in a class attribute, has no timeouts,
 and takes errors of the server for success. `Links` corrects this.
@@ -33,7 +32,7 @@ from chaos.cluster.processes import python_command
 Direction = Literal["upstream", "downstream"]
 Mode = Literal["reset", "blackhole"]
 Names = str | Iterable[str]
-"""One link or several."""
+"""The name of one link, or the names of several."""
 BOTH: tuple[Direction, ...] = ("upstream", "downstream")
 
 T = TypeVar("T")
@@ -43,28 +42,30 @@ _CALLER = ThreadPoolExecutor(1, thread_name_prefix="links")
 
 
 class LinkError(Exception):
-    """A link could not be created or changed. The message names the link and contains the answer of the proxy."""
+    """A link could not be created or changed. The message names the link and contains the proxy's response."""
 
 
 def toxiproxy_command(control: str) -> list[str] | None:
-    """The command of a Toxiproxy server whose control interface is on HOST:PORT; None if it is not installed."""
+    """Return the command that starts Toxiproxy with its API at `control` (HOST:PORT); None if it is not installed."""
     program = programs.program("toxiproxy-server")
     host, port = ports.split(control)
     return [program, "-host", host, "-port", str(port)] if program else None
 
 
 def own_command(control: str) -> list[str]:
-    """The command of our own proxy."""
+    """Return the command that starts `tcp_proxy`, the substitute for Toxiproxy, with its API at `control`."""
     return python_command("chaos.cluster.tcp_proxy", control)
 
 
 def server_command(control: str) -> list[str]:
-    """The command of Toxiproxy if it is installed, or else of our own proxy."""
+    """Return the command that starts Toxiproxy if it is installed, or else the substitute `tcp_proxy`."""
     return toxiproxy_command(control) or own_command(control)
 
 
 def external_server() -> str | None:
-    """HOST:PORT of the Toxiproxy server in $TOXIPROXY_URL, or None. It must be on loopback, like the links."""
+    """Return HOST:PORT of the Toxiproxy server in $TOXIPROXY_URL, or None. Raises LinkError unless it is on
+    loopback.
+    """
     url = os.environ.get("TOXIPROXY_URL")
     if not url:
         return None
@@ -75,7 +76,7 @@ def external_server() -> str | None:
 
 
 class Links:
-    """The links of one run, in the proxy process whose control interface is on HOST:PORT.
+    """The client that creates, cuts and heals the TCP links of one run, in the proxy whose API is at `control`.
 
     Several runs can use the same names in one proxy. Every method returns after the change is in force, and raises
     LinkError otherwise. A change of several links is tried on each, even if one fails. Threads may share an object.
@@ -90,7 +91,7 @@ class Links:
         self._client = Toxiproxy()
 
     def version(self) -> str:
-        """The version of the proxy. The first successful call shows that it is ready."""
+        """Return the version of the proxy. The first successful call shows that it is ready."""
         return self._call("asking for the version", lambda: str(self._request("GET", "/version").text))
 
     def create(self, name: str, upstream: str, host: str = ports.HOST) -> str:
@@ -108,7 +109,7 @@ class Links:
         return self._addresses[name]
 
     def addresses(self) -> dict[str, str]:
-        """The address to connect to, by name of the link."""
+        """Return the proxy address to connect to for each link, by the link's name."""
         return dict(self._addresses)
 
     def cut(self, names: Names, direction: Direction | None = None, *, mode: Mode = "reset") -> None:
@@ -127,7 +128,7 @@ class Links:
         self._change("healing", names, partial(self._set, enabled=True, swallowed=(), whole=True))
 
     def broken(self) -> list[str]:
-        """The links that are cut, delayed or throttled."""
+        """Return the links that are cut, delayed or throttled."""
         links = self._call("asking for all links", lambda: self._request("GET", "/proxies").json())
         shown = {name: links.get(self._prefix + name) for name in self._addresses}
         return [name for name, link in shown.items() if link is None or not link["enabled"] or link["toxics"]]
@@ -185,7 +186,7 @@ class Links:
             failures.append(error)
 
     def _known(self, names: Names) -> list[str]:
-        """The names as a list. Raises LinkError for one without a link."""
+        """Return the link names as a list. Raises LinkError if a link does not exist."""
         wanted = [names] if isinstance(names, str) else list(names)
         for name in wanted:
             if name not in self._addresses:
@@ -233,7 +234,10 @@ class Links:
         return proxy
 
     def _set(self, name: str, *, enabled: bool, swallowed: tuple[Direction, ...], whole: bool = False) -> None:
-        """Bring the link into this state, with `whole` also without delay and throttle, and verify it."""
+        """Enable or disable a link, make it drop the bytes in the `swallowed` directions, and verify the result.
+
+        With `whole`, also remove its delay and throttle.
+        """
         proxy = self._proxy(name)
         wanted = {f"swallow_{direction}" for direction in swallowed}
         if proxy.enabled and not enabled:
@@ -258,7 +262,7 @@ class Links:
             raise LinkError(f"link {name} should be enabled={enabled} with {wanted}, but is {proxy.enabled}, {present}")
 
     def _shape(self, name: str, prefix: str, kind: str, attributes: dict[str, int] | None) -> None:
-        """Set or remove the toxics of one kind in both directions."""
+        """Replace a link's Toxiproxy toxics of one kind in both directions, or remove them if `attributes` is None."""
         proxy = self._proxy(name)
         present = proxy.toxics()
         for direction in BOTH:

@@ -17,7 +17,10 @@ _TOKEN = {"user": _VISITOR, "project": _VISITOR, "roles": [{"name": "reader"}], 
 
 
 class MockKeystone:
-    """Serves on loopback until `close`. `settings` are the table [auth.keystone] of a gateway."""
+    """A Keystone mock that accepts every token, and serves on loopback until `close`.
+
+    `settings` is the table [auth.keystone] that makes a gateway use it.
+    """
 
     def __init__(self, directory: Path) -> None:
         password_file = directory.resolve() / "keystone-password"
@@ -38,7 +41,10 @@ class MockKeystone:
 
 
 class _Handler(BaseHTTPRequestHandler):
-    """Closes each connection after its response, so that the gateway needs Keystone's address again."""
+    """The request handler of the mock, which responds with a valid token to every GET and POST.
+
+    It closes each connection after the response, so that the gateway must resolve Keystone's address again.
+    """
 
     def do_POST(self) -> None:
         self.rfile.read(int(self.headers["Content-Length"]))

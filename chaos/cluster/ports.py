@@ -13,8 +13,7 @@ class Reservation:
 
     On Linux, a bound socket that doesn't listen keeps the port from being chosen for others, while a server that sets
     SO_REUSEADDR (as asyncio does) can still bind it. On other systems such a bind fails, so the port is only known to
-    have
-    been free a moment ago.
+    have been free a moment ago.
     """
 
     def __init__(self, host: str = HOST) -> None:
@@ -28,7 +27,7 @@ class Reservation:
 
     @property
     def address(self) -> str:
-        """HOST:PORT, to listen on or to connect to."""
+        """The reserved address as HOST:PORT, to listen on or to connect to."""
         return f"{self._host}:{self.port}"
 
     def release(self) -> None:
@@ -37,7 +36,7 @@ class Reservation:
 
 
 def split(address: str) -> tuple[str, int]:
-    """Split HOST:PORT. Raises ValueError with an example."""
+    """Split HOST:PORT into host and port. Raises ValueError for a malformed address."""
     host, colon, port = address.rpartition(":")
     if not (colon and host and port.isdecimal() and int(port) < 65536):
         raise ValueError(f"{address!r} is no address; write HOST:PORT, for example 127.0.0.1:8474")
@@ -45,7 +44,7 @@ def split(address: str) -> tuple[str, int]:
 
 
 def listens(address: str) -> bool:
-    """Whether a server accepts connections at HOST:PORT."""
+    """Return whether a server accepts connections at HOST:PORT."""
     try:
         socket.create_connection(split(address), timeout=1).close()
     except OSError:

@@ -24,7 +24,7 @@ STOP_GRACE_S = 15.0
 # A killed process ends as soon as the kernel has freed its memory.
 KILL_WAIT_S = 10.0
 POLL_INTERVAL_S = 0.02
-# Part of the log in messages.
+# How much of the end of a log is quoted in error messages.
 LOG_TAIL_BYTES = 8 * 1024
 LOG_TAIL_LINES = 15
 
@@ -35,14 +35,14 @@ class ProcessError(Exception):
 
 @dataclass(frozen=True)
 class Identity:
-    """The PID and the start time of a process. Start times are only compared."""
+    """The identity of a process: its PID and, because PIDs are reused, its start time as an opaque string."""
 
     pid: int
     started: str
 
 
 def identify(pid: int) -> Identity | None:
-    """The process that has `pid` now; None if it does not exist or waits to be reaped."""
+    """Return the identity of the process that has `pid` now; None if there is none, or only a zombie."""
     started = _started_linux(pid) if sys.platform == "linux" else _started_elsewhere(pid)
     return Identity(pid, started) if started else None
 
@@ -61,7 +61,7 @@ def _started_linux(pid: int) -> str | None:
 
 @functools.cache
 def _boot() -> str:
-    """Start times count from the boot, so the same PID and time can occur after another boot."""
+    """Return the kernel's boot ID. Start times count from the boot, so a PID and time can recur after a reboot."""
     return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
 
 
@@ -72,7 +72,7 @@ def _started_elsewhere(pid: int) -> str | None:
 
 
 def cpu_s(pid: int) -> float:
-    """Processor seconds of a process, in user and kernel mode; 0 if it has ended or the system is not Linux."""
+    """Return a process's CPU seconds in user and kernel mode; 0 if it has ended or the system is not Linux."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text(encoding="ascii", errors="replace")
     except (FileNotFoundError, ProcessLookupError):
@@ -82,7 +82,7 @@ def cpu_s(pid: int) -> float:
 
 
 def is_running(identity: Identity) -> bool:
-    """Whether this process still runs."""
+    """Return whether the process with this PID and start time still runs."""
     return identify(identity.pid) == identity
 
 
@@ -98,7 +98,9 @@ def send(identity: Identity, number: signal.Signals) -> bool:
 
 
 def _send_through_descriptor(identity: Identity, number: signal.Signals) -> bool:
-    """As `send`. The descriptor always refers to the same process, so no other one can be hit."""
+    """Send a signal through a pidfd, so that it can't hit a process that reuses the PID. Returns False if the process
+    has ended.
+    """
     try:
         descriptor = os.pidfd_open(identity.pid)
     except ProcessLookupError:
@@ -115,7 +117,9 @@ def _send_through_descriptor(identity: Identity, number: signal.Signals) -> bool
 
 
 def wait_until(condition: Callable[[], bool], timeout_s: float, period_s: float = POLL_INTERVAL_S) -> bool:
-    """Poll `condition` in a thread until it holds; False after the timeout. For conditions that send no event."""
+    """Block and poll `condition` until it holds; return False after the timeout. Use it where no event can be
+    awaited.
+    """
     end = time.monotonic() + timeout_s
     while not (holds := condition()) and time.monotonic() < end:
         time.sleep(period_s)
@@ -130,12 +134,15 @@ async def until(condition: Callable[[], Awaitable[bool]], timeout_s: float, peri
 
 
 def wait_gone(identity: Identity, timeout_s: float) -> bool:
-    """Wait until the process has ended, also if it is not a child of ours."""
+    """Wait until the process, which need not be our child, has ended. Returns False after the timeout."""
     return wait_until(lambda: not is_running(identity), timeout_s)
 
 
 def stop(identity: Identity, *, grace_s: float = STOP_GRACE_S) -> bool:
-    """SIGTERM, then SIGKILL after `grace_s`. Returns whether SIGTERM was enough. Raises ProcessError if neither was."""
+    """Stop a process with SIGTERM, then with SIGKILL after `grace_s`.
+
+    Returns whether SIGTERM was enough. Raises ProcessError if the process survives both.
+    """
     send(identity, signal.SIGTERM)
     if wait_gone(identity, grace_s):
         return True
@@ -146,17 +153,20 @@ def stop(identity: Identity, *, grace_s: float = STOP_GRACE_S) -> bool:
 
 
 def python_command(module: str, *arguments: object) -> list[str]:
-    """The command that runs a module of this checkout with this Python."""
+    """Return the command that runs a module of this checkout with this Python."""
     return [sys.executable, "-m", module, *map(str, arguments)]
 
 
-# Tests replace these by others that save the time of the imports.
+# Tests replace these two with faster launchers that avoid importing the modules again.
 short_command = python_command
 popen: Callable[..., subprocess.Popen[bytes]] = subprocess.Popen
 
 
 def run_module(module: str, *arguments: object, timeout_s: float, status: int = 0) -> str:
-    """Run a module of this checkout and return its standard output. Raises ProcessError for another exit status."""
+    """Run a module of this checkout and return its standard output.
+
+    Raises ProcessError after the timeout, or if the exit status is not `status`.
+    """
     command = short_command(module, *arguments)
     shown = " ".join(map(str, (module, *arguments)))
     env = environment.clean(os.environ)
@@ -179,7 +189,7 @@ def run_module(module: str, *arguments: object, timeout_s: float, status: int = 
 
 
 class Process:
-    """One program with its own session and log file; it can be started again after it has ended.
+    """A child process with its own process group and log file. It can be started again after it has ended.
 
     By default it runs at the top of the checkout in a clean environment. `launcher` is a command that executes the
     program in its own place, such as `nsenter`.
@@ -219,8 +229,8 @@ class Process:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=subprocess.STDOUT,
-                # Ctrl-C is for the program that started us, which stops all processes in order. In a session of its
-                # own, Linux would give it the same share of the processors as all other processes together.
+                # Ctrl-C must reach only the parent, which stops all processes in order. A session of its own would also
+                # do that, but Linux would give the child as much CPU time as all other processes together.
                 process_group=0,
             )
         self.identity = identify(self._popen.pid)
@@ -241,7 +251,7 @@ class Process:
             raise ProcessError(f"{self.name} did not get ready. {self.ending()}")
 
     def wait_listening(self, address: str, timeout_s: float) -> None:
-        """As `wait_for`, until it accepts connections at HOST:PORT."""
+        """Wait until the program accepts connections at `address`. Raises ProcessError on timeout, or if it ends."""
         self.wait_for(lambda: ports.listens(address), timeout_s)
 
     def send(self, number: signal.Signals) -> None:
@@ -250,11 +260,11 @@ class Process:
             raise ProcessError(f"{self.name} is not running. {self.ending()}")
 
     def kill(self) -> None:
-        """SIGKILL, and wait for the end. Does nothing after the end."""
+        """Kill the process with SIGKILL, and wait until it has ended. Does nothing if it is not running."""
         self._end(signal.SIGKILL, KILL_WAIT_S)
 
     def stop(self, *, grace_s: float = STOP_GRACE_S) -> None:
-        """SIGTERM, then SIGKILL after `grace_s`. Does nothing after the end."""
+        """Stop the process with SIGTERM, then with SIGKILL after `grace_s`. Does nothing if it is not running."""
         try:
             self._end(signal.SIGTERM, grace_s)
         except ProcessError:
@@ -274,7 +284,7 @@ class Process:
             ) from error
 
     def ending(self) -> str:
-        """The exit status and the last lines of the log, for messages."""
+        """Return the process's exit status and the last lines of its log, as text for error messages."""
         status = "has not ended" if self.exit_status is None else f"ended with status {self.exit_status}"
         return f"{self.name} {status}; the end of {self.log}:\n{log_tail(self.log)}"
 
@@ -284,12 +294,14 @@ class Process:
 
     @property
     def cpu_s(self) -> float:
-        """Processor seconds used since the start; see `cpu_s`."""
+        """The CPU seconds that the process has used since its start; 0 after its end, and on systems other than
+        Linux.
+        """
         return cpu_s(self.identity.pid) if self.identity else 0.0
 
 
 def log_tail(log: Path) -> str:
-    """The last lines of a log, indented."""
+    """Return the last lines of a log, indented."""
     try:
         with log.open("rb") as file:
             file.seek(max(0, log.stat().st_size - LOG_TAIL_BYTES))

@@ -7,12 +7,13 @@ from chaos.checkout import RUN_DIR
 
 BIN_DIR = RUN_DIR / "bin"
 CONDA_DIR = RUN_DIR / "conda"
-# Set in tests and their children, whose PATH has only what the test has declared. It has the places of the machine.
+# This variable is set in tests and their children, whose PATH has only the programs that the test has declared. It
+# holds the machine's full search path.
 HIDDEN_PATH = "TESTS_HIDDEN_PATH"
 
 
 def search_path() -> str:
-    """The places in which programs are looked for, in the form of PATH."""
+    """Return the directories to search for programs, in the form of PATH."""
     path = os.environ.get("PATH", os.defpath)
     if HIDDEN_PATH in os.environ:
         return path
@@ -20,5 +21,5 @@ def search_path() -> str:
 
 
 def program(name: str) -> str | None:
-    """The path of a program; None if it is not installed."""
+    """Return the path of a program; None if it is not installed."""
     return shutil.which(name, path=search_path())

@@ -14,7 +14,7 @@ from raftreg.client.client import Client
 from raftreg.state.schema import Image
 
 LIST_PAGE = 500
-# A health request is answered on loopback at once.
+# On loopback, a healthy process responds at once.
 PROBE_TIMEOUT_S = 2.0
 PROBE_BYTES_MAX = 1024 * 1024
 
@@ -22,7 +22,7 @@ PROBE_BYTES_MAX = 1024 * 1024
 def get(
     address: str, path: str, context: ssl.SSLContext | None, headers: Mapping[str, str] | None = None
 ) -> bytes | None:
-    """GET a body with status 200 within PROBE_TIMEOUT_S; None for any other answer, or none."""
+    """Send a GET request and return the body; None unless it gets status 200. The socket timeout is PROBE_TIMEOUT_S."""
     host, port = split(address)
     connection: http.client.HTTPConnection = (
         http.client.HTTPSConnection(host, port, timeout=PROBE_TIMEOUT_S, context=context)
@@ -42,7 +42,7 @@ def get(
 def get_json(
     address: str, path: str, context: ssl.SSLContext | None, headers: Mapping[str, str] | None = None
 ) -> dict[str, Any] | None:
-    """As `get`, for a JSON object."""
+    """Send a GET request and return the JSON object in the response; None if it fails or has another body."""
     try:
         document = json.loads(get(address, path, context, {"Accept": "application/json", **(headers or {})}) or b"")
     except ValueError:
@@ -51,13 +51,13 @@ def get_json(
 
 
 def gateway_status(wiring: Wiring, gateway: str, address: str | None = None) -> dict[str, Any] | None:
-    """The status of a gateway at its own address or at `address`; None without a successful answer."""
+    """Return a gateway's status document, requested at `address` if given; None if the request fails."""
     headers = {"X-Auth-Token": wiring.status_token(gateway)}
     return get_json(address or wiring.listen(f"images-{gateway}"), "/zonegw/v1/status", None, headers)
 
 
 async def registry_images(client: Client) -> list[Image]:
-    """All images that are not deleted, page by page, with linearizable reads."""
+    """Return all of the registry's images that are not deleted. Each page is a linearizable read."""
     images: list[Image] = []
     after: dict[str, Any] = {}
     while True:

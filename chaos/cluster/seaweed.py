@@ -12,8 +12,11 @@ from zonegw.stores.s3_connection import S3Connection
 
 
 def configure(directory: Path, users: Mapping[str, list[str]], secret: str, port: Callable[[str], int]) -> list[str]:
-    """Write the files, and return the arguments of `weed` in this directory. `users` has the actions by access key,
-    and the file `key` their secret. The API listens on `port("s3")`."""
+    """Write SeaweedFS's configuration to `directory`, and return the arguments with which to run `weed` there.
+
+    `users` maps each access key to its allowed actions. All share `secret`, which is also written to the file `key`.
+    The S3 API listens on `port("s3")`.
+    """
     identities = [
         {"name": name.rpartition(":")[2], "actions": actions, "credentials": [{"accessKey": name, "secretKey": secret}]}
         for name, actions in users.items()
@@ -40,7 +43,7 @@ def configure(directory: Path, users: Mapping[str, list[str]], secret: str, port
 
 
 async def ask(bucket: S3Config, method: str, **params: str) -> str:
-    """One request about the bucket itself."""
+    """Send one S3 request that addresses the bucket itself instead of an object, and return the response body."""
     connection = S3Connection(bucket, Limits())
     try:
         return (await connection.document(Request(method, "", params=params))).decode()
@@ -49,5 +52,5 @@ async def ask(bucket: S3Config, method: str, **params: str) -> str:
 
 
 async def names(bucket: S3Config) -> list[str]:
-    """The names of the first thousand objects and unfinished uploads."""
+    """Return the names of the bucket's objects and unfinished uploads, from the first page (1,000) of each listing."""
     return re.findall("<Key>(.*?)</Key>", await ask(bucket, "GET") + await ask(bucket, "GET", uploads=""))

@@ -18,7 +18,7 @@ from pathlib import Path
 from chaos import config
 from chaos.cluster.processes import ProcessError, wait_until
 
-# Writes within so much time can have the same time stamp.
+# Writes within this interval can get the same time stamp.
 _TICK_S = 0.02
 _FILLER = "filler"
 # A disk is filled with pieces of the first size, then of the next ones.
@@ -26,7 +26,7 @@ _PIECES = (64 << 20, 1 << 20, 4 << 10)
 
 
 class SmallDisks:
-    """Small file systems with their image files in `directory`."""
+    """Small loop-mounted ext4 file systems that faults can fill, freeze or power off. `directory` has their images."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -36,7 +36,7 @@ class SmallDisks:
         self.missing = self._try()
 
     def _try(self) -> str | None:
-        """Mount and unmount one. Returns the reason if that is impossible."""
+        """Test whether a small disk can be mounted here. Return the reason if not, or else None."""
         if not sys.platform.startswith("linux") or os.geteuid() != 0 or shutil.which("mkfs.ext4") is None:
             return "a small file system needs Linux, root and mkfs.ext4"
         place = self._directory / "trial"
@@ -48,7 +48,9 @@ class SmallDisks:
         return None
 
     def put_under(self, store: Path, size: int) -> None:
-        """Move the unused directory `store` to a small disk at the same path. Raises ProcessError."""
+        """Move the directory `store`, which must not be in use, onto a new small disk at the same path. Raises
+        ProcessError.
+        """
         aside = _aside(store)
         store.rename(aside)
         self._mount(store, size)
@@ -56,7 +58,9 @@ class SmallDisks:
         shutil.rmtree(aside)
 
     def take_away(self, store: Path) -> None:
-        """Undo `put_under`, also after a failure of it. Raises ProcessError."""
+        """Move `store` from its small disk back to the host's file system, even if `put_under` failed. Raises
+        ProcessError.
+        """
         aside = _aside(store)
         if store in self._images:
             if not aside.exists():
@@ -67,7 +71,7 @@ class SmallDisks:
             aside.rename(store)
 
     def fill(self, store: Path, left: int) -> None:
-        """Fill the small disk below `store` until `left` bytes are free."""
+        """Fill the small disk that is mounted at `store` until about `left` bytes are free."""
         handle = os.open(store / _FILLER, os.O_WRONLY | os.O_CREAT, 0o600)
         try:
             for piece in _PIECES:
@@ -78,7 +82,7 @@ class SmallDisks:
             os.close(handle)
 
     def remove_filler(self, store: Path) -> None:
-        """Undo `fill`."""
+        """Delete the file with which `fill` used up the disk's free space."""
         (store / _FILLER).unlink(missing_ok=True)
 
     @contextlib.contextmanager
@@ -98,14 +102,17 @@ class SmallDisks:
         self._read_only.add(directory)
 
     def make_writable(self, directory: Path) -> None:
-        """Undo `make_read_only`, if it has succeeded. Raises ProcessError."""
+        """Remove the mount that `make_read_only` put over the directory, if there is one. Raises ProcessError."""
         if directory in self._read_only:
             _run("umount", "--lazy", str(directory))
             self._read_only.remove(directory)
 
     def lose_power(self, *places: Path) -> None:
-        """Leave of these unused disks what has reached the device, without what is only in the kernel's memory. They
-        replay their journals, as after a power failure. Raises ProcessError."""
+        """Simulate a power failure of the small disks mounted at `places`, which must not be in use.
+
+        Writes that are only in the page cache are lost, and the file systems replay their journals. Raises
+        ProcessError.
+        """
         states = {place: _state_of(self._images[place]) for place in places}
         for place, state in states.items():
             _run("umount", str(place))
@@ -114,14 +121,14 @@ class SmallDisks:
             self._images[place] = image
 
     def remove_all(self) -> None:
-        """Unmount all, and delete the contents of the small disks."""
+        """Remove all read-only mounts, and all small disks with their contents."""
         for directory in list(self._read_only):
             self.make_writable(directory)
         for place in list(self._images):
             self.remove(place)
 
     def remove(self, place: Path) -> None:
-        """Unmount one, and delete its content and its directory."""
+        """Unmount the small disk at `place`, and delete its image file and its mount point."""
         _run("umount", str(place))
         self._images.pop(place).unlink()
         place.rmdir()
@@ -133,7 +140,7 @@ class SmallDisks:
         with image.open("xb") as file:
             file.truncate(size)
         try:
-            # Without a reserve for root, which may run this.
+            # -m 0 reserves no blocks for root, because the processes under test may run as root.
             _run("mkfs.ext4", "-q", "-m", "0", str(image))
             _run("mount", "-o", "loop", str(image), str(place))
         except ProcessError:
@@ -145,7 +152,7 @@ class SmallDisks:
 
 
 def _state_of(image: Path) -> Path:
-    """A copy of the image file, from a time in which the kernel wrote nothing to it."""
+    """Copy a disk's image file at a time when the kernel does not write to it, and return the copy's path."""
     state = image.with_suffix(".state")
 
     def is_copied() -> bool:
@@ -164,7 +171,7 @@ def _aside(store: Path) -> Path:
 
 
 def _copy(source: Path, target: Path) -> None:
-    """Copy everything, with sparse files, and sync it: processes are killed afterwards."""
+    """Copy a directory's contents, keeping files sparse, and sync the copy, because processes are killed afterwards."""
     target.mkdir(exist_ok=True)
     _run("cp", "-a", "--sparse=always", f"{source}/.", str(target))
     _run("sync", "-f", str(target))

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from chaos.checkout import ROOT
 from chaos.cluster.processes import Identity, Process, ProcessError, python_command, send
 
-# A tenth of the time, in periods that are too short to cause an election.
+# The victim runs for a tenth of the time. Its pauses are too short to cause an election.
 RUNNING_S = 0.01
 STOPPED_S = 0.09
 

@@ -27,7 +27,7 @@ class ClusterError(Exception):
 
 
 def describe(process: Process) -> dict[str, Any]:
-    """The entry of one process."""
+    """Return a process's entry for the state file."""
     identity = process.identity or Identity(0, "")
     return {
         "name": process.name,
@@ -39,7 +39,7 @@ def describe(process: Process) -> dict[str, Any]:
 
 
 def write_private(path: Path, text: str) -> None:
-    """Replace a file that only its owner may read, because it holds tokens or names keys."""
+    """Atomically write a file that only its owner may read. Use it for files that hold tokens or name keys."""
     fresh = path.with_name(f"{path.name}.new")
     with open(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="utf-8") as file:
         file.write(text)
@@ -47,7 +47,7 @@ def write_private(path: Path, text: str) -> None:
 
 
 def read_state(state_file: Path = STATE_FILE) -> dict[str, Any] | None:
-    """The content of a state file; None if it is missing or unreadable."""
+    """Return the content of a state file; None if it is missing or unreadable."""
     try:
         state = json.loads(state_file.read_text(encoding="utf-8"))
     except (FileNotFoundError, ValueError):
@@ -56,7 +56,7 @@ def read_state(state_file: Path = STATE_FILE) -> dict[str, Any] | None:
 
 
 def running_processes(state: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """The entries whose processes still run."""
+    """Return the state file's entries for the processes that still run."""
     return [entry for entry in state.get("processes", []) if processes.is_running(_identity(entry))]
 
 
@@ -89,7 +89,7 @@ def cluster_lock(lock_file: Path) -> Iterator[None]:
 
 
 def show(state: Mapping[str, Any]) -> str:
-    """The URLs and credentials of a cluster, and commands to try on it, as lines of text."""
+    """Return the URLs and credentials of a cluster, and commands to try on it, as lines of text."""
     lines = [f"registry   {' '.join(state['registry'])}"]
     lines += [f"zone {name:<5} {zone['url']}   token {zone['token']}" for name, zone in state["zones"].items()]
     lines += [f"{'commands':<10} {command}" for command in state.get("commands", ())]

@@ -30,7 +30,7 @@ VERSION = "raftreg-tcp-proxy"
 
 @dataclass
 class Direction:
-    """What happens to the bytes in one direction of a link."""
+    """The impairments of one direction of a link: its delay, whether it drops all bytes, and its bandwidth limit."""
 
     delay_s: float = 0.0
     swallowing: bool = False
@@ -74,7 +74,9 @@ class Connection:
     async def _take(
         self, reader: asyncio.StreamReader, held: asyncio.Queue[tuple[float, bytes]], direction: str
     ) -> None:
-        """Read data and store each piece with the time when it is due. An empty piece is the end."""
+        """Read from one side, and queue each piece with the time at which to forward it. An empty piece marks the
+        end.
+        """
         clock = asyncio.get_running_loop().time
         while True:
             data = await reader.read(config.PROXY_CHUNK_BYTES_MAX)
@@ -110,13 +112,15 @@ class Connection:
                     await asyncio.sleep(len(piece) / way.bytes_per_s)
 
     def end(self) -> None:
-        """Reset both sides. Can be called twice."""
+        """Abort the connections to both the client and the upstream. Can be called twice."""
         for writer in self._writers:
             writer.transport.abort()
 
 
 def _pieces(data: bytes, way: Direction) -> Iterator[bytes]:
-    """The parts in which data are sent: everything at once, or on a throttled link what passes in PROXY_MOMENT_S."""
+    """Split data into pieces that each take PROXY_MOMENT_S on a throttled link. Without a throttle, there is one
+    piece.
+    """
     size = max(1, int(way.bytes_per_s * config.PROXY_MOMENT_S)) if way.bytes_per_s else len(data)
     return (data[start : start + size] for start in range(0, len(data), size))
 
@@ -137,7 +141,7 @@ class Link:
     handshake_s: float = 0.0
 
     async def enable(self) -> None:
-        """Listen. A link that was created on port 0 keeps the port that it got."""
+        """Start accepting connections. A link that was created on port 0 keeps the port that it got first."""
         if self.server is None:
             host, port = ports.split(self.listen)
             self.server = await asyncio.start_server(self._accept, host, port)
@@ -173,7 +177,7 @@ class Link:
             del self.connections[connection]
 
     def description(self) -> dict[str, Any]:
-        """The link as Toxiproxy describes a proxy."""
+        """Return the link's state in the JSON form that Toxiproxy uses for a proxy."""
         return {
             "name": self.name,
             "listen": self.listen,
@@ -191,7 +195,9 @@ class Control:
         self._lock = asyncio.Lock()
 
     def application(self) -> web.Application:
-        """The routes. Changes are made one at a time, in the order of their arrival."""
+        """Build the web application of the control API. It makes changes one at a time, in the order of their
+        arrival.
+        """
         app = web.Application()
         app.router.add_get("/version", self._version)
         app.router.add_get("/proxies", self._list)
@@ -299,7 +305,7 @@ class Control:
 
 
 def _set(way: Direction, toxic: dict[str, Any]) -> None:
-    """Apply a toxic to a direction. Raises 400 for an unsupported one."""
+    """Apply a toxic (Toxiproxy's term for an impairment) to one direction of a link. Raises HTTP 400 if unsupported."""
     attributes = toxic.get("attributes", {})
     if toxic.get("type") == "latency" and 0 <= attributes.get("latency", -1) <= config.LATENCY_MS_MAX:
         way.delay_s = attributes["latency"] / 1000

@@ -29,9 +29,13 @@ GUEST_PROJECT = "guest"
 
 @dataclass(frozen=True)
 class Shape:
-    """The number of voters (3 or 5) and observers, and the zones. `groups`: the zones with three gateways instead of
-    one. `cut_off`: the zone that is isolated for as long as faults are injected. `link`: the name of the
-    packet-level link of the last zone. `by_name`: processes use host names, and the zones have a Keystone."""
+    """The topology of a cluster under test: the numbers of voters (3 or 5) and observers, and the zones.
+
+    `groups`: the zones with three gateways instead of one.
+    `cut_off`: the zone that is partitioned for as long as faults are injected.
+    `link`: the profile name of the last zone's packet-level link.
+    `by_name`: whether processes connect by host name, and the zones have a mock Keystone.
+    """
 
     peers: int = 3
     observers: int = 1
@@ -43,7 +47,7 @@ class Shape:
 
 
 class ClusterUnderTest(Cluster):
-    """A proxied cluster in `base` that faults may break. `mend` repairs it. Methods block."""
+    """A cluster with the means to inject and heal faults of processes, links, disks and clocks. Methods block."""
 
     def __init__(self, base: Path, shape: Shape = Shape(), *, proxied: bool = True, **options: Any) -> None:
         super().__init__(
@@ -57,7 +61,7 @@ class ClusterUnderTest(Cluster):
             **options,
         )
         self.stays_cut_off: str | None = None
-        # In place of each gateway's `data_dir`, if a group has one data store.
+        # If a group shares one data store, its files are here instead of in each gateway's `data_dir`.
         self.shared_dir: Path | None = None
         self.guest_tokens: dict[str, str] = {}
         self.disturbances = Disturbances(base / "disturbances")
@@ -68,7 +72,7 @@ class ClusterUnderTest(Cluster):
 
     @property
     def proxy(self) -> str:
-        """Which proxy the links go through, for the report."""
+        """The name of the proxy program that carries the links, for the report."""
         version = str(json.loads(self.links.version())["version"])
         return "our own proxy (chaos.cluster.tcp_proxy)" if version.startswith("raftreg") else f"Toxiproxy {version}"
 
@@ -78,19 +82,21 @@ class ClusterUnderTest(Cluster):
 
     @property
     def servers(self) -> list[str]:
-        """The processes of the product."""
+        """The names of all voter, observer and gateway processes, without the proxy and the balancers."""
         return [*self.voters_and_observers, *self.gateway_processes]
 
     @property
     def single_gateways(self) -> list[str]:
-        """The gateways that are no group."""
+        """The names of the gateways that are not part of a group."""
         return [gateway for gateway in self.gateways if self.zone_of(gateway) not in self.wiring.groups]
 
     def zone_of(self, gateway: str) -> str:
         return self.wiring.gateways[self.wiring.gateway_of(gateway)]
 
     def affected_by(self, name: str) -> tuple[str, ...]:
-        """A process, and its group if it has one: requests to that may fail with it."""
+        """Return the names whose requests may fail when the process `name` fails: itself, and its group if it has
+        one.
+        """
         return (name, self.wiring.gateway_of(name)) if name in self.wiring.group_peers else (name,)
 
     def keep_cut_off(self, zone: str | None) -> None:
@@ -102,7 +108,9 @@ class ClusterUnderTest(Cluster):
             self.isolate(zone)
 
     def prepare(self) -> None:
-        """As in Cluster. Also creates the tokens of the second tenant, and starts Keystone if there is one."""
+        """Prepare the cluster, create the second tenant's tokens, and start the mock Keystone if host names are
+        used.
+        """
         if self.wiring.by_name:
             self._keystone = MockKeystone(self.base)
             self.wiring.keystone = self._keystone.settings
@@ -114,44 +122,47 @@ class ClusterUnderTest(Cluster):
             )
 
     def start_process(self, name: str, extra_env: Mapping[str, str] | None = None) -> None:
-        """As in Cluster. The process loads the library that can disturb its disk and clock."""
+        """Start one stopped process, and preload the library that injects disk, clock and DNS faults."""
         super().start_process(name, {**self.disturbances.environment(name), **(extra_env or {})})
 
     def stop(self) -> None:
-        """As in Cluster. Removes the small disks with their contents."""
+        """Stop the cluster and the mock Keystone, and remove the small disks with their contents."""
         super().stop()
         if self._keystone is not None:
             self._keystone.close()
         self.small_disks.remove_all()
 
     def store_of(self, name: str) -> Path:
-        """The directory of the LMDB environment of a peer, observer or gateway."""
+        """Return the directory of the LMDB environment of a peer, observer or gateway."""
         if name in self.gateways:
             return self.wiring.gateway_dir(name) / "data" / "store"
         return store_path(self.wiring.peer_dir(name))
 
     def answers(self, name: str) -> bool:
-        """Whether the process returns its status, ready or not."""
+        """Return whether the process responds to a status request, even if it is not ready."""
         if name in self.gateway_processes:
             return self.gateway_status(name) is not None
         return self.ask_peer(name) is not None
 
     def pause(self, name: str) -> None:
-        """SIGSTOP: the process stands still, and its connections stay open."""
+        """Pause a process with SIGSTOP. Its connections stay open."""
         self.processes[name].send(signal.SIGSTOP)
 
     def resume(self, name: str) -> None:
-        """SIGCONT. Does nothing for a running or ended process."""
+        """Resume a paused process with SIGCONT. Has no effect if the process is not paused or has ended."""
         process = self.processes[name]
         if process.running:
             process.send(signal.SIGCONT)
 
     def restart(self, *names: str) -> None:
-        """Start those of the processes that are down."""
+        """Start each of the named processes that is not running."""
         self.start_processes(name for name in names if not self.processes[name].running)
 
     def mend(self) -> list[str]:
-        """Heal every link, resume every process and start those that are down; returns a sentence for each of these."""
+        """Heal every link, resume paused processes and start those that are down.
+
+        Returns a problem description for each process that was down.
+        """
         self.stays_cut_off = None
         self.links.heal(self.links.broken())
         for link in self.wan.values():
@@ -165,11 +176,11 @@ class ClusterUnderTest(Cluster):
         return found
 
     def is_whole(self) -> bool:
-        """Whether all processes are ready. Gateways may still have pending writes."""
+        """Return whether all processes are ready. Gateways may still have pending writes."""
         return not self.away()
 
     def away(self) -> list[str]:
-        """The processes that are not ready, voters that are still recovering, and groups that are not whole."""
+        """Return the names of the processes that are not ready, of recovering voters, and of unhealthy groups."""
         peers = [name for name in self.voters_and_observers if not self.is_ready(name)]
         recovering = [name for name in self.peers if name not in peers and self.is_recovering(name)]
         gateways = [name for name in self.gateway_processes if not self._is_linked(name)]
@@ -180,7 +191,9 @@ class ClusterUnderTest(Cluster):
         return status is not None and (status["state"] != "degraded" or self.zone_of(gateway) == self.stays_cut_off)
 
     def is_settled(self) -> bool:
-        """Whether all are ready, every queue is drained and every zone has the newest revision."""
+        """Return whether all processes are ready, every write queue is drained and every zone has the newest
+        revision.
+        """
         if not all(map(self.is_ready, self.servers)) or not all(group.is_whole() for group in self.groups.values()):
             return False
         leader = self.leader()
@@ -194,7 +207,11 @@ class ClusterUnderTest(Cluster):
         )
 
     def settle(self, timeout_s: float) -> list[str]:
-        """Wait until the cluster is settled. Returns a sentence for everything that is not in time."""
+        """Wait until all processes are ready and all zones are drained and current.
+
+        Returns an empty list on success. After the timeout, it describes each process that is not ready and each
+        gateway's queue.
+        """
         if wait_until(self.is_settled, timeout_s, config.LOOK_S):
             return []
         troubles = [
@@ -209,12 +226,15 @@ class ClusterUnderTest(Cluster):
         return troubles
 
     def wipe(self, peer: str) -> None:
-        """Remove the store of a stopped peer, as a new disk does."""
+        """Delete the LMDB environment of a stopped peer, as if its disk had been replaced."""
         shutil.rmtree(store_path(self.wiring.peer_dir(peer)))
 
     def rejoin(self, peer: str, *options: str) -> None:
-        """`raftreg rejoin`, for a stopped peer. Repeated as by an operator while the others are too busy to answer.
-        Raises ProcessError."""
+        """Run `raftreg rejoin` for a stopped peer.
+
+        Like an operator, it retries, because the other peers may be too busy to respond. Raises ProcessError after
+        RECOVERY_MAX_S.
+        """
         problems: list[ProcessError] = []
 
         def done() -> bool:
@@ -229,7 +249,9 @@ class ClusterUnderTest(Cluster):
             raise problems[-1]
 
     def begin_anew(self) -> None:
-        """Start the peers after a change of voters or epoch, then the observers with empty stores."""
+        """Restart the registry after its voters or its epoch changed: first the voters, then the observers with empty
+        state.
+        """
         self.wiring.write_peers(self.dialled())
         self.start_and_wait(*self.peers)
         for observer in self.observers:
@@ -237,12 +259,14 @@ class ClusterUnderTest(Cluster):
         self.restart(*self.observers)
 
     def is_recovering(self, peer: str) -> bool:
-        """Whether a peer can't vote yet. True also if it does not answer."""
+        """Return whether a peer is still recovering and can't vote yet. A peer that does not respond counts as
+        recovering.
+        """
         status = self.ask_peer(peer)
         return status is None or bool(status["recovering"])
 
     def scrub(self) -> None:
-        """Make every peer read all its rows. A peer that finds damage ends, and with it the command."""
+        """Make every peer verify all its rows. A peer that finds corruption exits, so a failed command is ignored."""
         with contextlib.suppress(ProcessError):
             self.raftreg("verify", "--scrub", "--config", str(self.wiring.registry), timeout_s=config.SCRUB_MAX_S)
 
@@ -250,16 +274,19 @@ class ClusterUnderTest(Cluster):
         return self.base / f"{peer}.backup"
 
     def back_up(self, peer: str) -> None:
-        """`raftreg backup create` from a running peer, to its `backup_file`."""
+        """Back up a running peer to its `backup_file`, with `raftreg backup create`."""
         configuration = self.wiring.peer_dir(peer) / "raftreg.toml"
         self.raftreg("backup", "create", str(self.backup_file(peer)), "--config", str(configuration))
 
     def parked(self) -> list[ParkedWrite]:
-        """The writes in the zones' dead-letter queues, and those that a fault has destroyed there."""
+        """Return the parked writes of all zones, including those that were lost when a fault rolled back a database."""
         return [write for gateway in self.gateways for write in self.parked_at(gateway)] + self._parked_on_lost_disks
 
     def replace_store(self, gateway: str, older: Path) -> None:
-        """Put the directory `older` in the place of a stopped gateway's store. What was parked since is destroyed."""
+        """Roll a stopped gateway's database back to the copy in the directory `older`.
+
+        Writes that were parked since the copy are destroyed, but `parked` still reports them.
+        """
         before = self.parked_at(gateway)
         shutil.rmtree(self.store_of(gateway))
         older.rename(self.store_of(gateway))
@@ -267,7 +294,7 @@ class ClusterUnderTest(Cluster):
         self._parked_on_lost_disks += [write for write in before if write not in left]
 
     def parked_at(self, gateway: str) -> list[ParkedWrite]:
-        """The dead-letter queue of one gateway or group."""
+        """Return the writes in the dead-letter queue of one gateway or group."""
         arguments = ("parked", "list", "--limit", config.HISTORY_EVENTS_MAX, "--json")
         rows = self.zonegw(gateway, *arguments, timeout_s=config.COMMAND_TIMEOUT_S)
         return [parked_write(row) for row in json.loads(rows)]

@@ -48,7 +48,7 @@ PROJECT = "demo"
 ROLES = ["member"]
 ADMIN = "admin"
 INIT_TIMEOUT_S = 120
-# ops/deploy/haproxy.cfg has lines for so many.
+# ops/deploy/haproxy.cfg has server lines for this many gateways.
 GROUP_SIZE_MAX = 3
 # What `zonegw init` writes beside addresses and paths. The built-in defaults are those of earlier releases.
 INIT_IMAGE_SETTINGS: Mapping[str, Any] = {"stale_reads": True, "hold_public": True}
@@ -60,7 +60,7 @@ class WiringError(Exception):
 
 @dataclass
 class Wiring:
-    """The addresses of one cluster in `base`, and its files.
+    """The layout of one cluster in `base`: it reserves the addresses, and writes the configuration files.
 
     base/registry/         made by `raftreg init`: authority, peers, observers, certificates
     base/gateways/NAME/    zonegw.toml, tokens.json, token, admin-token, data/
@@ -88,21 +88,21 @@ class Wiring:
     _ports: dict[str, Reservation] = field(default_factory=dict)
 
     def processes_of(self, gateway: str) -> list[str]:
-        """The peers of a group, or the name of a single gateway."""
+        """Return the process names behind a gateway's name: the peers of its group, or only the name itself."""
         size = self.groups.get(self.gateways[gateway], 0)
         return [f"{gateway}{letter}" for letter in ascii_lowercase[:size]] or [gateway]
 
     def gateway_of(self, name: str) -> str:
-        """The name that the registry has for a gateway or for a peer of a group."""
+        """Return the name that the registry has for a gateway or for a peer of a group."""
         return name if name in self.gateways else name[:-1]
 
     @property
     def group_peers(self) -> list[str]:
-        """The peers of all groups."""
+        """The process names of all gateways that are part of a group."""
         return [name for gateway in self.gateways for name in self.processes_of(gateway) if name != gateway]
 
     def listen(self, name: str) -> str:
-        """The address on which `raft-PEER`, `api-PEER`, `images-GATEWAY` or `interzone-GATEWAY` listens."""
+        """Return the address on which `raft-PEER`, `api-PEER`, `images-GATEWAY` or `interzone-GATEWAY` listens."""
         if name not in self._ports:
             self._ports[name] = self._reserve(name)
         return self._ports[name].address
@@ -116,12 +116,14 @@ class Wiring:
             return Reservation(link.host if kind == "interzone" else link.lan_host)
 
     def _wan_link_of(self, name: str) -> WanLink | None:
-        """The packet-level link of a gateway, a peer of a group or an observer; None in the core."""
+        """Return the packet-level link that a gateway or observer is behind; None if it is not at a remote site."""
         site = self.gateways.get(self.gateway_of(name), name)
         return self.wan.get(site)
 
     def launcher(self, name: str) -> list[str]:
-        """The prefix that makes a command run at the site of this process; empty in the core."""
+        """Return the command prefix that runs a process in its remote site's network namespace; empty for other
+        processes.
+        """
         link = self._wan_link_of(name)
         return link.namespace.launcher if link else []
 
@@ -142,7 +144,7 @@ class Wiring:
         return self.base / "gateways" / gateway
 
     def operator_tls(self) -> registry_config.TlsFiles:
-        """The operator's certificate for the registry."""
+        """Return the paths of the TLS files with which the operator connects to the registry."""
         return _tls(self.registry / "clients" / OPERATOR / "tls")
 
     def write(self, links: Links | None) -> None:
@@ -167,19 +169,21 @@ class Wiring:
             self._write_peer(peer, dialled)
 
     def token(self, gateway: str) -> str:
-        """The token of the demo user in the gateway's zone."""
+        """Return the token of the demo user in the gateway's zone."""
         return (self.gateway_dir(self.gateway_of(gateway)) / "token").read_text(encoding="utf-8")
 
     def admin_token(self, gateway: str) -> str:
-        """The token of an administrator in the gateway's zone."""
+        """Return the token of an administrator in the gateway's zone."""
         return (self.gateway_dir(self.gateway_of(gateway)) / "admin-token").read_text(encoding="utf-8")
 
     def status_token(self, gateway: str) -> str:
-        """A token that may read the gateway's status. At a remote site, only an administrator may."""
+        """Return a token that may read the gateway's status. With packet-level links, only an administrator's token
+        may.
+        """
         return self.admin_token(gateway) if self.wan else self.token(gateway)
 
     def _initialise(self) -> None:
-        # Left by an interrupted `init`. No peer has run on it.
+        # Remove what an interrupted `init` may have left. No peer has run on it.
         shutil.rmtree(self.registry, ignore_errors=True)
         self.base.mkdir(parents=True, exist_ok=True)
         plan = []
@@ -198,14 +202,17 @@ class Wiring:
             raise WiringError(str(error)) from error
 
     def _dialled(self, links: Links | None) -> dict[str, str]:
-        """The address to connect to, by name of the link: that of the proxy, or else of the listener."""
+        """Create the links in the proxy, and return the address to connect to for each link.
+
+        Without a proxy, these are the servers' own addresses.
+        """
         upstreams = self.link_upstreams()
         if links is None:
             return upstreams
         return self.named({name: links.create(name, to, self._proxy_host(name)) for name, to in upstreams.items()})
 
     def named(self, addresses: dict[str, str]) -> dict[str, str]:
-        """The addresses of links as processes dial them: with a host name if the cluster is wired `by_name`."""
+        """Return the links' addresses, with a host name in place of the loopback address if `by_name` is set."""
         if not self.by_name:
             return addresses
         return {link: address.replace(HOST, NAME_IN_DNS) for link, address in addresses.items()}
@@ -216,7 +223,7 @@ class Wiring:
         return CORE_LAN_HOST if link.startswith("group-") else CORE_HOST
 
     def link_upstreams(self) -> dict[str, str]:
-        """The address of the listener, by name of the link."""
+        """Return the address of the server to which each link leads, by the link's name."""
         found: dict[str, str] = {}
         for peer in self.peers:
             raft = self.listen(f"raft-{peer}")
@@ -231,7 +238,7 @@ class Wiring:
         return found | {f"interzone-{gateway}": self.listen(f"interzone-{gateway}") for gateway in self.gateways}
 
     def links_of(self, name: str) -> list[str]:
-        """The links that isolate a peer, an observer, a peer of a group or a zone."""
+        """Return the links to cut in order to isolate a peer, an observer, a gateway of a group, or a zone."""
         if name in self.group_peers:
             return self.links_of_group_peer(name)
         if name in self.peers:
@@ -239,21 +246,24 @@ class Wiring:
         return self.links_of_observer(name) if name in self.observers else self.links_of_zone(name)
 
     def links_of_peer(self, peer: str) -> list[str]:
-        """The links between a peer and the other peers, in both directions."""
+        """Return the links between a peer and the other peers, in both directions."""
         others = [other for other in self.peers if other != peer]
         pairs = [(peer, other) for other in others] + [(other, peer) for other in others]
         return [f"{kind}-{one}-{two}" for kind in ("raft", "api") for one, two in pairs]
 
     def links_of_observer(self, observer: str) -> list[str]:
-        """The links from an observer to the voters."""
+        """Return the links from an observer to the voters."""
         return [f"raft-{observer}-{peer}" for peer in self.peers]
 
     def links_of_group_peer(self, peer: str) -> list[str]:
-        """The links to a gateway from the others of its group. Without the first, Raft has no link in any direction."""
+        """Return the Raft link and the API link that lead to a gateway from the others in its group.
+
+        Cutting the Raft link stops the gateway's Raft traffic in both directions.
+        """
         return [f"group-raft-{peer}", f"group-api-{peer}"]
 
     def links_of_zone(self, zone: str) -> list[str]:
-        """The links between a zone and the registry, and between all zones.
+        """Return the links between a zone and the registry, and between all zones.
 
         A gateway has one interzone address for all zones, so the links of the other zones are included.
         """

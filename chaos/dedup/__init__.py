@@ -1,1 +1,1 @@
-"""`make chaos WORKLOAD=dedup`: faults while backups are deduplicated, replicated and collected."""
+"""`make chaos WORKLOAD=dedup`: injects faults while backups are deduplicated, replicated and garbage-collected."""

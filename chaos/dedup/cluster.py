@@ -1,4 +1,4 @@
-"""Two zones that deduplicate: a group on files, and a single gateway on SeaweedFS."""
+"""The cluster of the dedup workload: one zone is a group with file stores, the other a single gateway on SeaweedFS."""
 
 from __future__ import annotations
 
@@ -20,14 +20,17 @@ from zonegw.config.stores import S3Config
 ON_FILES = "fra"
 ON_S3 = "ams"
 SHAPE = Shape(observers=0, zones=(ON_S3, ON_FILES), groups=(ON_FILES,))
-# The name of the server's process, of its address, and of the link to it.
+# The name of the S3 server's process, of its address, and of the link to it.
 S3 = "s3"
-# So little that copies are under way at most faults.
+# Low enough that copies are in progress during most faults.
 _BANDWIDTH_BYTES_PER_S = 512 << 10
 
 
 class DedupCluster(ClusterUnderTest):
-    """Each gateway has a disk of its own, if one can be mounted, and no cache that could stand in for a store."""
+    """A cluster with deduplicating data stores: files in one zone, and S3 in the other.
+
+    Each gateway has a disk of its own, if one can be mounted. Data caches are too small to hide a store's missing data.
+    """
 
     def __init__(self, base: Path, shape: Shape, *, gateway_limits: dict[str, Any], **options: Any) -> None:
         super().__init__(base, shape, gateway_limits=gateway_limits | {"data_cache_max_bytes": 1}, **options)
@@ -75,7 +78,7 @@ class DedupCluster(ClusterUnderTest):
         asyncio.run(seaweed.ask(self.bucket, "PUT"))
 
     def stop(self) -> None:
-        """What the disks hold stays, since it may explain a violation."""
+        """Stop the cluster, but keep the contents of the gateways' disks, because they may explain a violation."""
         self.kill(*(name for name in (*self.gateway_processes, S3) if name in self.processes))
         try:
             for name in self.gateway_processes:

@@ -1,4 +1,4 @@
-"""Flips a bit of given data in every pack of a zone that has them, in all copies."""
+"""Corrupts a chunk in a zone's deduplicating store, by changing its bytes in every pack and every copy of a pack."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ def flipped(data: bytes) -> bytes:
 
 
 async def replace(cluster: DedupCluster, zone: str, old: bytes, new: bytes) -> list[str]:
-    """Returns the names of the packs that have the `old` bytes. They stay untouched if the `new` ones are the same."""
+    """Replace the bytes `old` with `new` in a zone's packs, and return the names of the packs that contained `old`.
+
+    If `new` equals `old`, this only searches.
+    """
     if zone == ON_FILES:
         directories = map(cluster.groups[zone].data_dir, cluster.groups[zone].peers)
         files = [file for directory in directories for file in directory.glob("data/??/*.pack")]
@@ -30,7 +33,8 @@ async def replace(cluster: DedupCluster, zone: str, old: bytes, new: bytes) -> l
     try:
         for name in [listed[0] async for listed in store.names() if listed[0].endswith(".pack")]:
             with suppress(NotFound):
-                # Not by its listed size: garbage collection may have rewritten it under the same name.
+                # Read the whole object, not its listed size: garbage collection may have rewritten it under the same
+                # name.
                 async with connection.ask("GET", name) as response:
                     data = await response.read()
                 if old in data:

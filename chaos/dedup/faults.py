@@ -1,4 +1,4 @@
-"""The faults of this workload: those that hit image data on their way."""
+"""The faults of the dedup workload, which interrupt the transfer and storage of image data."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from chaos.faults.partition import ZoneAlone
 
 
 class KillZone(Fault):
-    """SIGKILL of all gateways of a zone."""
+    """A fault that kills all gateways of a zone with SIGKILL."""
 
     name = "kill-s3-gateway"
     zone: ClassVar[str] = ON_S3
@@ -32,7 +32,7 @@ class KillZone(Fault):
 
 
 class PowerLoss(KillZone):
-    """Their disks also lose what the kernel has not written yet."""
+    """A fault that kills all gateways of a zone, and discards the writes that have not reached their disks."""
 
     name = "power-loss-s3-gateway"
 
@@ -50,7 +50,7 @@ class PowerLossOfGroup(PowerLoss):
 
 
 class S3Away(Fault):
-    """Requests don't arrive, or take effect and lose their answers."""
+    """A fault that cuts the link to the S3 server: requests are refused, or take effect and lose their responses."""
 
     name = "partition-s3"
     _mode: Mode = "reset"

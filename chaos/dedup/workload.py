@@ -1,4 +1,6 @@
-"""Servers in both zones are backed up again and again. A rule replicates the backups, and any of them is deleted."""
+"""The dedup workload: servers in both zones are backed up repeatedly, and backups are replicated and deleted at
+random.
+"""
 
 from __future__ import annotations
 
@@ -27,21 +29,23 @@ from zonegw.blobs.mounts import IDENTITY_FILE
 
 _SERVERS_PER_ZONE = 2
 _KEPT = 3
-# A disk has blocks, a third of them holes. Enough change in a day that packs are soon worth repacking.
+# A server's disk consists of blocks, a third of them zeros. Enough change between backups that packs soon need
+# repacking.
 _BLOCK_BYTES = 32 << 10
 _BLOCKS = 48
 _CHANGED_BLOCKS = 5
-# An upload lasts so many of a client's pauses, so that faults find some under way.
+# An upload is sent in this many pieces, with a pause before each, so that faults hit uploads in progress.
 _PIECES = 16
 # Data that begin with text would be inspected as the descriptor of a VMDK.
 _BOOT_SECTOR = bytes(512)
-# A backup job waits longer than a fault lasts. An upload that it gives up would prove nothing.
+# A backup's timeout is longer than a fault, because an abandoned upload would prove nothing.
 _PATIENCE_S = 30.0
-# The end of a disk never changes. Its middle is in a chunk of its own, which is stored as it is.
+# The last part of a disk never changes. The bytes at _PROBE, in its middle, are in a chunk that is stored uncompressed.
 _SYSTEM_BYTES = 160 << 10
 _PROBE = slice(80 << 10, (80 << 10) + 32)
 _READER = "dedup-reader"
-# A lease; or a sweep of a minute on a busy machine, after which the next one waits four times as long.
+# Enough for a lease to expire, or for a garbage collection of a minute on a busy machine and the pause after it, which
+# is four times as long.
 _SETTLE_MAX_S = 300.0
 
 
@@ -85,7 +89,11 @@ class Dedup(Workload):
                     disk[chance.randrange(_BLOCKS)] = _block(chance)
 
     async def finish(self, site: Site) -> None:
-        """Wait for the copies, have damage repaired, read everything in each zone alone, and delete it all."""
+        """Verify the data stores after healing.
+
+        Waits for replication, corrupts chunks and waits for their repair, reads every backup in each zone while the
+        zones are disconnected, and finally deletes all backups.
+        """
         cluster = site.cluster
         assert isinstance(cluster, DedupCluster)
         await _settled(site, "every backup gets its copy in the other zone", lambda: _not_replicated(cluster))
@@ -108,8 +116,11 @@ class Dedup(Workload):
         await _settled(site, "the stores are empty after the last delete", lambda: _left_over(cluster))
 
     async def _damage(self, site: Site, cluster: DedupCluster) -> None:
-        """In each zone, a chunk of one of its own servers and one of the other zone's go bad. The next backup of each
-        server, and its copy, build on them: their packs were verified a moment ago."""
+        """Corrupt chunks in both zones, run a scrub, and record whether they get repaired.
+
+        Each zone gets a corrupt chunk of one of its own servers, and one of a server in the other zone. The next backup
+        of each server, and its copy, reuse those chunks, because their packs were verified a moment ago.
+        """
         chance = site.chance(_READER)
         spoilt = list[tuple[str, bytes]]()
         for home, servers in self._servers.items():
@@ -138,7 +149,10 @@ class Dedup(Workload):
 
 
 def _block(chance: random.Random) -> bytes:
-    """Their sizes vary, so a change moves all that follows, as in a compressed qcow2."""
+    """Generate one block of a server's disk: zeros, random bytes or compressible text.
+
+    The sizes vary, so a changed block shifts all later data, as in a compressed qcow2.
+    """
     size = _BLOCK_BYTES + chance.randrange(512)
     return chance.choice((bytes(size), chance.randbytes(size), chance.randbytes(size // 2).hex().encode()))
 
@@ -165,7 +179,10 @@ async def _delete(zone: ZoneClient, one: str) -> None:
 
 
 async def _settled(site: Site, promise: str, exceptions: Callable[[], Awaitable[list[str]]]) -> None:
-    """Wait until the promise has no exceptions, and record those that remain."""
+    """Poll `exceptions` until it returns no violation of `promise`, and record the result in the history.
+
+    After _SETTLE_MAX_S, the remaining violations are recorded.
+    """
     operation = site.history.invoke(_READER, SETTLED, promise=promise)
     end = time.monotonic() + _SETTLE_MAX_S
     while (found := await exceptions()) and time.monotonic() < end:  # noqa: ASYNC110 - other processes
@@ -185,7 +202,7 @@ async def _not_replicated(cluster: DedupCluster) -> list[str]:
 
 
 def _files(cluster: DedupCluster) -> Counter[tuple[str, str]]:
-    """On how many of the group's disks each name is, with each SHA-512."""
+    """Count on how many of the group's disks each file is, by (file name, SHA-512)."""
     group = cluster.groups[ON_FILES]
     return Counter(file for peer in group.peers for file in disks.checksums(group.data_dir(peer)).items())
 

@@ -7,11 +7,12 @@ pause             SIGSTOP
 partition         links that are cut
 slow_links        links with delay, low throughput or short cuts
 disk_and_clock    slow syncs and wrong clocks, by a preloaded library (`disturbance.c`)
-full_disk         a store on a full disk
-stores            wiped, rolled-back and damaged stores of peers
-rolled_back_zone  a rolled-back store of a gateway
+full_disk         an LMDB environment on a full disk
+stores            wiped, rolled-back and corrupt LMDB environments of peers
+rolled_back_zone  a rolled-back database of a gateway
+poisoned_message  malformed and extreme commands from a gateway
 rebuilds          the registry restored from a backup, or with other voters
 operations        stops, leadership transfers and backups
-group             one gateway of a zone that has several
-gray              parts that half work, with a check that the others keep serving
+group             failures and restarts of a group's gateways
+gray              parts that are impaired but not down, with a check that the others keep serving
 """

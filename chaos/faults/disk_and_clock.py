@@ -1,4 +1,4 @@
-"""Slow disks and wrong wall clocks of one process, changed while it runs."""
+"""Faults that slow down the disk syncs of a running process, or shift its wall clock."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from chaos.faults.fault import Aim, Fault
 
 
 class Disturbance(Fault):
-    """An effect of the preloaded library on one peer, observer or gateway."""
+    """The base class of faults that the preloaded library injects into one voter, observer or gateway."""
 
     _victim = ""
     _how: dict[str, Any]
@@ -29,7 +29,7 @@ class Disturbance(Fault):
 
     @abstractmethod
     def _choose(self, chance: random.Random) -> tuple[str, dict[str, Any]]:
-        """A description, and the arguments for `Disturbances.set`."""
+        """Draw the fault's parameters. Return their description, and the keyword arguments for `Disturbances.set`."""
 
     def inject(self, cluster: ClusterUnderTest) -> None:
         cluster.disturbances.set(self._victim, **self._how)
@@ -39,7 +39,7 @@ class Disturbance(Fault):
 
 
 class SlowSync(Disturbance):
-    """Every fsync takes longer."""
+    """A fault that delays every fsync of one process."""
 
     name = "slow-fsync"
 
@@ -49,7 +49,9 @@ class SlowSync(Disturbance):
 
 
 class ClockOffset(Disturbance):
-    """The wall clock jumps in either direction and returns later. No promise may depend on it."""
+    """A fault that sets one process's wall clock forward or back until healing. No guarantee may depend on that
+    clock.
+    """
 
     name = "clock-offset"
 
@@ -59,7 +61,10 @@ class ClockOffset(Disturbance):
 
 
 class ClockAhead(Disturbance):
-    """The leader's wall clock jumps ahead by days, and later back. No date may follow it, and no key may expire."""
+    """A fault that sets the leader's wall clock days ahead until healing.
+
+    Stored timestamps must not follow the jump, and no idempotency key may expire.
+    """
 
     name = "clock-ahead"
 

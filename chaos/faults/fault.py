@@ -1,4 +1,4 @@
-"""The interface of faults."""
+"""The base classes of the faults that the chaos suite injects into a real cluster."""
 
 from __future__ import annotations
 
@@ -29,27 +29,29 @@ class Fault(ABC):
 
     name: ClassVar[str]
     alone: ClassVar[bool] = False
-    """Removes data or votes: together with another fault it could break more than the promises cover."""
+    """Whether the fault must not be combined with another, because the two could remove more data or votes than the
+    product tolerates.
+    """
     spoils: ClassVar[tuple[str, ...]] = ()
-    """Workloads whose promises do not hold under this fault, such as writes to a registry that is restored."""
+    """The names of the workloads whose checks don't hold under this fault; a run with any of them skips the fault."""
     within_zone: ClassVar[bool] = False
-    """Needs no link between a zone and the registry, and heals none."""
+    """Whether the fault neither needs nor heals a zone's link to the registry, and so can hit a partitioned zone."""
     longer_s: ClassVar[float] = 0.0
-    """How much longer than other faults it stays in force."""
+    """The seconds by which this fault outlasts its scheduled duration."""
     needs_names: ClassVar[bool] = False
-    """The processes must address each other by host names."""
+    """Whether the fault needs a cluster whose processes address each other by host names."""
 
     def available(self, cluster: ClusterUnderTest) -> str | None:
-        """None if the fault can be injected in this cluster, or else the reason."""
+        """Return the reason why the fault can't be injected into this cluster; None if it can."""
         return None
 
     @abstractmethod
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
-        """Choose the target."""
+        """Choose the fault's target and parameters, remember them for `inject`, and return their description."""
 
     @abstractmethod
     def inject(self, cluster: ClusterUnderTest) -> None:
-        """Break the target."""
+        """Inject the fault into the target that `aim` has chosen."""
 
     async def observe(self, site: Site) -> None:
         """Record in the history how the cluster behaves. The fault stays in force until this returns."""
@@ -57,7 +59,7 @@ class Fault(ABC):
 
     @abstractmethod
     def heal(self, cluster: ClusterUnderTest) -> None:
-        """Undo `inject`."""
+        """Remove the fault from the cluster. This is also called after a failed `inject`."""
 
 
 class OfOneProcess(Fault):

@@ -11,11 +11,10 @@ from chaos.faults.fault import Aim, Fault
 
 
 class FullDisk(Fault):
-    """The store of one process is on a small disk, which another file fills.
+    """A fault that fills the disk under the LMDB environment of one peer or single gateway.
 
-    Either the reserve of the process is left, so that it must refuse growth (507), or nothing, so that it may end. No
-    data
-    may be lost. A gateway refuses writes then, so the checker treats it as down.
+    It leaves either half of the process's reserve, so that the process must refuse growth (507), or nothing, so that it
+    may exit. No data may be lost. A gateway refuses writes meanwhile, so the checker treats it as down.
     """
 
     name = "full-disk"

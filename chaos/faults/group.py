@@ -1,4 +1,6 @@
-"""Faults of one gateway of a group, its leader or a follower, and what operators do to a group in use."""
+"""Faults within a group of gateways: failures of its leader or a follower, rolling restarts and leadership
+transfers.
+"""
 
 from __future__ import annotations
 
@@ -15,12 +17,13 @@ from chaos.cluster.under_test import ClusterUnderTest
 from chaos.faults.fault import Aim, Fault
 
 NO_GROUP = "no zone has several gateways (GROUPS=1 makes one)"
-# Before the balancer drops a silent gateway, every client has sent it a request. They write again when that has ended.
+# Before the balancer drops a silent gateway, every client has a request stuck there. The fault must outlast their
+# timeout, so that they write again.
 _STUCK_S = config.REQUEST_MAX_S
 
 
 class OfGroup(Fault):
-    """A fault within one group. It uses no link between zones and registry, so it fits a zone that stays cut off."""
+    """The base class of faults within one group. They need no link to the registry, so they fit a partitioned zone."""
 
     within_zone = True
     _group: Group
@@ -34,7 +37,10 @@ class OfGroup(Fault):
 
 
 class OfOneGateway(OfGroup):
-    """One gateway fails. The fault's time begins when the zone goes on without it, so that clients write meanwhile."""
+    """The base class of faults in which a group's leader or one follower fails.
+
+    The fault's duration counts from when the zone serves without that gateway, so that clients write meanwhile.
+    """
 
     hits_leader: ClassVar[bool] = True
     _victim = ""
@@ -75,7 +81,10 @@ class KillFollower(KillLeader):
 
 
 class PauseLeader(OfOneGateway):
-    """SIGSTOP. When it continues, the gateway finds the requests that the balancer had sent to it meanwhile."""
+    """A fault that pauses a group's leader with SIGSTOP.
+
+    When it resumes, the gateway finds the requests that the balancer sent to it meanwhile.
+    """
 
     name = "group-pause-leader"
     longer_s = _STUCK_S
@@ -94,7 +103,10 @@ class PauseFollower(PauseLeader):
 
 
 class IsolateLeader(OfOneGateway):
-    """The gateway has no Raft link. The balancer still reaches it, and it reaches the registry and the others' APIs."""
+    """A fault that cuts the Raft links of a group's leader.
+
+    The balancer still reaches the gateway, and the gateway still reaches the registry and the other gateways' APIs.
+    """
 
     name = "group-partition-leader"
     longer_s = _STUCK_S
@@ -119,7 +131,10 @@ class IsolateFollower(IsolateLeader):
 
 
 class WipeLeader(KillLeader):
-    """SIGKILL and an empty disk. Healing lasts until all data have their copies again; then another may fail."""
+    """A fault that kills a group's leader and empties its disk.
+
+    Healing waits until all data have their copies again, so that the next fault may hit another gateway.
+    """
 
     name = "group-wipe-leader"
 
@@ -139,7 +154,7 @@ class WipeFollower(WipeLeader):
 
 
 class RollingRestart(OfGroup):
-    """SIGTERM and a start of one gateway after another, each when the balancer uses the one before again."""
+    """A fault that restarts a group's gateways in turn with SIGTERM, each once the group is healthy again."""
 
     name = "group-rolling-restart"
 
@@ -161,7 +176,7 @@ class RollingRestart(OfGroup):
 
 
 class TransferLeadership(OfGroup):
-    """`zonegw leader transfer` at any gateway, to one that the leader chooses."""
+    """A fault that runs `zonegw leader transfer` at a random gateway of a group. The leader chooses its successor."""
 
     name = "group-transfer"
 

@@ -1,4 +1,4 @@
-"""Processes killed with SIGKILL."""
+"""Faults that kill processes with SIGKILL, and functions that measure how long a kill interrupts writes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from chaos.cluster.under_test import ClusterUnderTest
 from chaos.faults.fault import Aim, Fault, OfOneProcess
 from chaos.workloads.registry_load import RegistryLoad
 
-# Answers that a peer sent before its death arrive within this time.
+# Responses that a peer sent before it was killed arrive within this time.
 LAST_ANSWERS_S = 0.05
 
 
@@ -28,7 +28,7 @@ class Kill(OfOneProcess):
 
 
 class RestartAll(Fault):
-    """All processes are killed at once, as in a power failure of the installation, and started together."""
+    """A fault that kills all peers and gateways at once, like a site-wide power failure, and restarts them together."""
 
     name = "restart-all"
     alone = True
@@ -45,7 +45,7 @@ class RestartAll(Fault):
 
 @dataclass(frozen=True)
 class Outage:
-    """Seconds from SIGKILL, and from the restart, to the next acknowledged write."""
+    """The length of an outage: the seconds from SIGKILL, and from the restart, to the next acknowledged write."""
 
     since_kill_s: float
     since_start_s: float

@@ -1,4 +1,4 @@
-"""All faults by name. Add new ones here."""
+"""The table of the standard faults by name. Add new faults here."""
 
 from __future__ import annotations
 
@@ -75,5 +75,7 @@ FAULTS = {fault.name: fault for fault in _ALL}
 
 
 def faults(names: Iterable[str]) -> list[type[Fault]]:
-    """The faults with these names, or all for none. "partition" selects all that begin with "partition-"."""
+    """Return the named faults, or all faults if `names` is empty. A prefix such as "partition" selects
+    "partition-*".
+    """
     return chosen("fault", FAULTS, names)

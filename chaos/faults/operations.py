@@ -1,4 +1,4 @@
-"""What operators do while the cluster is in use. It must not break anything."""
+"""Routine operations that are injected like faults and must break nothing: leadership transfers, restarts, backups."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from chaos.faults.fault import Aim, Fault
 
 
 class Transfer(Fault):
-    """`raftreg leader transfer` to a voter that the leader chooses."""
+    """A fault that runs `raftreg leader transfer`. The leader chooses its successor."""
 
     name = "transfer"
 
@@ -28,7 +28,7 @@ class Transfer(Fault):
 
 
 class Stop(Fault):
-    """SIGTERM to any process: it drains and ends, and is started again."""
+    """A fault that stops a random peer or gateway gracefully with SIGTERM. Healing starts it again."""
 
     name = "stop"
     _victim = ""
@@ -45,7 +45,7 @@ class Stop(Fault):
 
 
 class BackupUnderLoad(Fault):
-    """`raftreg backup create` from a running peer, verified at the end."""
+    """A fault that runs `raftreg backup create` at a running peer. Healing verifies and deletes the backup."""
 
     name = "backup"
     _peer = ""

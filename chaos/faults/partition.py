@@ -1,4 +1,4 @@
-"""Cut links: connections end, or stay open and lose what is sent."""
+"""Network partitions: faults that reset the connections of some links, or silently drop their bytes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from chaos.faults.fault import Aim, Fault
 
 
 class Partition(Fault):
-    """A cut of certain links in one of the two modes."""
+    """The base class of faults that cut links, at random either by resetting connections or by dropping their bytes."""
 
     _links: Sequence[str] = ()
     _mode: Mode = "blackhole"
@@ -26,7 +26,7 @@ class Partition(Fault):
 
     @abstractmethod
     def _choose(self, cluster: ClusterUnderTest, chance: random.Random) -> tuple[Aim, Sequence[str]]:
-        """The target, and the links to cut."""
+        """Choose what to partition. Return its description, and the names of the links to cut."""
 
     def inject(self, cluster: ClusterUnderTest) -> None:
         for link in self._links:
@@ -37,7 +37,7 @@ class Partition(Fault):
 
 
 class LeaderAlone(Partition):
-    """The leader is isolated from the other peers. Clients can still connect to it."""
+    """A fault that partitions the leader from the other voters. Clients can still connect to it."""
 
     name = "partition-leader"
 
@@ -47,7 +47,7 @@ class LeaderAlone(Partition):
 
 
 class MajorityRing(Partition):
-    """Each peer can reach only its two neighbours in a ring. With three peers, one link of the ring is cut."""
+    """A fault that lets each voter reach only its two neighbours in a ring. With three voters, one pair is cut."""
 
     name = "partition-ring"
 
@@ -62,7 +62,7 @@ class MajorityRing(Partition):
 
 
 class OneWay(Fault):
-    """What one peer sends to the other peers is lost. It still receives."""
+    """A fault that drops the Raft messages that one voter sends to the others. The voter still receives theirs."""
 
     name = "partition-one-way"
     _peer = ""
@@ -82,7 +82,10 @@ class OneWay(Fault):
 
 
 class ZoneAlone(Partition):
-    """A zone can reach neither the registry nor other zones. On a packet-level link, a blackhole drops packets."""
+    """A fault that partitions a zone from the registry and from the other zones.
+
+    If the zone has a packet-level link, the mode `blackhole` drops the packets there instead of in the proxy.
+    """
 
     name = "partition-zone"
     _wan_link: WanLink | None = None
@@ -107,7 +110,7 @@ class ZoneAlone(Partition):
 
 
 class ZoneFromPeer(Partition):
-    """A zone can reach all peers but one."""
+    """A fault that cuts the link between a zone and one of the registry's voters."""
 
     name = "partition-zone-peer"
 

@@ -1,4 +1,4 @@
-"""SIGSTOP: a process stands still, and its connections stay open."""
+"""A fault that pauses a process with SIGSTOP, while its connections stay open."""
 
 from __future__ import annotations
 

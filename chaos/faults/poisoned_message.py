@@ -1,4 +1,4 @@
-"""Messages that no honest gateway sends, with a certificate that the cluster accepts. None may end a process."""
+"""A fault that sends malformed commands with a valid gateway certificate. No command may crash a process."""
 
 from __future__ import annotations
 
@@ -45,8 +45,9 @@ _OPS = ("create_image", "update_image", "delete_image", "atomic", "allocate_ids"
 
 
 class PoisonedMessage(Fault):
-    """A gateway that nobody runs opens a session and sends commands that are malformed, extreme or forbidden. It also
-    creates public images with odd values, which every other gateway gets from its feed.
+    """A fault in which a fake gateway opens a session and sends malformed, extreme or forbidden commands.
+
+    It also creates public images with unusual values, which every other gateway receives through the changefeed.
     """
 
     name = "poisoned-message"
@@ -68,7 +69,7 @@ class PoisonedMessage(Fault):
             shutil.rmtree(directory)
 
     def heal(self, cluster: ClusterUnderTest) -> None:
-        """Delete the odd images: no client has asked for them."""
+        """Delete the images that the fault created, because the checker would find no client request for them."""
         asyncio.run(self._delete(cluster))
 
     async def _send(self, cluster: ClusterUnderTest, tls: Any) -> None:
@@ -99,7 +100,9 @@ class PoisonedMessage(Fault):
                     await registry.delete_image({"uuid": made}, force=True)
 
     def _payloads(self) -> Iterator[bytes]:
-        """The payloads of a session's operations. The last ones are valid."""
+        """Yield the payloads to send in the session: first malformed commands, then valid creates with extreme
+        values.
+        """
         chance = self._chance
         yield b""
         yield chance.randbytes(40)
@@ -115,7 +118,9 @@ class PoisonedMessage(Fault):
             yield msgpack.packb(self._huge_image())
 
     def _huge_image(self) -> dict[str, Any]:
-        """A valid create. A project with _HUGE of them would have more bytes than 64 bits can count."""
+        """Return a valid command that creates an image of maximum size. _HUGE such images overflow a 64-bit byte
+        count.
+        """
         made = str(uuid.UUID(int=self._chance.getrandbits(128), version=4))
         self._made.append(made)
         locations = [
@@ -126,7 +131,7 @@ class PoisonedMessage(Fault):
         return {"op": "create_image", "uuid": made, "attributes": attributes, "locations": locations}
 
     def _odd_image(self, number: int) -> dict[str, Any]:
-        """A valid create with values that a gateway rarely meets."""
+        """Return a valid command that creates a public image with unusual values, such as control characters."""
         made = str(uuid.UUID(int=self._chance.getrandbits(128), version=4))
         self._made.append(made)
         attributes = {"name": "\x1b[2J\u202e" * 20, "owner": "rogue", "visibility": "public", "min_disk": NUMBER_MAX}

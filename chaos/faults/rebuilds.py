@@ -1,4 +1,4 @@
-"""The registry is stopped, and started from a backup or with other voters. Zones continue meanwhile."""
+"""Faults that restore the registry from a backup, or change its voters. The zones keep running meanwhile."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ MORE = "xy"
 
 
 class Restore(Fault):
-    """All peers lose their disks and are restored from a backup made at the beginning of the fault.
+    """A fault that backs up the registry when it begins. Its healing wipes all voters and restores that backup.
 
     A new epoch begins, and the zones send again what the backup lacks. Writes of the registry's own clients since the
     backup are lost, as documented.
@@ -47,7 +47,7 @@ class Restore(Fault):
 
 
 class VoterChange(Fault):
-    """Three voters become five and three again while the registry runs. One of the new voters leads when it is removed.
+    """A fault that adds two voters to the running registry and removes them again, one of them while it is the leader.
 
     Nothing stops, so clients must notice nothing. The new voters aren't behind proxies.
     """

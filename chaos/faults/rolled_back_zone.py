@@ -1,4 +1,4 @@
-"""The store of a gateway is replaced by an older copy, as when a virtual machine returns to a snapshot.
+"""A fault that replaces a gateway's database with an older copy, as when a virtual machine reverts to a snapshot.
 
 The registry has all writes that the gateway acknowledged, but the gateway no longer knows which image numbers it
 issued.
@@ -20,10 +20,10 @@ from chaos.faults.fault import Aim, Fault
 
 
 class RolledBackZone(Fault):
-    """Copy the store; later, when all newer writes have drained, put the copy in its place.
+    """A fault that copies a gateway's database, and rolls back to the copy once all newer writes have drained.
 
-    Clients can't connect while the gateway drains, nor until it has caught up: it can't know writes that only its lost
-    disk contained. Writes that were parked since the copy are lost with that disk; the checker is told which.
+    Clients can't connect while the gateway drains, nor until it has caught up, because it has forgotten the newer
+    writes. Writes that were parked since the copy are lost, and are reported to the checker as parked.
     """
 
     name = "rolled-back-zone"
@@ -64,7 +64,7 @@ def _copy_of(store: Path) -> Path:
 
 @contextlib.contextmanager
 def _kept_from_clients(cluster: ClusterUnderTest, gateway: str) -> Iterator[str]:
-    """A gateway started within this block listens on the returned address, which no client knows."""
+    """Configure the gateway to listen on an address that no client knows during the block, and yield that address."""
     path = cluster.wiring.gateway_dir(gateway) / "zonegw.toml"
     elsewhere = Reservation()
     known = path.read_text(encoding="utf-8")

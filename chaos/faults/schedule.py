@@ -1,4 +1,4 @@
-"""The order and the times of faults, drawn by a seed before the run."""
+"""Draws the order and the durations of a run's faults from its seed."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from chaos import config
 
 @dataclass(frozen=True)
 class Step:
-    """One or two faults: the time without faults before them, and their duration once they are in force."""
+    """One step of the fault schedule: a pause of `calm_s`, and then one or two faults that last `lasts_s`."""
 
     number: int
     faults: tuple[str, ...]
@@ -20,7 +20,10 @@ class Step:
 
 
 def steps(seed: int, together: Sequence[str], alone: Sequence[str] = ()) -> Iterator[Step]:
-    """An endless sequence. Every fault comes once before any is repeated. A third of the steps have two faults."""
+    """Yield an endless schedule of faults, in shuffled rounds that have one step for each fault.
+
+    A third of the steps of the faults in `together` get a second such fault. The faults in `alone` are never combined.
+    """
     chance = random.Random(f"{seed}.schedule")
     number = 0
     while together or alone:

@@ -25,12 +25,15 @@ KIND = "fault"
 
 
 class HealingFailed(ClusterError):
-    """A fault may still be in force, so the run must end: later failures would have misleading reasons."""
+    """A fault could not be healed. The run must end, because later failures would have misleading reasons."""
 
 
 @dataclass
 class Injected:
-    """One fault, with times of the history's clock: `healed` at the end of healing, `recovered` when all was ready."""
+    """The record of one injected fault, with times of the history's clock.
+
+    `healed` is the end of healing, and `recovered` the time at which the whole cluster was ready again.
+    """
 
     name: str
     target: str
@@ -40,7 +43,10 @@ class Injected:
 
 
 class FaultSequence:
-    """Injects faults of the given kinds. `injected`, `troubles` and the file contain the results."""
+    """The driver that injects and heals a run's faults, in the order that the seed determines.
+
+    `injected` and the file at `path` record the faults, and `troubles` describes failed injections and recoveries.
+    """
 
     def __init__(self, site: Site, kinds: Sequence[type[Fault]], path: Path, progress: Callable[[str], None]) -> None:
         self._site = site
@@ -99,7 +105,9 @@ class FaultSequence:
         await self._recovered(step, records)
 
     async def _aimed(self, step: Step) -> list[tuple[Fault, Aim]]:
-        """The faults with their targets. A fault is left out if another one has its process down."""
+        """Create the step's faults and choose their targets. Skip a fault that would take down the same process as
+        another.
+        """
         chance = random.Random(f"{self._site.seed}.{step.number}")
         aimed = list[tuple[Fault, Aim]]()
         down = set[str]()
@@ -112,7 +120,11 @@ class FaultSequence:
         return aimed
 
     async def _inject(self, fault: Fault, aim: Aim, noted: contextlib.ExitStack) -> Injected:
-        """Inject a fault. The history has it before a process is down, and after a zone is isolated."""
+        """Inject a fault and record it in the history.
+
+        A fault that takes a process down is recorded before the injection. Any other, such as a partition, is recorded
+        after it.
+        """
         began = time.monotonic()
         if aim.down:
             self._note(fault, aim, began, noted)

@@ -1,4 +1,4 @@
-"""Links with delay, low throughput or short cuts."""
+"""Faults that delay, throttle or repeatedly cut links."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from chaos.faults.fault import Aim, Fault
 
 
 class Latency(Fault):
-    """The links of one peer or gateway get a delay, which may exceed an election timeout."""
+    """The base class of faults that delay the links of one peer or gateway, possibly beyond an election timeout."""
 
     _links: tuple[str, ...] = ()
     _ms = 0
@@ -29,7 +29,7 @@ class Latency(Fault):
 
 
 class FarPeer(Latency):
-    """A peer is far from the other peers and the observers."""
+    """A fault that adds latency between one voter and the other voters and observers."""
 
     name = "latency-peer"
 
@@ -40,7 +40,7 @@ class FarPeer(Latency):
 
 
 class FarZone(Latency):
-    """A gateway is far from the registry and the other zones."""
+    """A fault that adds latency to a gateway's links to the registry, and to the link on which other zones reach it."""
 
     name = "latency-zone"
 
@@ -50,7 +50,7 @@ class FarZone(Latency):
 
 
 def links_at(cluster: ClusterUnderTest, name: str) -> tuple[str, ...]:
-    """The links of a peer, observer or gateway."""
+    """Return the names of the links that begin or end at a peer, observer or gateway."""
     return tuple(link for link in cluster.links.addresses() if _is_end(link, name))
 
 
@@ -60,7 +60,7 @@ def _is_end(link: str, name: str) -> bool:
 
 
 class Bandwidth(Fault):
-    """All links of one peer or gateway have a low throughput, so that data pile up."""
+    """A fault that throttles all links of one peer or gateway, so that data pile up."""
 
     name = "bandwidth"
     _links: tuple[str, ...] = ()
@@ -81,7 +81,7 @@ class Bandwidth(Fault):
 
 
 class Flapping(Fault):
-    """Two links of one peer or gateway are cut and healed repeatedly."""
+    """A fault that repeatedly cuts and heals two links of one peer or gateway."""
 
     name = "flapping"
 

@@ -1,4 +1,4 @@
-"""Missing, old and damaged stores of peers. Healing does what an operator would do."""
+"""Faults that delete, roll back or corrupt a voter's LMDB environment. Healing does what an operator would do."""
 
 from __future__ import annotations
 
@@ -19,7 +19,11 @@ _STATE = b"state@"
 
 
 class StoreFault(Fault):
-    """A fault in the store of one voter, in half of the cases the leader's. At most one voter may lose its data."""
+    """The base class of faults in the LMDB environment of one voter: the leader, or in half of the cases a random
+    voter.
+
+    They are injected alone, because at most one voter may lose its data.
+    """
 
     alone = True
     _victim = ""
@@ -31,7 +35,7 @@ class StoreFault(Fault):
 
 
 class WipedDisk(StoreFault):
-    """The store is removed while the peer is down; after `raftreg rejoin` the peer catches up."""
+    """A fault that kills a voter and deletes its LMDB environment. Healing runs `raftreg rejoin` and restarts it."""
 
     name = "wiped-disk"
 
@@ -45,7 +49,10 @@ class WipedDisk(StoreFault):
 
 
 class RolledBackDisk(StoreFault):
-    """The store returns to its state at the beginning of the fault. The other voters remember newer positions."""
+    """A fault that rolls a voter's LMDB environment back to a copy from the beginning of the fault.
+
+    The other voters remember that it had reached a later log position.
+    """
 
     name = "rolled-back-disk"
 
@@ -64,7 +71,10 @@ class RolledBackDisk(StoreFault):
 
 
 class CorruptedFile(StoreFault):
-    """A bit changes in a row that is never read. A scrub finds it, the peer stops for good and rejoins."""
+    """A fault that flips a bit in a row that the voter does not read in normal operation.
+
+    Healing runs a scrub, which must find the corruption and stop the voter. The voter then rejoins.
+    """
 
     name = "corrupted-file"
 
@@ -84,7 +94,7 @@ class CorruptedFile(StoreFault):
 
 
 def rot(cluster: Cluster, peer: str) -> None:
-    """Change a bit in the store of a stopped peer, in the middle of the oldest change, which is never read."""
+    """Flip a bit in a stopped peer's LMDB environment: in the oldest change record, which is normally not read."""
     store = store_path(cluster.wiring.peer_dir(peer))
     with lmdb.open(str(store), max_dbs=32, map_size=1 << 36) as environment:
         with environment.begin() as txn:

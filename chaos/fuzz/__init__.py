@@ -1,1 +1,1 @@
-"""Generated hostile inputs for every listener, message and file. `make soak ARGS=fuzz` runs them."""
+"""Fuzzers for the product's listeners, messages and files. `make soak ARGS=fuzz` runs them."""

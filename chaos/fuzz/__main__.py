@@ -1,4 +1,4 @@
-"""Try one part of the product with generated inputs: `python -m chaos.fuzz frames --seed 7 --count 1000`."""
+"""Fuzz one part of the product with generated inputs: `python -m chaos.fuzz frames --seed 7 --count 1000`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Random histories of commands that reach deep states.
+"""Fuzzes the registry's state machine with long random sequences of commands, called histories.
 
 Most commands fit the state: they name images, sessions and blocks that exist. The others have extreme or wrong values,
 or hold commands where none belong. One peer applies one command per entry. Another one gets them in larger entries,
@@ -31,7 +31,10 @@ from raftreg.state.scrub import Pass
 from raftreg.state.tables import FEATURE_LEVEL, View, hash16, read_head
 
 HISTORIES = ((100, 1), (100, 1), (100, 1), (300, 1), (2000, 25))
-"""How many commands a history has, and how many pass between two validations, which take longer the more it holds."""
+"""The kinds of histories to draw from: (number of commands, commands between two validations of the state).
+
+Long histories are validated less often, because validation takes longer as the state grows.
+"""
 CHANGES_KEPT = 30
 SERVERS = ("web", "", "𝕊" * 255)
 ZONES = ("fra", "ber", "ams")
@@ -44,7 +47,7 @@ _CHANGING_REFUSALS = ("session_diverged",)
 
 
 class Session:
-    """What a gateway knows of its session."""
+    """A simulated gateway's view of its session: fencing token, last sequence number, chain hash and ID blocks."""
 
     def __init__(self, uuid: str) -> None:
         self.uuid = uuid
@@ -55,7 +58,10 @@ class Session:
 
 
 class Fuzzer:
-    """One history. `step` makes the next command from what the state answered before."""
+    """A generator of random registry commands. `step` returns the next command, and `learn` takes its result.
+
+    Each method that is named after an op generates a command of that type.
+    """
 
     def __init__(self, random: Random) -> None:
         self.random = random
@@ -67,10 +73,10 @@ class Fuzzer:
         self.doomed = random.choice(ZONES)
         self.is_ending = False
         self.image_size = random.choice((0, 5, NUMBER_MAX, NUMBER_MAX // 128))  # a copy must have its image's size
-        # Some histories are of few sorts of commands, which leads deeper into them.
         self.first = [self.opening(gateway, self.sessions[gateway]) for gateway in GATEWAYS]
         highest = FEATURE_LEVEL if self.maybe(0.6) else random.randrange(1, FEATURE_LEVEL)
         self.first += [{"op": "raise_level", "level": level} for level in range(highest, 1, -1)]  # taken from the end
+        # Some histories favour a few types of commands, and so reach deeper states with them.
         self.favourites = random.sample(list(_MAKERS), random.choice((2, 4, len(_MAKERS), len(_MAKERS))))
 
     # -- values ---------------------------------------------------------------------------------------------------
@@ -79,7 +85,10 @@ class Fuzzer:
         return self.random.random() < share
 
     def some(self, *counts: int) -> int:
-        """One of the counts; rarely the last, which is the limit or beyond: large rows make everything slow."""
+        """Choose one of the counts at random.
+
+        The last is at or beyond a limit, and is chosen rarely, because large rows make everything slow.
+        """
         return counts[-1] if self.maybe(0.02) else self.random.choice(counts[:-1])
 
     def anything(self, depth: int = 3) -> Any:
@@ -215,7 +224,9 @@ class Fuzzer:
         return {"op": "delete_image", "image": self.reference()} | ({"rotated": True} if self.maybe(0.2) else {})
 
     def imported(self) -> Document:
-        """Few UUIDs, so that passes, zones and users meet."""
+        """Choose the zone and UUID for an import command, from so few values that different commands hit the same
+        image.
+        """
         return {"zone": self.random.choice(ZONES[:2]), "uuid": uuid_of(f"i{self.random.randrange(1, 6)}")}
 
     def import_image(self) -> Document:
@@ -316,13 +327,19 @@ class Fuzzer:
         return {"op": "set_zone_lease", "zone": self.random.choice(ZONES), "live": self.maybe(0.5)}
 
     def retire_zone(self) -> Document:
-        """A retired zone refuses most commands for good, so a history has one, and begins with it only rarely."""
+        """Generate a `retire_zone` command.
+
+        A retired zone refuses most commands permanently. So a history retires at most one zone, and until then the
+        command mostly names a zone that doesn't exist.
+        """
         zone = self.doomed if self.is_ending or self.maybe(0.15) else "nowhere"
         self.is_ending = self.is_ending or zone == self.doomed
         return {"op": "retire_zone", "zone": zone, "new_home": self.random.choice(ZONES), "force": self.maybe(0.5)}
 
     def revoke_certificates(self) -> Document:
-        """Rarely a gateway's, since that ends its session."""
+        """Generate a `revoke_certificates` command. It rarely names a gateway, because that ends the gateway's
+        session.
+        """
         role = "gateway" if self.maybe(0.1) else "client"
         name = self.random.choice([*GATEWAYS, "other"])
         until = self.random.choice((1, 2, NUMBER_MAX))
@@ -440,12 +457,12 @@ class Fuzzer:
         return {"op": "atomic", "operations": operations * (count // 6) if count > 6 else operations}
 
     def command(self) -> Document:
-        """Any command, by its own rules valid."""
+        """Generate a command of a random type, without the mutations of `spoilt`."""
         command: Document = getattr(self, self.random.choice(_MAKERS))()
         return command
 
     def spoilt(self, command: Document) -> Document:
-        """The command with one wrong, extreme, missing or unknown field, or with another command in it."""
+        """Return the command with one wrong, extreme, missing or unknown field, or with another command in it."""
         field = self.random.choice((*command, "actor", "key", "force", "nonsense"))
         if self.maybe(0.2):
             return {name: value for name, value in command.items() if name != field}
@@ -468,7 +485,10 @@ class Fuzzer:
         return spoilt if spoilt.get("op") in _MAKERS else command
 
     def learn(self, command: Document, result: Document, time_us: int) -> None:
-        """Note what later commands can refer to. `time_us` is the state's clock."""
+        """Remember the image numbers, sessions and epoch in a result, so that later commands can refer to them.
+
+        `time_us` is the state's clock.
+        """
         if "error" in result:
             return
         ok = result["ok"]
@@ -490,7 +510,7 @@ class Fuzzer:
             self.numbers.append(ok["number"])
 
 
-_MAKERS = tuple(sorted(commands.OPS - {"raise_level"}))  # which is about releases, not about commands
+_MAKERS = tuple(sorted(commands.OPS - {"raise_level"}))  # `Fuzzer` raises the level at the start of a history
 
 
 def outcome(result: Document) -> str:
@@ -499,12 +519,17 @@ def outcome(result: Document) -> str:
 
 
 def deep(frames: int, life: Life, entry: list[Document]) -> list[Document]:
-    """Apply an entry deeper in the stack: what fits there must not matter."""
+    """Apply a log entry `frames` calls deeper in the stack, to test that its results don't depend on the stack
+    depth.
+    """
     return deep(frames - 1, life, entry) if frames else life.do(*entry)
 
 
 def history(random: Random, count: int, validated_every: int, reached: Counter[str]) -> str:
-    """Run one history. Returns the digest at its end."""
+    """Apply `count` random commands to two replicas, assert that they agree, and return the final state digest.
+
+    `reached` counts the outcomes by type of command.
+    """
     with ExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory()))
         scrub = Pass()
@@ -550,7 +575,9 @@ def history(random: Random, count: int, validated_every: int, reached: Counter[s
 
 
 def fuzz(random: Random, count: int) -> tuple[str, Counter[str]]:
-    """Apply `count` commands in several histories. Returns a hash over all digests, and how often each outcome came."""
+    """Apply `count` random commands in several histories. Return a hash of their digests, and the count of each
+    outcome.
+    """
     reached: Counter[str] = Counter()
     chain = ""
     while count > 0:
@@ -561,6 +588,6 @@ def fuzz(random: Random, count: int) -> tuple[str, Counter[str]]:
 
 
 def check(random: Random, count: int, findings: Findings) -> None:
-    """Apply `count` commands. A violation is an AssertionError."""
+    """Fuzz the state machine with `count` commands, and count their outcomes. A violation raises AssertionError."""
     _, reached = fuzz(random, count)
     findings.statuses.update({f"apply {name}": times for name, times in reached.items()})

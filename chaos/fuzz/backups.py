@@ -1,4 +1,4 @@
-"""Damaged backups, and ones with valid checksums over changed content."""
+"""Fuzzes the verification of registry backups, with corrupt files and with forged files whose checksums are valid."""
 
 from __future__ import annotations
 
@@ -32,8 +32,11 @@ _LIMITS = Limits(map_size_bytes=1 << 26, db_soft_limit_bytes=1 << 25, snapshot_c
 
 
 def check(chance: random.Random, count: int, findings: Findings) -> None:
-    """Verify `count` changed copies of a backup. Each must be refused with BackupError, or have all its content; one
-    with valid checksums may have another content."""
+    """Verify `count` mutated copies of a registry backup.
+
+    Each must be refused with BackupError, or have the original content. Only a copy with forged checksums may be
+    accepted with other content.
+    """
     with TemporaryDirectory() as directory:
         backup = _backup(Path(directory), chance)
         values = Values(chance)
@@ -59,7 +62,7 @@ def check(chance: random.Random, count: int, findings: Findings) -> None:
 
 
 def _backup(directory: Path, chance: random.Random) -> Path:
-    """The backup of a peer that has applied some commands, and has more in its log."""
+    """Create a backup of a peer that has applied some commands and has more in its log. Return the file's path."""
     peer = directory / "a"
     file = directory / "backup"
     initialise(peer, cluster_id="fuzz", peer="a", peers=("a",))
@@ -80,7 +83,7 @@ def _backup(directory: Path, chance: random.Random) -> Path:
 
 
 def _forged(whole: bytes, values: Values) -> bytes:
-    """The backup with one changed chunk or label, and checksums that match."""
+    """Return the backup with one chunk or its label mutated, and with the checksums recomputed."""
     label_at = int.from_bytes(whole[-12:-4], "big")
     frames = []
     file = BytesIO(whole[_MAGIC_BYTES:label_at])

@@ -1,4 +1,4 @@
-"""Changed records in the changefeed of a gateway."""
+"""Fuzzes a gateway's changefeed consumer with mutated change records."""
 
 from __future__ import annotations
 
@@ -34,8 +34,10 @@ _HANGS_S = 120.0
 
 
 def check(chance: Random, count: int, findings: Findings) -> None:
-    """A gateway gets `count` changes of a registry, half of them changed. It must take all, and set aside only changed
-    ones."""
+    """Send `count` changefeed records to a gateway, about half of them mutated.
+
+    The gateway must consume them all, and may quarantine only mutated records.
+    """
     with TemporaryDirectory() as directory:
         asyncio.run(_check(Path(directory), chance, count, findings))
 
@@ -59,7 +61,7 @@ async def _check(directory: Path, chance: Random, count: int, findings: Findings
 
 
 class _Registry(Client):
-    """A registry that has only a changefeed."""
+    """A fake registry client that serves the given changefeed and no metadata definitions."""
 
     def __init__(self, feed: Callable[[str], AsyncGenerator[Any, None]]) -> None:
         super().__init__([_ENDPOINT])
@@ -74,7 +76,7 @@ class _Registry(Client):
 
 
 class _Gateway:
-    """A gateway that gets each change when it has taken the one before."""
+    """A gateway under test, with a fake changefeed that sends each record once the previous one was consumed."""
 
     def __init__(self, directory: Path, values: Values, count: int, findings: Findings) -> None:
         self._directory = directory
@@ -123,7 +125,7 @@ class _Gateway:
         await asyncio.Event().wait()
 
     def _records(self) -> Iterator[dict[str, Any]]:
-        """Change records of random histories."""
+        """Yield valid change records, produced by applying random commands to a registry state."""
         for number in range(self._count):
             with a_state(self._directory, str(number)) as view:
                 life = Life(view, validate=False)
@@ -157,7 +159,7 @@ class _Gateway:
         return self.role.db.quarantine.count(self.role.store.read())
 
     def _look(self, message: dict[str, Any]) -> None:
-        """What readers see of the image must have the form of an image."""
+        """Render the message's image from the catalogue as the Images API would, which raises if it is malformed."""
         try:
             key_of(message.get("uuid"))
         except (AttributeError, TypeError, ValueError):

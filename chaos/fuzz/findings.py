@@ -1,4 +1,4 @@
-"""What a run of generated inputs found."""
+"""Collects the counts and problems of a fuzzing run."""
 
 from __future__ import annotations
 
@@ -10,8 +10,11 @@ _PROBLEMS_MAX = 50
 
 @dataclass
 class Findings:
-    """`inputs` by target; `statuses` of the answers by target; `problems` are sentences with the input that repeats
-    them, by kind; `seen` counts them."""
+    """The results of a fuzzing run.
+
+    `inputs` counts the inputs by target, and `statuses` the responses by target and status. For each kind of problem,
+    `problems` has the first description, with the input that reproduces it, and `seen` the number of occurrences.
+    """
 
     inputs: Counter[str] = field(default_factory=Counter)
     statuses: Counter[str] = field(default_factory=Counter)
@@ -19,13 +22,13 @@ class Findings:
     seen: Counter[str] = field(default_factory=Counter)
 
     def report(self, kind: str, problem: str) -> None:
-        """Add a problem, unless the same kind of problem was reported before."""
+        """Count a problem. Its description is kept if it is the first of its kind, for up to _PROBLEMS_MAX kinds."""
         self.seen[kind] += 1
         if len(self.problems) < _PROBLEMS_MAX:
             self.problems.setdefault(kind, problem)
 
     def add(self, others: Findings) -> None:
-        """Add what another part of the run found."""
+        """Merge the findings of another part of the run into these."""
         self.inputs += others.inputs
         self.statuses += others.statuses
         for kind, problem in others.problems.items():

@@ -1,4 +1,4 @@
-"""Damaged and wrong frames on a link between voters."""
+"""Fuzzes the Raft link between voters with corrupt frames and mutated messages."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from raftreg.storage.records import LogEntry
 
 _FRAME_BYTES_MAX = 1 << 20
 _SHOWN_BYTES_MAX = 1500
-# Entries, acknowledgements and votes: one voter that lies about them can make others commit what no majority has. The
-# field without which a message is malformed.
+# Raft must trust entries, acknowledgements and votes: a voter that forges them can make others commit what no majority
+# has. So these message types are made malformed, by clearing the field named here.
 _BELIEVED = {"append_entries": "entries", "next_node_idx": "success", "response_vote": "term"}
 # Inputs between two writes, which must still succeed.
 _WRITE_EVERY = 500
 
 
 def check(chance: Random, count: int, findings: Findings) -> None:
-    """B sends `count` frames to the leader A or to C. None may end a voter, or remove an entry of a log."""
+    """Send `count` mutated frames from voter B to the leader A or to C. None may crash a voter or truncate its log."""
     asyncio.run(_check(chance, count, findings))
 
 
@@ -52,11 +52,11 @@ async def _check(chance: Random, count: int, findings: Findings) -> None:
             if number % _WRITE_EVERY == 0 or number == count:
                 _write(cluster, str(number))
                 if not cluster.nodes["A"].is_leader:
-                    cluster.elect("A")  # voters believe what a leader says
+                    cluster.elect("A")  # B must not lead, because voters trust a leader's messages
 
 
 def _write(cluster: Cluster, value: str) -> None:
-    """Connect the voters anew, let them elect a leader if they have none, and write."""
+    """Reconnect the voters, wait for a leader, and assert that a write reaches all of them."""
     for name in "ABC":
         cluster.isolate(name)
     cluster.connect_all()
@@ -73,7 +73,7 @@ def _write(cluster: Cluster, value: str) -> None:
 
 
 class _Sender:
-    """The link of B to each other voter."""
+    """The generator and sender of mutated frames, which reach the other voters as if they came from voter B."""
 
     def __init__(self, cluster: Cluster, values: Values) -> None:
         self._cluster = cluster
@@ -81,7 +81,9 @@ class _Sender:
         self._links: dict[str, FrameProtocol] = {}
 
     def frame(self, target: RaftNode) -> bytes:
-        """A changed message, but no lie that Raft must believe."""
+        """Return a frame with a mutated Raft message. Appends, their acknowledgements and votes are made malformed,
+        because Raft must trust well-formed ones.
+        """
         valid = messages(target.term, target.journal[-1], target.store.identity.store_id)
         message = self._values.changed_often(self._values.chance.choice(valid))
         needed = _BELIEVED.get(str(message.get("type"))) if isinstance(message, dict) else None
@@ -92,7 +94,7 @@ class _Sender:
         return self._values.damaged(frame) if self._values.chance.random() < 0.05 else frame
 
     def send(self, target: str, frame: bytes) -> None:
-        """Send bytes. A connection that was ended is made anew."""
+        """Feed bytes to the target's frame parser, on a new connection if the previous one was closed."""
         link = self._links.get(target)
         if link is None or link.closed.done():
 
@@ -106,7 +108,7 @@ class _Sender:
 
 
 def messages(term: int, last: LogEntry, store_id: str) -> list[Message]:
-    """A valid message of each type for a peer in this term, with this last entry and this store."""
+    """Return valid sample Raft messages for a peer with this term, last log entry and store ID."""
     index = last.log_index
     position = [term, index, store_id]
     append = {"type": "append_entries", "term": term, "commit_index": index, "_round": 1, "_age": 0.1, "_clock": 1.0}

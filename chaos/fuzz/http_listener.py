@@ -1,4 +1,4 @@
-"""Generated requests to one HTTP listener, and the rules for its answers."""
+"""Fuzzes one HTTP listener with generated requests, and checks the status of its responses."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import yarl
 from chaos.fuzz.findings import Findings
 from chaos.fuzz.openapi_requests import Request, Requests
 
-# Answers that any HTTP server may give to a request that it can't read, or whose path no operation has.
+# Statuses that any HTTP server may return for a request that it can't parse, or for an unknown path.
 GENERIC = frozenset((400, 404, 405, 408, 411, 413, 414, 415, 417, 431))
 REQUEST_ID = "X-Openstack-Request-Id"
 _CLIENTS = 8
@@ -23,10 +23,10 @@ _SHOWN_BYTES_MAX = 1500
 
 
 class HttpListener:
-    """Sends requests with one of several identities, each an open session.
+    """A fuzzer of one HTTP listener, which sends each request through a random session of `callers`.
 
-    An answer must have a documented status and must not be an internal error. `refused` has the refused requests by
-    their IDs.
+    A response must have a documented or generic status, and must not be an internal error. `refused` describes the
+    refused requests by request ID. The response bodies of the operations in `endless` are not read.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class HttpListener:
                 await self._ask(request, caller, identity)
                 return
             except (aiohttp.ServerDisconnectedError, ConnectionResetError, aiohttp.ClientOSError) as error:
-                # A kept connection may end just when the request is sent; a new one may not.
+                # A reused connection may close just when the request is sent; a new connection must not.
                 if last:
                     self._problem(request, caller, f"no answer: {type(error).__name__} {error}")
             except (aiohttp.ClientError, TimeoutError, ValueError) as error:
@@ -110,7 +110,7 @@ class HttpListener:
 
 
 def _shown(request: Request, caller: str) -> str:
-    """The request, to repeat it."""
+    """Describe a request in enough detail to reproduce it. Long parts are truncated."""
     return (
         f"{request.method} {request.path[:_SHOWN_BYTES_MAX]} by {caller}, headers {dict(request.headers)!r:.600}, "
         f"body {(request.body or b'')[:_SHOWN_BYTES_MAX]!r}"

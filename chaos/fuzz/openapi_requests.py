@@ -1,4 +1,4 @@
-"""Requests that are made up from an OpenAPI document: valid ones, and ones with changes."""
+"""Generates valid and mutated HTTP requests from an OpenAPI document."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from urllib.parse import quote, urlencode
 from chaos.fuzz.values import Values
 
 _METHODS = ("get", "head", "post", "put", "patch", "delete")
-# Names of one thing in paths, bodies and answers.
+# Field names that mean the same thing in paths, request bodies and responses.
 _SAME = {
     "image": "id",
     "uuid": "id",
@@ -32,7 +32,10 @@ MSGPACK = "application/msgpack"
 
 @dataclass(frozen=True)
 class Request:
-    """`operation` is its key in the document, such as `GET /v2/images/{id}`. The path is encoded."""
+    """A generated HTTP request, with a URL-encoded `path`.
+
+    `operation` is its key in the OpenAPI document, such as `GET /v2/images/{id}`.
+    """
 
     operation: str
     method: str
@@ -42,8 +45,10 @@ class Request:
 
 
 class Requests:
-    """Makes requests for all operations of a document. Values of earlier answers are used again, so that requests name
-    existing images."""
+    """A generator of requests for the operations of an OpenAPI document, except those in `left_out`.
+
+    It reuses values from earlier responses, so that requests name existing images.
+    """
 
     def __init__(self, document: Mapping[str, Any], chance: random.Random, left_out: tuple[str, ...] = ()) -> None:
         self._document = document
@@ -58,11 +63,11 @@ class Requests:
         self._known: defaultdict[str, deque[Any]] = defaultdict(lambda: deque(maxlen=_KNOWN_MAX))
 
     def documented(self, operation: str) -> set[int]:
-        """The statuses that the document has for an operation."""
+        """Return the HTTP statuses that the OpenAPI document lists for an operation."""
         return {int(status) for status in self._operations[operation][1]["responses"]}
 
     def learn(self, answer: object) -> None:
-        """Remember the names of things in an answer."""
+        """Remember the strings and integers of a JSON response by field name, for use in later requests."""
         if isinstance(answer, dict):
             for name, value in answer.items():
                 if isinstance(value, str | int) and value not in ("", 0, None):
@@ -74,7 +79,7 @@ class Requests:
                 self.learn(value)
 
     def make(self) -> Request:
-        """One request; half of them have a change."""
+        """Generate a request for a random operation. Its parameters and body are sometimes mutated."""
         key = self._chance.choice(list(self._operations))
         path, operation, shared = self._operations[key]
         query: list[tuple[str, str]] = []
@@ -118,7 +123,7 @@ class Requests:
     # -- values that a schema allows ------------------------------------------------------------------------------
 
     def example(self, schema: Mapping[str, Any], depth: int = 0) -> Any:
-        """A value that the schema allows, as far as this generator knows its keywords."""
+        """Return a value that the schema allows, as far as this generator knows its keywords."""
         schema = self._resolved(schema)
         if depth > _DEPTH_MAX:
             return None
@@ -170,7 +175,9 @@ class Requests:
         return f"x{self._chance.randrange(50)}".ljust(schema.get("minLength", 0), "0")
 
     def _named(self, name: str, schema: Mapping[str, Any], depth: int = 0) -> Any:
-        """A value for a named field: mostly one that an answer had."""
+        """Return a value for the named field: usually one from an earlier response, or else one generated from the
+        schema.
+        """
         known = self._known.get(_same(name))
         if known and self._chance.random() < 0.7:
             return self._chance.choice(known)
@@ -194,5 +201,5 @@ def _text(value: object) -> str:
 
 
 def _header(value: object) -> str:
-    """A header value that an HTTP client can send: one line."""
+    """Convert a value into a header that an HTTP client can send: one printable line of limited length."""
     return "".join(letter if letter.isprintable() else "?" for letter in _text(value))[:8000]

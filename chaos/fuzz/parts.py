@@ -1,4 +1,6 @@
-"""Parts of the product that are tried in this process, without sockets: many times as fast as through a listener."""
+"""The table of fuzzers that run in this process, without sockets, which is many times faster than through a
+listener.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,7 @@ PARTS: Mapping[str, Callable[[Random, int, Findings], None]] = {
 
 
 def check(part: str, seed: int, count: int) -> Findings:
-    """Try `count` inputs, which depend on the seed alone. Any exception is a problem."""
+    """Fuzz one part of the product with `count` inputs that depend only on the seed. An exception becomes a finding."""
     logging.disable(logging.ERROR)  # refused inputs are logged
     findings = Findings()
     try:

@@ -1,4 +1,4 @@
-"""Damaged requests, TLS records and Raft frames, sent as bytes to a listener."""
+"""Fuzzes a listener with raw bytes: corrupt HTTP requests, TLS records and Raft frames."""
 
 from __future__ import annotations
 
@@ -37,8 +37,11 @@ async def send(
     findings: Findings,
     chance: random.Random,
 ) -> None:
-    """Open `count` connections, several at a time, with one of the TLS contexts or without TLS, and send one input on
-    each. What comes back doesn't matter: the listener must go on. `hello` is one that a peer accepts."""
+    """Open `count` connections to a listener, several at a time, and send one malformed input on each.
+
+    Each uses a random entry of `contexts`, where None means no TLS. Responses are ignored: the listener only has to
+    survive. `hello` is a Raft handshake message that a peer accepts.
+    """
     host, _, port = address.rpartition(":")
     values = Values(chance)
     remaining = iter(range(count))

@@ -1,4 +1,6 @@
-"""Changed commands in a gateway's session, with valid sequences and hashes, so that they reach the replicated state."""
+"""Fuzzes a gateway's session with mutated commands, whose valid sequence numbers and hashes let them reach the
+state.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,7 @@ _SHOWN_BYTES_MAX = 1500
 
 
 async def send(client: Client, gateway: str, zone: str, count: int, findings: Findings, chance: random.Random) -> None:
-    """Send `count` operations. A refusal is an answer; anything else that the registry returns is a problem.
+    """Send `count` session operations, most of them mutated. Errors with a status of 500 or more become findings.
 
     `client` has the gateway's certificate.
     """

@@ -1,4 +1,4 @@
-"""Damaged and forged snapshots, as a peer that lags receives them."""
+"""Fuzzes the installation of Raft snapshots, by sending corrupt and forged snapshots to a lagging voter."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from raftreg.storage.snapshot_file import ChunkWriter, read_chunk, write_snapsho
 
 _ENTRIES = 5
 _CHUNK_BYTES = 200
-# In one cluster: each whole snapshot makes the next one larger.
+# Inputs per cluster are limited, because each installed snapshot makes the next one larger.
 _INPUTS_MAX = 300
 _SHOWN_BYTES_MAX = 1500
 
 
 def check(chance: Random, count: int, findings: Findings) -> None:
-    """A voter gets `count` snapshots, some of them whole. It must install those and no other."""
+    """Send `count` snapshots, most of them mutated, to a voter. It must install the intact ones and no others."""
     for left in range(count, 0, -_INPUTS_MAX):
         with (
             TemporaryDirectory() as directory,
@@ -54,7 +54,7 @@ def _check(cluster: Cluster, values: Values, count: int, findings: Findings) -> 
 
 
 def _newer_snapshot(cluster: Cluster) -> list[Any]:
-    """A snapshot that C lacks."""
+    """Commit more entries without the isolated voter C, and return the chunks of the leader's new snapshot."""
     for number in range(_ENTRIES):
         cluster.propose("A", f"value {number}", [])
     cluster.pump("AB", rounds=3, step=A_HEARTBEAT_LATER)
@@ -62,7 +62,7 @@ def _newer_snapshot(cluster: Cluster) -> list[Any]:
 
 
 def _snapshot(cluster: Cluster) -> list[Any]:
-    """A's state in chunks, as C gets them."""
+    """Return a snapshot of the leader A in the form in which it is sent: a list of [chunk, is first, is last]."""
     node = cluster.nodes["A"]
     file = BytesIO()
     with closing(node.store.begin_read()) as reader:
@@ -75,7 +75,7 @@ def _snapshot(cluster: Cluster) -> list[Any]:
 
 
 def _send(cluster: Cluster, chunks: list[Any]) -> None:
-    """C gets the chunks from A, one in each tick."""
+    """Deliver snapshot chunks from the leader A to voter C, one in each tick."""
     term = cluster.nodes["A"].term
     index = cluster.nodes["A"].commit_index
     for chunk in chunks:
@@ -86,7 +86,7 @@ def _send(cluster: Cluster, chunks: list[Any]) -> None:
 
 
 def _changed(chunks: list[Any], values: Values) -> list[Any]:
-    """The chunks with one of them changed, lost, repeated or moved."""
+    """Return the chunks with one of them mutated, removed or duplicated."""
     chance = values.chance
     made = list(chunks)
     place = chance.randrange(len(made))

@@ -1,4 +1,4 @@
-"""Hostile values: extreme ones, ones of the wrong type, and valid documents with one change."""
+"""Generates fuzzing values: extreme values, values of the wrong type, and mutations of valid documents."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ _COPIES_MAX = 300
 
 
 class Values:
-    """Draws values with the random numbers of a run."""
+    """A generator of extreme values, and of mutations of documents and bytes, which draws from `chance`."""
 
     def __init__(self, chance: random.Random) -> None:
         self.chance = chance
@@ -60,7 +60,7 @@ class Values:
         return self.chance.choice((None, True, False, self.chance.choice(_NUMBERS), self.string(), self.string()))
 
     def value(self) -> Any:
-        """Any value that JSON has."""
+        """Return a random JSON value: usually a scalar, sometimes a short list or object."""
         kind = self.chance.random()
         if kind < 0.8:
             return self.scalar()
@@ -69,7 +69,7 @@ class Values:
         return {self.string(): self.scalar() for _ in range(self.chance.choice((0, 1, 3)))}
 
     def changed(self, value: Any) -> Any:
-        """A copy of a document with one change, mostly deep in it."""
+        """Return a copy of a document with one random mutation, usually in a nested value."""
         if isinstance(value, dict) and value and self.chance.random() < 0.9:
             return self._changed_map(value)
         if isinstance(value, list) and value and self.chance.random() < 0.9:
@@ -82,7 +82,7 @@ class Values:
         return self.value()
 
     def changed_often(self, value: Any) -> Any:
-        """A copy of a document with one or some changes."""
+        """Return a copy of a document with one to four random mutations."""
         for _ in range(self.chance.choice((1, 1, 2, 4))):
             value = self.changed(value)
         return value
@@ -116,7 +116,7 @@ class Values:
         return made
 
     def encoded(self, value: Any, *, as_msgpack: bool) -> bytes:
-        """The document as a body. Some bodies are nested deeply, or are not well-formed."""
+        """Encode a document as msgpack or JSON. A few percent of the results are deeply nested or malformed instead."""
         kind = self.chance.random()
         if kind < 0.01:
             depth = self.chance.choice(_DEPTHS)
@@ -128,7 +128,7 @@ class Values:
         return self.damaged(body) if kind < 0.04 else body
 
     def damaged(self, data: bytes, changes: int = 1) -> bytes:
-        """The data with some bytes changed, cut out, repeated or inserted."""
+        """Return the data with some bytes changed, cut out, repeated or inserted."""
         made = bytearray(data)
         for _ in range(changes):
             start = self.chance.randint(0, len(made))
@@ -149,5 +149,5 @@ class Values:
         return bytes(made)
 
     def one_of(self, values: Sequence[Any], hostile: float = 0.1) -> Any:
-        """One of the values, or with this probability any other."""
+        """Return a random element of `values`, or with the probability `hostile` an arbitrary JSON value."""
         return self.value() if not values or self.chance.random() < hostile else self.chance.choice(values)

@@ -1,6 +1,6 @@
 """`make chaos WORKLOAD=night`: hundreds of transfers at once at a group of gateways, none of which may fail.
 
-scenario   the phases of the night, with their faults
-clients    uploads and downloads that are never repeated
+scenario   the phases of this "busy night", with their faults
+clients    uploads and downloads that are never retried
 cluster    the group with default settings, and what is measured at it
 """

@@ -1,4 +1,4 @@
-"""The clients of the busy night. Each has its own connection, sends a request once, and keeps no image in memory."""
+"""The clients of the night workload. Each has its own connection, never retries, and keeps no image in memory."""
 
 from __future__ import annotations
 
@@ -12,18 +12,21 @@ from chaos.workloads.images_api import OCTETS, Answer
 from chaos.workloads.recording import ZoneClient
 from chaos.workloads.workload import Site, new_uuid
 
-# Load may wait: a client is as patient as HAProxy.
+# Requests may queue under load, so a client waits as long as HAProxy does.
 REQUEST_MAX_S = 330.0
-# A slow upload sends for a minute unless it is told to end, which is longer than all faults take.
+# A slow upload sends for a minute unless it is signalled to finish. That is longer than all faults together.
 _PIECES = 240
 _SLOW_PAUSE_S = 0.25
-# Clients that wait for the same fault go on within this time, so that some meet each of its stages.
+# Clients that wait for the same fault continue at random within this time, so that some hit each of its stages.
 _SPREAD_S = 2.0
 _SLOW_READER_PAUSE_S = 3.0
 
 
 class Upload:
-    """One image with its data, which are `noise` with the image's UUID and a number in each piece."""
+    """A client that creates one image and uploads its data.
+
+    The data are the shared bytes `noise`, made unique by the image's UUID and the offset at the start of each piece.
+    """
 
     def __init__(self, site: Site, gateway: str, process: str, noise: bytes) -> None:
         self._site = site
@@ -76,7 +79,10 @@ class Upload:
 
 class _HashingClient(ZoneClient):
     async def ask(self, method: str, path: str, pause_s: float = 0.0, **options: Any) -> Answer:
-        """The answer has the SHA-512 of its body in place of it. The body is read `pause_s` after the headers."""
+        """Send a request, and return the response with the SHA-512 of its body in place of the body.
+
+        The body is read `pause_s` after the headers.
+        """
         assert self._http is not None
         async with self._http.request(method, self.url + path, **options) as answer:
             await asyncio.sleep(pause_s)
@@ -87,7 +93,7 @@ class _HashingClient(ZoneClient):
 
 
 async def download(site: Site, gateway: str, process: str, images: list[str]) -> None:
-    """Read one of the images. Half of the clients pause before they read."""
+    """Download a random image of `images`, and record its hash. Half of the clients pause before they read the body."""
     chance = site.chance(process)
     one = chance.choice(images)
     pause_s = chance.choice((0.0, _SLOW_READER_PAUSE_S))

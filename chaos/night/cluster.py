@@ -1,4 +1,4 @@
-"""The cluster of the busy night, and what is measured at it from outside: memory, terms, bytes between gateways."""
+"""The cluster of the night workload, with measurements of memory, Raft terms and the traffic between gateways."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ SHAPE = Shape(observers=0, zones=("ams", ZONE), groups=(ZONE,))
 
 
 class NightCluster(ClusterUnderTest):
-    """Default settings, and no proxy that would take processor time. With `shared`, the group has one data store."""
+    """The cluster of the night workload, which has default settings and no proxy that would use CPU time.
+
+    With `shared`, the gateways of the group share one data store.
+    """
 
     def __init__(self, base: Path, *, shared: bool) -> None:
         super().__init__(base, SHAPE, proxied=False)
@@ -52,7 +55,10 @@ class NightCluster(ClusterUnderTest):
 
     @contextlib.asynccontextmanager
     async def counting(self) -> AsyncIterator[None]:
-        """With a shared store, the gateways reach each other's APIs through relays. Enter this before the start."""
+        """Count the API traffic between the group's gateways during the block, by routing it through relays.
+
+        Does nothing without a shared data store. Enter the block before the cluster starts.
+        """
         with contextlib.ExitStack() as servers:
             for peer in self.wiring.group_peers if self.shared_dir else ():
                 relay = functools.partial(self._relay, self.wiring.listen(f"group-api-{peer}"))
@@ -78,14 +84,14 @@ class NightCluster(ClusterUnderTest):
         super().kill(*names)
 
     def note_memory(self) -> None:
-        """Raise `peak_bytes` of each gateway to what it and its child processes have needed so far."""
+        """Update `peak_bytes` with the peak memory that each gateway and its child processes have used so far."""
         peaks = peak_memory()
         for name in self.gateway_processes:
             identity = self.processes[name].identity
             self.peak_bytes[name] = max(self.peak_bytes.get(name, 0), peaks.get(identity.pid, 0) if identity else 0)
 
     def terms(self) -> dict[str, int]:
-        """The highest Raft terms of the group and of the registry. Raises ClusterError."""
+        """Return the highest Raft terms of the group and of the registry. Raises ClusterError."""
         group = self.groups[ZONE]
         found = dict[str, int]()
 
@@ -99,7 +105,9 @@ class NightCluster(ClusterUnderTest):
         return found
 
     def gateways_of_failed_uploads(self) -> dict[str, str]:
-        """By image, the gateway to which HAProxy sent its upload. HAProxy logs only requests that went wrong."""
+        """Return, by image UUID, the gateway that received each failed upload, from HAProxy's log of failed
+        requests.
+        """
         group = self.groups[ZONE]
         log = group.balancer.process.log.read_text(encoding="utf-8", errors="replace")
         lines = re.findall(r'/(?:gateway|unchecked)(\d) .*"PUT /v2/images/([\w-]+)/file', log)
@@ -107,7 +115,7 @@ class NightCluster(ClusterUnderTest):
 
 
 def peak_memory() -> dict[int, int]:
-    """By PID, the kernel's peak resident bytes of a process plus those of its living descendants; Linux only.
+    """Return, by PID, the peak resident bytes of each process plus those of its running descendants; Linux only.
 
     It is an upper bound: mapped files count, shared pages count in each process, and the peaks need not coincide.
     """

@@ -1,4 +1,4 @@
-"""The phases of the busy night: uploads without a fault, uploads while the group's leader fails, and downloads."""
+"""Runs the night workload's phases: uploads without a fault, uploads while the group's leader fails, and downloads."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _DOWNLOADS_PER_REMOTE_IMAGE = 10
 
 @dataclass(frozen=True)
 class Load:
-    """The transfers that begin together, the size of each image, and whether the gateways share their data store."""
+    """The size of the night workload: concurrent transfers, image size, and whether the gateways share a data store."""
 
     uploads: int = 300
     downloads: int = 500
@@ -44,7 +44,10 @@ class Load:
 
 
 async def run(plan: Plan, load: Load, now: Now = lambda what, done_s: None) -> Ran:
-    """Carry out the night with the plan's directory, seed and faults. Raises ClusterError, as `scenarios.run` does."""
+    """Run and check the night workload, with the plan's directory, seed and faults.
+
+    Raises ClusterError if HAProxy is missing, or if the cluster can't start or be read.
+    """
     if haproxy() is None:
         raise ClusterError(NO_HAPROXY)
     plan.directory.mkdir(parents=True)
@@ -108,7 +111,7 @@ class _Night:
 
     @contextlib.asynccontextmanager
     async def _without_faults(self, phase: str) -> AsyncIterator[None]:
-        """Begin a phase on a settled cluster, and count its elections."""
+        """Wait until the cluster has settled, and then count the elections that happen during the block."""
         self._show(phase)
         self._troubles += await asyncio.to_thread(self._cluster.settle, config.DRAIN_MAX_S)
         before = await asyncio.to_thread(self._cluster.terms)
@@ -117,7 +120,7 @@ class _Night:
             self._elections[f"{who} during {phase}"] = term - before[who]
 
     async def _created(self, name: str, count: int, gateway: str = GATEWAY) -> list[Upload]:
-        """Images without data, all created at once."""
+        """Create `count` images without data concurrently, and return the clients that will upload their data."""
         uploads = await asyncio.to_thread(
             lambda: [Upload(self._site, gateway, f"{name}-{number}", self._noise) for number in range(count)]
         )
@@ -125,7 +128,9 @@ class _Night:
         return uploads
 
     async def _calm_uploads(self) -> list[Upload]:
-        """A quarter is fast, the others are slow."""
+        """Run the phase of uploads without faults, and return its clients. A quarter send at full speed, the rest
+        slowly.
+        """
         uploads = await self._created("calm", self._load.uploads)
         end = asyncio.Event()
         asyncio.get_running_loop().call_later(_CALM_S, end.set)
@@ -133,7 +138,11 @@ class _Night:
         return uploads
 
     async def _uploads_under_faults(self) -> list[Upload]:
-        """Some are fast, some end during each fault, and some outlast all. A tenth more begin during each fault."""
+        """Run the phase of uploads during which the faults are injected, and return its clients.
+
+        Some uploads are fast, some end during each fault, and some outlast all faults. A tenth more begin during each
+        fault.
+        """
         self._show("uploads under faults")
         faults = self._plan.faults
         count = self._load.uploads
@@ -154,7 +163,10 @@ class _Night:
         return uploads
 
     async def _fault(self, fault: Fault, begin: asyncio.Event) -> None:
-        """Inject it until the group has another leader, heal it, and wait until the group is whole."""
+        """Set `begin`, inject one fault, heal it, and wait until the group is healthy.
+
+        Raises ClusterError if the fault caused no election.
+        """
         cluster = self._cluster
         noted = self._site.history
         before = await asyncio.to_thread(cluster.terms)
@@ -174,7 +186,9 @@ class _Night:
             raise ClusterError("the group has kept its leader")
 
     async def _downloads(self, local: list[Upload]) -> None:
-        """Half of them ask for images of the other zone, which no cache has yet."""
+        """Run the phase of concurrent downloads. Half of them request images of the other zone, which no cache has
+        yet.
+        """
         count = self._load.downloads
         remote = await self._created("remote", -(-count // (2 * _DOWNLOADS_PER_REMOTE_IMAGE)), REMOTE_GATEWAY)
         await asyncio.gather(*(one.send() for one in remote))

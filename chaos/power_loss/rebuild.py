@@ -1,9 +1,8 @@
 """Rebuilds files that a power failure may leave, from a record of writes and syncs.
 
 Synced data are kept. Of later writes the disk may have stored any part, because the kernel writes pages back at any
-time
-and in any order. A disk stores a sector of 512 bytes entirely or not at all. So each sector contains what the last sync
-left in it, or what any later write put there.
+time and in any order. A disk stores a sector of 512 bytes entirely or not at all. So each sector contains what the last
+sync left in it, or what any later write put there.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ PAGE_BYTES = 4096
 
 
 class BadRecord(Exception):
-    """No file can be rebuilt from the record. The message contains the reason."""
+    """The record of writes and syncs is corrupt or unsupported, so no file can be rebuilt from it."""
 
 
 class Kept(enum.StrEnum):
@@ -32,15 +31,15 @@ class Kept(enum.StrEnum):
 
     NOTHING = "nothing"
     EVERYTHING = "everything"
-    FIRST = "first"  # the first ones, in order
-    WRITES = "writes"  # any of them, each whole
+    FIRST = "first"  # a prefix of the writes
+    WRITES = "writes"  # any subset of the writes, each complete
     PAGES = "pages"  # each page of 4 KiB in any of its versions
     SECTORS = "sectors"  # each sector of 512 bytes in any of its versions
 
 
 @dataclass(frozen=True)
 class Note:
-    """One entry of a record; recorder.c explains the kinds."""
+    """One recorded event on the file, such as a write or a sync. recorder.c lists the kinds."""
 
     kind: str
     sequence: int
@@ -50,7 +49,7 @@ class Note:
 
 
 def notes(record: Path) -> Iterator[Note]:
-    """The entries of a record file. An incomplete last one is ignored."""
+    """Yield the writes, syncs and other events of a record file. An incomplete last entry is ignored."""
     with record.open("rb") as file:
         while len(header := file.read(_HEADER.size)) == _HEADER.size:
             kind, sequence, offset, length = _HEADER.unpack(header)
@@ -63,7 +62,7 @@ def notes(record: Path) -> Iterator[Note]:
 
 
 class Disk:
-    """One file: its durable content, and the writes since."""
+    """The model of one file on disk: its durable content, and the writes that are not synced yet."""
 
     def __init__(self, base: bytes = b"") -> None:
         self._durable = bytearray(base)
@@ -71,7 +70,7 @@ class Disk:
         self.marks: list[int] = []
 
     def take(self, note: Note) -> None:
-        """Apply one entry. Raises BadRecord for one that can't be rebuilt."""
+        """Apply one recorded event to the model. Raises BadRecord for an event that is invalid or unsupported."""
         match note.kind:
             case "W":
                 self._pending.append(note)
@@ -96,7 +95,7 @@ class Disk:
         return len(self._pending)
 
     def after_power_loss(self, kept: Kept, chance: random.Random) -> bytes:
-        """A possible content of the file after a power failure."""
+        """Return a possible content of the file after a power failure."""
         found = bytearray(self._durable)
         match kept:
             case Kept.NOTHING:
@@ -112,7 +111,9 @@ class Disk:
         return bytes(found)
 
     def _mix(self, found: bytearray, block_bytes: int, chance: random.Random) -> None:
-        """Each block as the sync left it, or as it was after any one of the later writes that touched it."""
+        """Set each block of `found` to a random version: as last synced, or as after any later write that touched
+        it.
+        """
         blocks = sorted({block for write in self._pending for block in _blocks(write, block_bytes)})
         versions = dict.fromkeys(blocks, 0)
         for write in self._pending:
@@ -131,7 +132,7 @@ class Disk:
         self._pending.clear()
 
     def _sync_write(self, note: Note) -> None:
-        """A synchronous write stores the pages that it touches, with all that was written to them before."""
+        """Apply a synchronous write: the pages that it touches become durable, including earlier writes to them."""
         upto = next((rank for rank, write in enumerate(self._pending) if write.sequence == note.sequence), None)
         if upto is None:
             raise BadRecord(f"write {note.sequence} became durable without having happened; the record is damaged")
@@ -153,20 +154,23 @@ class Disk:
         ]
 
     def _cut(self, note: Note) -> None:
-        """A change of length is taken as durable with all before it; LMDB only makes one outside of transactions."""
+        """Apply a change of the file's length, and treat it and all earlier writes as durable.
+
+        LMDB changes the length only outside of transactions.
+        """
         self._sync()
         _reach(self._durable, note.length)
         del self._durable[note.length :]
 
 
 def _blocks(write: Note, block_bytes: int) -> range:
-    """Numbers of the blocks that a write touches."""
+    """Return the numbers of the blocks that a write touches."""
     end = write.offset + len(write.data)
     return range(write.offset // block_bytes, -(-end // block_bytes))
 
 
 def _within(write: Note, start: int, end: int) -> Note:
-    """The part of a write that lies in [start, end)."""
+    """Return the part of a write that lies in [start, end)."""
     first = max(start, write.offset)
     last = min(end, write.offset + len(write.data))
     data = write.data[first - write.offset : max(first, last) - write.offset]
@@ -189,7 +193,7 @@ def _reach(file: bytearray, length: int) -> None:
 
 
 def disk_of(record: Path, base: bytes = b"") -> Disk:
-    """The disk at the end of a record that began with the file `base`."""
+    """Replay a record on a file with the initial content `base`, and return the resulting model."""
     disk = Disk(base)
     for note in notes(record):
         disk.take(note)
@@ -197,9 +201,9 @@ def disk_of(record: Path, base: bytes = b"") -> Disk:
 
 
 def rebuild(record: Path, base: bytes, file: Path, *, seed: int) -> str:
-    """Put in place of `file` one that a power failure at the end of the record may have left.
+    """Overwrite `file` with a content that a power failure at the end of the record may have left.
 
-    What the disk kept is drawn by `seed`. Returns a sentence that says what was drawn, for the log of a test.
+    `seed` decides which unsynced writes survive. Returns a description of that choice, for the log of a test.
     """
     chance = random.Random(seed)
     disk = disk_of(record, base)

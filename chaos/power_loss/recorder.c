@@ -1,5 +1,5 @@
-/* Notes every write and sync of files named data.mdb, in the order in which they happen, in the file that
- * POWER_LOSS_RECORD names. To be preloaded; a process that must not run unrecorded is ended (status 86) when noting fails.
+/* Records every write and sync of files named data.mdb, in the order in which they happen, in the file that
+ * POWER_LOSS_RECORD names. To be preloaded; a process that must not run unrecorded is ended (status 86) if that fails.
  *
  * A record is a header (struct note, host byte order) and, for writes, the bytes. Kinds:
  *   W  a write of `length` bytes at `offset` is about to happen; number `sequence`
@@ -59,7 +59,7 @@ __attribute__((constructor)) static void open_record(void) {
     close(descriptor);
 }
 
-/* Only the process that was asked for records: not those that it starts. */
+/* Forked children don't record. */
 static void forget_in_child(void) { record_descriptor = -1; }
 __attribute__((constructor)) static void watch_forks(void) { pthread_atfork(NULL, NULL, forget_in_child); }
 

@@ -1,4 +1,4 @@
-"""The recorder as a shared library, and the environment that preloads it into a process under test."""
+"""Compiles and preloads recorder.c, the library that records a process's LMDB writes and syncs."""
 
 from __future__ import annotations
 
@@ -18,11 +18,13 @@ STATUS_CANNOT_RECORD = 86
 
 
 class NoRecorder(Exception):
-    """The recorder can't be had here. The message is the reason, and what to do where something can be done."""
+    """The library that records writes can't be built or preloaded here. The message has the reason and any remedy."""
 
 
 def compile_recorder(directory: Path) -> Path:
-    """Compile the recorder into `directory`, or find it there from an earlier time. Raises NoRecorder."""
+    """Compile recorder.c into `directory` unless it is cached there, and return the library's path. Raises
+    NoRecorder.
+    """
     if sys.platform != "linux":
         raise NoRecorder("the power-loss recorder needs Linux (it is preloaded, and reads /proc)")
     compiler = shutil.which("cc") or shutil.which("gcc") or shutil.which("clang")
@@ -52,7 +54,7 @@ def _compile(compiler: str, library: Path) -> None:
 
 
 def preload(library: Path, record: Path) -> dict[str, str]:
-    """Environment variables with which a process notes its writes of data.mdb in `record` (appended to).
+    """Return the environment variables that make a process append its writes and syncs of data.mdb to `record`.
 
     A process has one record, so it must write one LMDB environment only.
     """

@@ -1,1 +1,1 @@
-"""The report of a run: an HTML page."""
+"""Renders the results of a chaos run as an HTML page and as a table for the terminal."""

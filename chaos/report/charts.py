@@ -53,7 +53,7 @@ def _text(x: float, y: float, text: str, css: str = "label") -> str:
 
 
 def _shades(scale: Scale, faults: Sequence[FaultFigures], height: float) -> list[str]:
-    """The faults as backgrounds, each with a tooltip."""
+    """Draw each fault as a shaded background rectangle with a tooltip."""
     return [
         _rect(
             scale(fault.began),
@@ -78,7 +78,7 @@ def _axis(scale: Scale, y: float) -> list[str]:
 
 
 def timeline(rows: dict[str, list[str | None]], over: Span, faults: Sequence[FaultFigures]) -> str:
-    """A row for each client, coloured by the outcomes of its requests."""
+    """Draw an SVG timeline with a row for each client, coloured by the outcomes of its requests."""
     scale = Scale(over)
     height = ROW * max(1, len(rows))
     parts = [*_shades(scale, faults, height), *_axis(scale, height)]
@@ -89,7 +89,7 @@ def timeline(rows: dict[str, list[str | None]], over: Span, faults: Sequence[Fau
 
 
 def _row(row: Sequence[str | None], y: float, scale: Scale) -> list[str]:
-    """Adjacent buckets with the same outcome become one bar."""
+    """Draw one client's row of the timeline. Adjacent buckets with the same outcome become one bar."""
     bars = []
     position = 0
     for outcome, group in groupby(row):
@@ -103,7 +103,7 @@ def _row(row: Sequence[str | None], y: float, scale: Scale) -> list[str]:
 
 
 def throughput(buckets: Sequence[Bucket], over: Span, faults: Sequence[FaultFigures]) -> str:
-    """Completed requests per second by outcome, stacked."""
+    """Draw an SVG chart of completed requests per second, stacked by outcome."""
     scale = Scale(over)
     most = max((sum(bucket.counts.values()) for bucket in buckets), default=0) or 1
     parts = [*_shades(scale, faults, CHART), *_axis(scale, CHART)]
@@ -120,7 +120,7 @@ def throughput(buckets: Sequence[Bucket], over: Span, faults: Sequence[FaultFigu
 
 
 def latency(buckets: Sequence[Bucket], over: Span, faults: Sequence[FaultFigures]) -> str:
-    """Median and 99th percentile of acknowledged requests."""
+    """Draw an SVG chart of the median and the 99th percentile of the latency of acknowledged requests."""
     scale = Scale(over)
     most = max((bucket.quantile(0.99) or 0.0 for bucket in buckets), default=0.0) or 1e-3
     parts = [*_shades(scale, faults, CHART), *_axis(scale, CHART)]
@@ -134,7 +134,7 @@ def latency(buckets: Sequence[Bucket], over: Span, faults: Sequence[FaultFigures
 def _points(
     buckets: Sequence[Bucket], scale: Scale, value: Callable[[Bucket], float | None], most: float
 ) -> list[list[Point]]:
-    """Sequences of points. The line is interrupted where nothing was acknowledged."""
+    """Return the points of a line chart, split into segments at the buckets that have no value."""
     runs: list[list[Point]] = [[]]
     for position, bucket in enumerate(buckets):
         found = value(bucket)
@@ -154,7 +154,7 @@ def _line(points: Sequence[Point], css: str) -> str:
 
 
 def window(operations: Sequence[Operation]) -> str:
-    """A few operations as bars on their own time axis, for a violation."""
+    """Draw the operations that show a violation as SVG bars on their own time axis."""
     start = min(operation.invoked for operation in operations)
     end = max(max(ended(operation), operation.invoked) for operation in operations)
     over = Span(start, max(end, start + 1e-3), 1)

@@ -1,4 +1,7 @@
-"""Figures of a run for its report, of a size that does not grow with the history: buckets of time, pauses, faults."""
+"""Aggregates a history for the report: requests by time bucket, and the pauses that each fault caused.
+
+What the report shows of them does not grow with the history.
+"""
 
 from __future__ import annotations
 
@@ -19,38 +22,42 @@ HEALING = "healing"
 
 
 def is_request(operation: Operation) -> bool:
-    """Whether a client asked it: not a fault, nor what a consumer of the feed has read."""
+    """Return whether the report counts the operation as a client request: faults, probes and changefeed reads don't."""
     return operation.kind not in (FAULT, HEALING, EXPECTATION, PROBE, "feed")
 
 
 def ended(operation: Operation) -> float:
-    """When its client knew its outcome, or gave up; when it was asked if neither is known."""
+    """Return when the operation's client learned its outcome or gave up; the time of invocation if neither is known."""
     if operation.outcome == INFO:
         return float(operation.answered.get("gave_up", operation.invoked))
     return operation.completed
 
 
 def target(operation: Operation) -> str:
-    """Whom it was asked."""
+    """Return the name of the gateway that the operation records as its receiver, or else "registry"."""
     return str(operation.asked.get("gateway", "registry"))
 
 
 @dataclass
 class Bucket:
-    """What ended in one stretch of time."""
+    """The requests that ended in one time interval: their counts by outcome, and the latencies of the successful
+    ones.
+    """
 
     counts: dict[str, int] = field(default_factory=lambda: dict.fromkeys(OUTCOMES, 0))
     latencies: list[float] = field(default_factory=list)
 
     def quantile(self, part: float) -> float | None:
-        """Of the acknowledged operations' times; None without any."""
+        """Return the latency quantile `part` (0 to 1) of the acknowledged requests, in seconds; None if there are
+        none.
+        """
         found = sorted(self.latencies)
         return found[min(len(found) - 1, int(part * len(found)))] if found else None
 
 
 @dataclass(frozen=True)
 class Span:
-    """The time of a run on the history's clock, in equal buckets."""
+    """The time range of a run on the history's clock, divided into equal buckets."""
 
     start: float
     end: float
@@ -65,7 +72,9 @@ class Span:
 
 
 def span(operations: Sequence[Operation]) -> Span:
-    """From the first question to the last end, in buckets of a tenth of a second at least."""
+    """Return the time range from the first invocation to the end of the last request, divided into buckets for
+    charts.
+    """
     start = min((operation.invoked for operation in operations), default=0.0)
     end = max((ended(operation) for operation in operations if is_request(operation)), default=start + 1.0)
     wanted = int((end - start) / config.REPORT_BUCKET_MIN_S)
@@ -73,7 +82,7 @@ def span(operations: Sequence[Operation]) -> Span:
 
 
 def buckets(operations: Iterable[Operation], over: Span) -> list[Bucket]:
-    """All requests by the time at which they ended."""
+    """Group the client requests into buckets by the time at which they ended."""
     found = [Bucket() for _ in range(over.buckets)]
     for operation in filter(is_request, operations):
         bucket = found[over.bucket(ended(operation))]
@@ -84,9 +93,10 @@ def buckets(operations: Iterable[Operation], over: Span) -> list[Bucket]:
 
 
 def by_client(operations: Iterable[Operation], over: Span) -> dict[str, list[str | None]]:
-    """Client -> what happened to it in each bucket, the worst of it: info, fail, ok, or None for nothing.
+    """Return, for each client and time bucket, the worst outcome of its requests: info, fail, ok, or None if it was
+    idle.
 
-    Beyond the clients that fit, the rest is one row.
+    Clients beyond REPORT_CLIENTS_MAX share one row.
     """
     rows: dict[str, list[str | None]] = {}
     for operation in filter(is_request, operations):
@@ -105,10 +115,11 @@ def _worse(one: str | None, other: str) -> str:
 
 @dataclass(frozen=True)
 class FaultFigures:
-    """One fault: when it was in force, what requests ended meanwhile, and the longest pauses by target, in seconds.
+    """The effect of one fault on clients. Times are in seconds, and a target is a gateway or the registry.
 
-    A pause is a time without any acknowledged request, of those that overlap the fault. `recovery`: from the beginning
-    of healing to the next acknowledged request that was asked after it, of the target that took longest.
+    `counts`: the requests that ended during the fault, by outcome.
+    `pauses`: for each target, the longest time without an acknowledgement that overlaps the fault.
+    `recovery`: the time from the start of healing until a later request was acknowledged, at the slowest target.
     """
 
     name: str
@@ -121,7 +132,7 @@ class FaultFigures:
 
 
 def faults(operations: Sequence[Operation]) -> list[FaultFigures]:
-    """All faults of a history in order."""
+    """Return the effect on clients of each of the history's first REPORT_FAULTS_MAX faults, in order."""
     requests = [operation for operation in operations if is_request(operation)]
     last = max((ended(operation) for operation in requests), default=0.0)
     acknowledged: dict[str, list[Operation]] = defaultdict(list)
@@ -158,7 +169,7 @@ def _fault(
 
 
 def _longest_pause(moments: Sequence[float], began: float, until: float) -> float:
-    """The longest time between two neighbours of which some lies between `began` and `until`."""
+    """Return the longest gap between consecutive `moments` that overlaps the time from `began` to `until`."""
     first = max(0, bisect_left(moments, began) - 1)
     past = bisect_right(moments, until) + 1
     within = moments[first:past]
@@ -170,7 +181,7 @@ def _recovery(found: Sequence[Operation], healed: float) -> float | None:
 
 
 def totals(operations: Iterable[Operation]) -> dict[str, dict[str, int]]:
-    """Kind of request -> outcome -> how many."""
+    """Count the client requests by kind and outcome."""
     counts: dict[str, dict[str, int]] = {}
     for operation in filter(is_request, operations):
         counts.setdefault(operation.kind, dict.fromkeys(OUTCOMES, 0))[operation.outcome] += 1
@@ -178,6 +189,6 @@ def totals(operations: Iterable[Operation]) -> dict[str, dict[str, int]]:
 
 
 def median_ms(operations: Iterable[Operation], kind: str) -> float | None:
-    """The median time of a kind's acknowledged requests, in milliseconds."""
+    """Return the median latency in milliseconds of the acknowledged requests of one kind; None if there are none."""
     took = [o.completed - o.invoked for o in operations if o.kind == kind and o.acknowledged]
     return statistics.median(took) * 1000 if took else None

@@ -32,7 +32,7 @@ NOTHING_SAID = "Nothing was checked"
 
 @dataclass(frozen=True)
 class Facts:
-    """What a reader needs to repeat the run. `details` are shown as they are."""
+    """The facts that identify a run and let a reader repeat it. `details` are further rows of the report, by label."""
 
     seed: int
     command: str
@@ -42,12 +42,12 @@ class Facts:
 
 
 def sentence(checks: Sequence[Check]) -> str:
-    """The result in one sentence."""
+    """Return the run's verdict as one sentence."""
     return f"{VERDICTS.get(overall(checks), NOTHING_SAID)}."
 
 
 def table(checks: Sequence[Check]) -> Table:
-    """The checks as a table for the terminal."""
+    """Return the checks as a table for the terminal."""
     shown = Table(title=sentence(checks), title_justify="left")
     for column in ("", "promise", "check", "verified", "broken"):
         shown.add_column(column, justify="right" if column in ("verified", "broken") else "left")
@@ -59,7 +59,7 @@ def table(checks: Sequence[Check]) -> Table:
 
 
 def page(checks: Sequence[Check], operations: Sequence[Operation], facts: Facts) -> str:
-    """The report as HTML."""
+    """Render a run's report as a self-contained HTML page."""
     by_number = {operation.number: operation for operation in operations}
     faults = figures.faults(operations)
     return _PAGE.substitute(
@@ -81,7 +81,7 @@ def _css(result: str) -> str:
 
 
 def _rows(rows: Iterable[Sequence[str]]) -> str:
-    """Table rows of HTML cells."""
+    """Render table rows. The cells must already be escaped HTML."""
     return "".join(f"<tr>{''.join(f'<td>{cell}</td>' for cell in row)}</tr>" for row in rows)
 
 
@@ -105,7 +105,7 @@ def _checks(checks: Sequence[Check]) -> str:
 
 
 def _broken(check: Check, by_number: dict[int, Operation]) -> str:
-    """The violations of a check, each with the operations around it."""
+    """Render a check's violations, each with the operations around it, and its undecided cases as HTML."""
     if not check.shown and not check.unknown:
         return ""
     shown = [_violation(violation, by_number) for violation in check.shown[: config.REPORT_VIOLATIONS_MAX]]
@@ -141,7 +141,7 @@ def _operation(operation: Operation, first: float) -> tuple[str, ...]:
 
 
 def _short(values: dict[str, Any]) -> str:
-    """A document as JSON, shortened."""
+    """Return the values as HTML-escaped JSON, truncated to REPORT_VALUE_CHARACTERS_MAX."""
     text = json.dumps(values, default=str)
     return escape(
         text if len(text) <= config.REPORT_VALUE_CHARACTERS_MAX else text[: config.REPORT_VALUE_CHARACTERS_MAX] + "…"

@@ -1,7 +1,7 @@
-"""`python -m chaos.simulation`: run schedules of faults by seed.
+"""`python -m chaos.simulation`: runs one simulated schedule of faults for each seed.
 
 The last line is the verdict, which the exit status repeats. For a failed seed, the output contains the last events and
-the command that repeats it. Its whole trace is in .run/sim.
+the command that repeats it. A longer trace is in .run/sim.
 """
 
 from __future__ import annotations
@@ -162,7 +162,10 @@ def _verdict(totals: Totals) -> int:
 
 
 def _verdict_without(rule: str, totals: Totals) -> int:
-    """If no schedule fails without a rule, the rule is unnecessary or untested."""
+    """Print the verdict of a run with a safety rule disabled, and return the exit status.
+
+    The run passes if a schedule found a violation. Otherwise the rule is unnecessary or untested.
+    """
     if totals.failed:
         print(f"sim: without {rule}, {totals.schedules} schedules were needed to find a violation: PASS")
         return 0

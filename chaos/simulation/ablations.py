@@ -1,4 +1,4 @@
-"""Rules that can be switched off. Schedules must notice a missing rule.
+"""Disables single safety rules of the product, to prove that the simulation detects their absence.
 
 A random test that passes without a rule does not test it. Directed schedules in `tests/raftreg/raft` test the rules of
 the consensus that random ones find too rarely; docs/testing.md names them.
@@ -55,12 +55,12 @@ def _confirm_at_once(rounds: ReadRounds, *_: object) -> list[Any]:
 
 
 def _apply_again(ctx: Any, command: Any, session: Any) -> Any:
-    """Apply an operation of a session that was applied before."""
+    """Replace the session's duplicate detection: apply a repeated operation again instead of replaying its result."""
     return {"sequence": command["sequence"], "result": sessions._perform(ctx, command["payload"], session)}
 
 
 def _continue_numbers(epoch: int, _id_floor: int | None, now_us: int, _age_us: int = 0) -> bytes:
-    """Continue a little above the numbers that this state knows."""
+    """Build an unsafe `begin_epoch` entry, which continues image numbers just above those that the state knows."""
     return begin_epoch_entry(epoch, 1, now_us)
 
 
@@ -76,7 +76,10 @@ def _durable_at_once(_store: ReplicatedStore) -> asyncio.Future[None]:
 
 
 def _leaders_begin_at_once() -> Patches:
-    """Entries that such a leader computes would be skipped, so that check is switched off too."""
+    """Return patches that let a group's new leader accept writes before it has applied its log.
+
+    The check of an entry's base commit is disabled too, because it would skip such a leader's entries.
+    """
     take = state._take
 
     def on_any_base(view: Any, head: state.Head, entry: Any) -> Any:
@@ -141,5 +144,5 @@ RULES: dict[str, Callable[[], Patches]] = {
 
 
 def without(rule: str | None) -> contextlib.AbstractContextManager[None]:
-    """Switch off one rule until the block ends; None switches off nothing."""
+    """Disable the named safety rule of RULES during the block. None disables nothing."""
     return replaced(RULES[rule]() if rule is not None else [])

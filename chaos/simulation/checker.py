@@ -1,8 +1,8 @@
-"""Checks after every event, of every answer, and at the end of a schedule.
+"""Checks a simulated registry after every event, at every response, and at the end of a schedule.
 
-The log orders all writes, and every answer contains its revision, so linearizability needs no search. An answer is
+The log orders all writes, and every response contains its revision, so linearizability needs no search. A response is
 correct if its revision is not below any that was returned before the request, and if its content is that of the
-revision (`chaos.simulation.model`). A repeated request must get its first answer.
+revision (`chaos.simulation.model`). A repeated request must get its first response.
 """
 
 from __future__ import annotations
@@ -20,19 +20,22 @@ from raftreg.state.tables import View, read_head
 # Clocks of a majority may be an hour off (`chaos.simulation.faults`), and monotonic clocks jump.
 CLOCK_OFF_MAX_US = 2 * 3600 * 1_000_000
 ROUNDING_S = 1e-6  # events at the same virtual time have no order
-# What the answer to a write may not change when the request is repeated.
+# The values of a write's result that must be the same when the request is repeated.
 _FIRST = ("uuid", "number", "version", "revision", "first", "last")
 # Refusals of a correct request: another client has deleted the image, or a new epoch lacks it.
 _REFUSED = {"update": ("image_deleted", "image_not_found"), "delete": ("image_deleted", "image_not_found")}
 
 
 class Violation(Exception):
-    """A violated promise. The message names the process and the facts."""
+    """The simulated product has violated a guarantee. The message names the process and the facts."""
 
 
 @dataclass
 class Operation:
-    """One request of a client with all its attempts. `asked` and `answered` are counts of such events."""
+    """One request of a client, with all its attempts.
+
+    `asked` and `answered` are logical times: the positions of its request and its response among all such events.
+    """
 
     client: str
     kind: str
@@ -46,7 +49,7 @@ class Operation:
 
 
 def _check(step: Callable[..., None], *arguments: Any) -> None:
-    """Run a check of the model."""
+    """Call a method of the model, and convert a Defect into a Violation."""
     try:
         step(*arguments)
     except Defect as defect:
@@ -54,12 +57,14 @@ def _check(step: Callable[..., None], *arguments: Any) -> None:
 
 
 Log = Sequence[tuple[int, bytes]]
-"""The index of each entry, and what it gives to the state machine."""
+"""A Raft log as pairs of an entry's index and its payload for the state machine."""
 
 
 @dataclass
 class Timeline:
-    """What the log of the present epoch says: entries and states by index, and the model of both."""
+    """The checker's record of the current epoch's log: hashes of entries and states by index, and the model of
+    images.
+    """
 
     model: Model = field(default_factory=Model)
     entries: dict[int, bytes] = field(default_factory=dict)
@@ -70,7 +75,7 @@ class Timeline:
         return Timeline(self.model.copy(), dict(self.entries), dict(self.digests), self.has_right_time)
 
     def rewind(self, index: int) -> int:
-        """Forget the entries after `index`. Returns the revision that is left."""
+        """Discard the entries after `index`, and return the last remaining revision."""
         for known in (self.entries, self.digests):
             for later in [one for one in known if one > index]:
                 del known[later]
@@ -82,7 +87,7 @@ def _digest(payload: bytes | None) -> bytes:
 
 
 class Checker:
-    """Records what is applied, requested and answered, and raises Violation."""
+    """The checker of a simulated registry. It records entries, requests and responses, and raises Violation."""
 
     def __init__(self) -> None:
         self.operations: list[Operation] = []
@@ -102,7 +107,7 @@ class Checker:
     def applied(
         self, name: str, index: int, payload: bytes | None, results: Sequence[Any], view: View, now_us: int
     ) -> None:
-        """A peer has applied an entry. Entry and state must be those of all other peers at this index."""
+        """Record that a peer applied an entry, and check that entry and state match the other peers' at this index."""
         entry = _digest(payload)
         known = self.timeline
         if payload is not None and index not in known.entries:
@@ -116,19 +121,25 @@ class Checker:
             raise Violation(f"{name} has another state at index {index} than others had")
 
     def _check_time(self, off_us: int, index: int) -> None:
-        """Until the clocks of a new registry can be compared, its time may be wrong. Once right, it stays so."""
+        """Check that the registry's time stays correct once it has been correct. `off_us` is its error.
+
+        The time of a new registry may be wrong until the peers have compared their clocks.
+        """
         if abs(off_us) <= CLOCK_OFF_MAX_US:
             self.timeline.has_right_time = True
         elif self.timeline.has_right_time:
             raise Violation(f"the registry's time is {off_us / 3.6e9:+.1f} hours off after entry {index}")
 
     def leads(self, name: str, term: int) -> None:
-        """A peer is leader in this term."""
+        """Record that a peer is the leader in `term`, and check that the term has no other leader."""
         if self._leaders.setdefault(term, name) != name:
             raise Violation(f"two leaders in term {term}: {self._leaders[term]} and {name}")
 
     def back_up(self) -> None:
-        """A backup was made of a peer that has applied nothing newer. The one before is lost."""
+        """Remember the current timeline for a backup that was just made, replacing that of the previous backup.
+
+        The backup's peer must have applied nothing newer than the timeline.
+        """
         self._backup = self.timeline.copy()
 
     @property
@@ -136,7 +147,10 @@ class Checker:
         return self._backup is not None
 
     def begin_epoch(self, log: Log, *, from_backup: bool) -> None:
-        """A new epoch begins with this log, which continues what was applied before, or before the backup."""
+        """Rewind the checker to the `log` with which a new epoch begins, after a recovery or a restore `from_backup`.
+
+        Acknowledged writes that the new epoch lacks may be missing from now on, but their numbers must not be reused.
+        """
         timeline = self._backup.copy() if from_backup and self._backup is not None else self.timeline
         known = timeline.entries
         differing = (index for index, payload in log if index in known and known[index] != _digest(payload))
@@ -161,7 +175,7 @@ class Checker:
         return operation
 
     def answer(self, operation: Operation, revision: int, now_s: float, result: dict[str, Any]) -> None:
-        """A write was acknowledged, for the first time or again."""
+        """Record and check the acknowledgement of a write. A repeated acknowledgement must match the first."""
         if operation.answered is not None:
             self._answer_again(operation, result)
             return
@@ -183,7 +197,7 @@ class Checker:
             raise Violation(f"{operation.client} repeated its {operation.kind} and got {again}, at first {first}")
 
     def refuse(self, operation: Operation, error: dict[str, Any]) -> None:
-        """A write was refused."""
+        """Check that the refusal of a write is legitimate: its image is gone, and the write was never acknowledged."""
         if operation.answered is not None:
             raise Violation(f"{operation.client} repeated its {operation.kind}, which was refused: {error['message']}")
         if error["code"] not in _REFUSED.get(operation.kind, ()):
@@ -192,7 +206,10 @@ class Checker:
     def answer_read(
         self, operation: Operation, revision: int, at_s: float, level: str, age_s: float | None, result: dict[str, Any]
     ) -> None:
-        """A read was answered at `at_s` from the state of `revision`, reported as at most `age_s` old."""
+        """Record a read's response, and check its content, consistency `level` and staleness.
+
+        The read was served at `at_s` from the state of `revision`, and reported as at most `age_s` old.
+        """
         self._close(operation, revision, result)
         if "uuid" in operation.details:
             _check(self.timeline.model.check_read, operation.details["uuid"], revision, result["image"])
@@ -206,7 +223,7 @@ class Checker:
         if age_s is not None:
             self._check_age(operation, at_s, age_s, "reported as")
         if "max_staleness_s" in operation.details:
-            # The bound refers to the time of the request, since the answer may have waited for a quorum.
+            # The bound refers to the time of the request, since the response may have waited for a quorum.
             self._check_age(operation, operation.asked_s, operation.details["max_staleness_s"], "requested as at most")
 
     def _check_age(self, operation: Operation, at_s: float, age_s: float, claim: str) -> None:
@@ -229,7 +246,7 @@ class Checker:
             self._floor.append((self._moment, revision))
 
     def _floor_at(self, moment: int) -> int:
-        """The highest revision that was returned to any client before this moment."""
+        """Return the highest revision that was returned to any client before this moment."""
         low = 0
         high = len(self._floor)
         while low < high - 1:
@@ -243,7 +260,7 @@ class Checker:
     # -- the end --------------------------------------------------------------------------------------------------
 
     def agree(self, views: dict[str, View]) -> None:
-        """All peers hold the same state, and it is consistent."""
+        """Check that all peers hold the same valid state at the end, and that the registry's time became correct."""
         if self.timeline.entries and not self.timeline.has_right_time:
             raise Violation("the registry's time was never right")
         digests = {name: machine.recompute_digest(view) for name, view in views.items()}
@@ -258,8 +275,9 @@ class Checker:
             raise Violation(f"the final state is inconsistent: {error}") from error
 
     def nothing_lost(self, view: View) -> dict[int, str]:
-        """Every acknowledged write is in the final state, once; numbers are unique and increase. Returns their
-        owners.
+        """Check that every acknowledged write is in the final state, and that image numbers are unique and increase.
+
+        Returns the owner of each issued number: an image's UUID, or the description of an allocated range.
         """
         owners: dict[int, str] = {}
         for operation in self._lost:

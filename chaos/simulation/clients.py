@@ -1,4 +1,4 @@
-"""Clients of the registry's API. They repeat unanswered requests with the same idempotency key."""
+"""Simulated clients of the registry's API. Without a response, they retry with the same idempotency key."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PATIENT_S = 30.0  # enough for several commits of the slowest disks
 OPERATION_S = 15.0
 PAUSE_S = 0.2
 HOT_IMAGES_MAX = 6
-# Requests that a client may repeat, the latest of its own.
+# A client may repeat this many of its latest requests.
 REPEATABLE_MAX = 6
 _NOT_HERE = (errors.NotLeader, errors.NoQuorum, errors.Overloaded)
 Document = dict[str, Any]
@@ -38,13 +38,16 @@ class Caller(Process):
         self.attempt_s = ATTEMPT_S
 
     def start(self) -> None:
-        """Begin to work."""
+        """Start the process and its tasks. Subclasses implement this."""
         raise NotImplementedError
 
     async def ask(
         self, method: str, body: Document, *, deadline_s: float = OPERATION_S, peer: str | None = None
     ) -> Any:
-        """Ask peers until one answers. Raises its refusal, or OutcomeUnknown after `deadline_s`."""
+        """Send a request to the registry, retrying until a peer responds, and return the result or raise its refusal.
+
+        After `deadline_s`, raises OutcomeUnknown if an attempt may have taken effect, and otherwise NoQuorum.
+        """
         deadline = self.clock() + deadline_s
         unknown = False
         while self.clock() < deadline:
@@ -72,7 +75,10 @@ class Caller(Process):
 
 
 class ApiClient(Caller):
-    """Sends one operation after the other until `stopping` is set. It repeats some, answered or not, with their key."""
+    """A simulated client that sends random reads and writes to the registry until `stopping` is set.
+
+    It repeats some writes with their idempotency keys, whether or not they got a response.
+    """
 
     def __init__(self, world: World, name: str, hot: list[str]) -> None:
         super().__init__(world, name, "client")

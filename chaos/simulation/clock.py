@@ -1,10 +1,10 @@
-"""Time that passes only when its owner says so."""
+"""A manual clock for tests and simulations."""
 
 from __future__ import annotations
 
 
 class Clock:
-    """Seconds."""
+    """A fake clock. Calling it returns `now`, in seconds, which changes only when its owner sets it."""
 
     def __init__(self, now: float = 1000.0) -> None:
         self.now = now

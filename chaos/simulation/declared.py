@@ -1,7 +1,8 @@
-"""Schedules of declared voters, which begin on empty disks and fill lost ones by themselves (`raftreg.raft.founding`).
+"""Simulates voters with static membership, which bootstrap a cluster and refill lost disks (`raftreg.raft.founding`).
 
-At first, any disks are lost at any time: all stores must be of one cluster, and a name that has run in it may return on
-another disk only to recover. Then all disks are emptied, and an ordinary schedule follows.
+In the first phase, any disk may be lost at any time. All LMDB environments must still belong to one cluster, and a
+voter that has run in it must recover before it votes with a new disk. Then all disks are emptied, and an ordinary
+schedule follows.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from raftreg.raft.founding import Empty
 from raftreg.storage.identity import has_store, read_identity
 from raftreg.storage.program import REGISTRY
 
-# The others need an operator, or the identity of `raftreg init`.
+# The excluded faults need an operator, or the identity that `raftreg init` writes.
 FAULTS = tuple(
     kind
     for kind in faults.FAULTS
@@ -33,7 +34,7 @@ FAULTS = tuple(
 FOUNDINGS = 12
 FOUNDING_EVENTS = 250
 _LINK_FAULTS = (faults.flap, faults.half_open, faults.delay, faults.delay)
-# Shares of the events of a founding.
+# The probabilities of each kind of event during a bootstrap.
 _WIPE_RATE = 0.005
 _KILL_RATE = 0.01
 _LINK_RATE = 0.02
@@ -41,7 +42,10 @@ _MEND_RATE = 0.1
 
 
 class DeclaredProcess(RegistryProcess):
-    """It is alive without a `peer` until it has a store."""
+    """A simulated voter with static membership, which bootstraps or joins the cluster when its disk is empty.
+
+    Until it has an LMDB environment, it is alive but its `peer` is None.
+    """
 
     @property
     def serves(self) -> bool:
@@ -117,7 +121,7 @@ class DeclaredSchedule(Schedule):
         draw = self.random.random()
         world.steps += 1
         victim = self.random.choice(world.peers)
-        # The only store is lost more often: answers from it may be on their way.
+        # Wipe the first voter more often while only one has data: its responses may still be in transit.
         if len(self._stores) == 1 and self.random.random() < 4 * _WIPE_RATE:
             self._empty(world.peers[0])
             world.peers[0].start()

@@ -1,7 +1,7 @@
-"""New epochs: all peers are lost, and an operator begins again with one survivor or a backup.
+"""Simulated disasters: all peers are lost, and an operator starts a new epoch from one survivor or from a backup.
 
-What the new epoch lacks was acknowledged, and may be missing from now on. Its image numbers may not be issued again,
-and gateways send their own writes again. The disks are changed by the code of the product's commands.
+The new epoch may lack acknowledged writes. Their image numbers must not be issued again, and gateways send their own
+writes again. The disks are changed by the code of the product's commands.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from raftreg.stored_peer import Configured
 if TYPE_CHECKING:
     from chaos.simulation.schedule import Schedule
 
-# One of so many restores is killed, at one of its first reports of progress: each costs a copy of the disk.
+# One in this many restores is killed. Only its first progress reports are kill points, because each costs a disk copy.
 KILLED_EVERY = 3
 KILL_POINTS_MAX = 6
 _BACKUP = "backup"
@@ -34,8 +34,11 @@ _REGULAR = regular_entry(b"")
 
 
 def recovered(schedule: Schedule) -> bool:
-    """`raftreg recover` from one survivor, and `raftreg peer rewrite` for the others. Not always the best survivor."""
-    # The new epoch has the first voters.
+    """Kill all peers, and start a new epoch from a random survivor, which need not have the newest log.
+
+    This imitates `raftreg recover`, and `raftreg peer rewrite` for the other peers. Returns whether it was possible.
+    """
+    # The new epoch has the original set of voters.
     survivors = [
         peer
         for peer in schedule.world.voters
@@ -54,7 +57,10 @@ def recovered(schedule: Schedule) -> bool:
 
 
 def restored(schedule: Schedule) -> bool:
-    """`raftreg restore` of a backup, perhaps of one that was restored before. Without a backup, one is made now."""
+    """Kill all peers, and start a new epoch from the last backup, as `raftreg restore` does. Return whether it did.
+
+    The same backup may be restored repeatedly. Without a backup, and sometimes with one, this makes a backup instead.
+    """
     file = schedule.world.directory / _BACKUP
     if not schedule.world.checker.has_backup or schedule.random.random() < 0.3:
         source = schedule.draw([peer for peer in schedule.world.up() if schedule.has_its_data(peer)])
@@ -104,7 +110,9 @@ def _kill_and_repeat(schedule: Schedule, directory: Path, command: Callable[...,
 
 
 def _back_up(schedule: Schedule, source: RegistryProcess, file: Path) -> None:
-    """Back up a copy of the disk: LMDB opens a file only once per process."""
+    """Back up a running peer to `file`. This reads a copy of its disk, because LMDB opens a file only once per
+    process.
+    """
     copy = file.with_name(f"{_BACKUP}.source")
     source.copy_disk_to(copy)
     new = file.with_name(f"{_BACKUP}.new")
@@ -121,7 +129,7 @@ def _kill_all(schedule: Schedule) -> None:
 
 
 def _opened(peer: RegistryProcess, directory: Path | None = None) -> contextlib.closing[Store]:
-    """The store of a peer that does not run, or a copy of it."""
+    """Open the LMDB environment of a stopped peer, or a copy of it in `directory`."""
     return contextlib.closing(
         Store(directory or peer.directory, map_size_bytes=peer.config.limits.map_size_bytes, sync=False)
     )
@@ -132,7 +140,7 @@ def _log(owner: Store) -> Log:
 
 
 def _payload(command: bytes) -> bytes:
-    """What an entry gives to the state machine: nothing if it is one of the consensus itself."""
+    """Return a log entry's payload for the state machine; empty for Raft's own entries."""
     return command.removeprefix(_REGULAR) if command.startswith(_REGULAR) else b""
 
 

@@ -1,4 +1,4 @@
-"""The kinds of faults. Each function injects one if that is possible now, and returns whether it did.
+"""The faults of the registry simulation. Each function injects one if that is possible, and returns whether it did.
 
 Faults stay within the promises of the registry: at most a minority of the voters lacks its data at any time. A disk is
 replaced by an older copy, or by an empty one without `raftreg rejoin`, only if the other voters remember its position
@@ -26,7 +26,7 @@ SLOW_COMMIT_S = (0.2, 0.6, 1.5)
 
 
 def crash(schedule: Schedule) -> bool:
-    """SIGKILL of a peer; it starts again later."""
+    """Kill a random peer, as SIGKILL does. The schedule restarts it later."""
     victim = schedule.draw(schedule.world.up())
     if victim is None:
         return False
@@ -36,7 +36,7 @@ def crash(schedule: Schedule) -> bool:
 
 
 def power_cut(schedule: Schedule) -> bool:
-    """SIGKILL of all peers at once."""
+    """Kill all running peers at once."""
     victims = schedule.world.up()
     for victim in victims:
         victim.crash()
@@ -45,7 +45,7 @@ def power_cut(schedule: Schedule) -> bool:
 
 
 def failing_disk(schedule: Schedule) -> bool:
-    """The next durable commit of a peer fails, before or after it has reached the disk."""
+    """Make the next durable commit of a random peer fail, before or after it has reached the disk."""
     victim = schedule.draw([peer for peer in schedule.world.up() if not peer.commit_fails])
     if victim is None:
         return False
@@ -55,7 +55,7 @@ def failing_disk(schedule: Schedule) -> bool:
 
 
 def slow_disk(schedule: Schedule) -> bool:
-    """Every commit of a peer is slow, until its disk is replaced or the fault is healed."""
+    """Slow down every disk commit of a random peer, until the fault is healed."""
     victim = schedule.draw([peer for peer in schedule.world.up() if not peer.commit_takes_s])
     if victim is None:
         return False
@@ -66,7 +66,7 @@ def slow_disk(schedule: Schedule) -> bool:
 
 
 def slow_disks(schedule: Schedule) -> bool:
-    """Every commit of every peer is slow, as on shared storage. Writes must go on, if slowly."""
+    """Slow down the disk commits of all peers, as on overloaded shared storage. Writes must continue, if slowly."""
     takes_s = schedule.random.choice(SLOW_COMMIT_S)
     schedule.slow_disks_s = takes_s
     schedule.slow_all_disks(takes_s)
@@ -76,7 +76,7 @@ def slow_disks(schedule: Schedule) -> bool:
 
 
 def full_disk(schedule: Schedule) -> bool:
-    """The disk of a peer has no free space above its reserve."""
+    """Make a random peer's disk report no free space, until the fault is healed."""
     victim = schedule.draw([peer for peer in schedule.world.up() if not peer.disk_is_full])
     if victim is None:
         return False
@@ -87,7 +87,7 @@ def full_disk(schedule: Schedule) -> bool:
 
 
 def flap(schedule: Schedule) -> bool:
-    """A connection breaks and loses the bytes in transit."""
+    """Break a random connection at both ends, and drop the bytes in transit."""
     connection = schedule.draw(schedule.world.network.connections)
     if connection is None:
         return False
@@ -96,7 +96,7 @@ def flap(schedule: Schedule) -> bool:
 
 
 def half_open(schedule: Schedule) -> bool:
-    """A connection breaks at one end. The other end still receives the bytes in transit, beside a newer connection."""
+    """Break a random connection at one end. The other end still gets the bytes in transit, even after a reconnect."""
     connection = schedule.draw(schedule.world.network.connections)
     if connection is None:
         return False
@@ -105,14 +105,14 @@ def half_open(schedule: Schedule) -> bool:
 
 
 def one_way(schedule: Schedule) -> bool:
-    """Nothing from one peer arrives at another one."""
+    """Block the traffic from one random peer to another, in that direction only."""
     a, b = schedule.pair()
     schedule.block({(a, b)})
     return True
 
 
 def partition(schedule: Schedule) -> bool:
-    """Some peers, in half of the cases with the leader, can't reach the others. Clients can reach all."""
+    """Partition up to half of the peers, often including the leader, from the others. Clients still reach all peers."""
     names = [peer.name for peer in schedule.world.peers]
     if len(names) < 2:
         return False
@@ -124,7 +124,7 @@ def partition(schedule: Schedule) -> bool:
 
 
 def isolation(schedule: Schedule) -> bool:
-    """One peer, in half of the cases the leader, receives nothing, can send nothing, or both."""
+    """Block all incoming traffic of one voter (often the leader), all its outgoing traffic, or both."""
     leaders = schedule.world.leaders() if schedule.random.random() < 0.5 else []
     lonely = schedule.random.choice(leaders or schedule.world.voters).name
     others = [name for name in schedule.world.processes if name != lonely]
@@ -135,14 +135,14 @@ def isolation(schedule: Schedule) -> bool:
 
 
 def delay(schedule: Schedule) -> bool:
-    """One direction of a link delivers nothing for a while, and then everything."""
+    """Hold back the traffic from one random peer to another, and deliver it when the fault is healed."""
     a, b = schedule.pair()
     schedule.block({(a, b)}, short=True)
     return True
 
 
 def lost_request(schedule: Schedule) -> bool:
-    """A client's connection breaks, and its request or the answer is lost."""
+    """Break the connection of a random API call, so that its request or its response is lost."""
     call = schedule.draw(schedule.world.calls)
     if call is None:
         return False
@@ -153,7 +153,7 @@ def lost_request(schedule: Schedule) -> bool:
 
 
 def pause(schedule: Schedule) -> bool:
-    """A process stands still, as after SIGSTOP."""
+    """Pause a random peer for a while, as SIGSTOP does."""
     victim = schedule.draw(schedule.world.up())
     if victim is None:
         return False
@@ -163,7 +163,7 @@ def pause(schedule: Schedule) -> bool:
 
 
 def suspension(schedule: Schedule) -> bool:
-    """The machine of a peer is suspended: its process and its monotonic clock stand still."""
+    """Suspend a random peer's machine for a while, which stops both its process and its monotonic clock."""
     victim = schedule.draw([peer for peer in schedule.world.up() if peer.paused_until <= schedule.world.now])
     if victim is None:
         return False
@@ -173,7 +173,7 @@ def suspension(schedule: Schedule) -> bool:
 
 
 def wrong_clock(schedule: Schedule) -> bool:
-    """The wall clock of a peer, in half of the cases the leader, is days off. Half of the clocks stay right."""
+    """Shift the wall clock of a voter, often the leader, by days. At least half of the voters keep correct clocks."""
     voters = schedule.world.voters
     leaders = schedule.world.leaders()
     victim = schedule.random.choice(leaders if leaders and schedule.random.random() < 0.5 else voters)
@@ -186,7 +186,7 @@ def wrong_clock(schedule: Schedule) -> bool:
 
 
 def clock_jump(schedule: Schedule) -> bool:
-    """A peer's monotonic clock jumps ahead, or its wall clock in any direction."""
+    """Make a random peer's monotonic clock jump ahead, or its wall clock jump in either direction."""
     victim = schedule.random.choice(schedule.world.peers)
     if schedule.random.random() < 0.5:
         victim.clock_ahead_s += schedule.random.choice(JUMP_S)
@@ -198,7 +198,7 @@ def clock_jump(schedule: Schedule) -> bool:
 
 
 def transfer(schedule: Schedule) -> bool:
-    """An operator transfers leadership, to a certain voter or to any."""
+    """Start a leadership transfer, to a random voter or to one that the leader chooses."""
     leader = schedule.draw(schedule.world.leaders())
     if leader is None:
         return False
@@ -216,7 +216,7 @@ def transfer(schedule: Schedule) -> bool:
 
 
 def wiped_disk(schedule: Schedule) -> bool:
-    """A peer's disk is replaced by an empty one, followed by `raftreg rejoin`."""
+    """Replace a random peer's disk with an empty one, and prepare it as `raftreg rejoin` does."""
     victim = schedule.random.choice(schedule.world.peers)
     if not schedule.may_lose(victim):
         return False
@@ -226,7 +226,7 @@ def wiped_disk(schedule: Schedule) -> bool:
 
 
 def passed_off_disk(schedule: Schedule) -> bool:
-    """A voter's disk is replaced by an empty one, without `raftreg rejoin`."""
+    """Replace a random voter's disk with an empty one, without marking it as recovering as `raftreg rejoin` would."""
     victim = schedule.random.choice(schedule.world.voters)
     if not schedule.may_lose(victim) or not schedule.is_remembered(victim, (-1, -1)):
         return False
@@ -236,7 +236,7 @@ def passed_off_disk(schedule: Schedule) -> bool:
 
 
 def rolled_back_disk(schedule: Schedule) -> bool:
-    """A voter's disk is replaced by an older copy. Without a copy, one is made now."""
+    """Roll a random voter's disk back to an older copy. If there is no copy yet, make one instead."""
     victim = schedule.random.choice(schedule.world.voters)
     if not victim.has_copy:
         if victim.alive:
@@ -253,7 +253,7 @@ def rolled_back_disk(schedule: Schedule) -> bool:
 
 
 def gateway_crash(schedule: Schedule) -> bool:
-    """SIGKILL of a gateway, which starts again at once."""
+    """Kill a random gateway, and restart it at once."""
     victim = schedule.draw([gateway for gateway in schedule.gateways if gateway.alive])
     if victim is None:
         return False
@@ -264,7 +264,7 @@ def gateway_crash(schedule: Schedule) -> bool:
 
 
 def gateway_rollback(schedule: Schedule) -> bool:
-    """A gateway's disk is replaced by an older copy."""
+    """Roll a random gateway's disk back to an older copy. If there is no copy yet, make one instead."""
     victim = schedule.draw([gateway for gateway in schedule.gateways if gateway.alive])
     if victim is None:
         return False
@@ -279,7 +279,7 @@ def gateway_rollback(schedule: Schedule) -> bool:
 
 
 def gateway_cut(schedule: Schedule) -> bool:
-    """A zone is isolated from the registry."""
+    """Partition a random gateway from the registry."""
     victim = schedule.draw(schedule.gateways)
     if victim is None:
         return False

@@ -1,4 +1,4 @@
-"""A simulated zone gateway: the product's own parts (`zonegw.gateway.role`), of which uplink and drainer run.
+"""A simulated gateway, built from the product's `Role`. Of its background tasks, only uplink and drainer run.
 
 There is no HTTP: the client of the registry sends its requests through the simulated links.
 """
@@ -48,9 +48,12 @@ LIMITS = Limits(
 
 
 class RegistryClient(Client):
-    """Sends the requests of uplink and drainer to simulated peers. All others fail: no simulated loop has sockets."""
+    """A registry client that sends a gateway's uplink and drainer requests to simulated peers.
 
-    # Commands that pass the API's check for delayed requests. Without it, the state machine meets them itself.
+    Methods that are not overridden fail, because a simulated event loop has no sockets.
+    """
+
+    # The ops that go through the API's check for delayed requests. Others reach the state machine unchecked.
     IN_SESSION: tuple[str, ...] = ()
 
     def __init__(self, gateway: Caller, config: Config) -> None:
@@ -109,12 +112,15 @@ class RegistryClient(Client):
 
 
 def new_uuid() -> uuid.UUID:
-    """From the seeded source: the registry sorts sessions by UUID, so others would change the run."""
+    """Return a UUID from the seeded random generator.
+
+    The registry sorts sessions by UUID, so unseeded UUIDs would make a run irreproducible.
+    """
     return uuid.UUID(int=random.getrandbits(128), version=4)
 
 
 class GatewayProcess(Caller):
-    """The gateway of one zone, with a backup job that creates, renames and deletes images."""
+    """A simulated gateway of one zone, with a built-in client that creates, renames and deletes images."""
 
     def __init__(self, world: World, name: str, zone: str) -> None:
         super().__init__(world, name, "gateway")
@@ -159,7 +165,7 @@ class GatewayProcess(Caller):
         self.role.machine.store.close(commit=False)
 
     def copy_disk(self) -> None:
-        """Copy the committed state of the disk."""
+        """Save a copy of the gateway's committed database, for a later `roll_back`."""
         target = self.directory.with_name(f"{self.name}.copy")
         shutil.rmtree(target, ignore_errors=True)
         (target / "store").mkdir(parents=True)
@@ -172,7 +178,7 @@ class GatewayProcess(Caller):
         return self.directory.with_name(f"{self.name}.copy").exists()
 
     def roll_back(self) -> None:
-        """Replace the disk by the copy: writes acknowledged since then are lost."""
+        """Replace the gateway's disk with the copy from `copy_disk`. Writes acknowledged since then may be lost."""
         shutil.rmtree(self.directory)
         self.directory.with_name(f"{self.name}.copy").rename(self.directory)
         self.forgotten |= set(self.acknowledged) - self._at_copy
@@ -213,8 +219,11 @@ class GatewayProcess(Caller):
         return self.alive and self.role.db.queue.depth(self.role.store.read()) == 0
 
     def check_final_state(self, view: View, owners: dict[int, str]) -> None:
-        """Check that every acknowledged write is in the registry, images under their numbers, or parked. An image that
-        was deleted before the registry heard of it never gets there. A parked write excuses only itself."""
+        """Check that the gateway's acknowledged creates and deletes are in the registry or parked, with unchanged
+        numbers.
+
+        An image that was deleted before it was sent never reaches the registry. A parked write exempts only itself.
+        """
         parked = [row["write"] for row in self.role.db.queue.parked(self.role.store.read())]
         parked_creates = {write["uuid"] for write in parked if write["command"]["op"] == "create_image"}
         parked_deletes = {write["uuid"] for write in parked if write["command"]["op"] == "delete_image"}

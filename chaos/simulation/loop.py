@@ -25,7 +25,9 @@ class LivelockError(Exception):
 
 
 class SimulatedLoop(asyncio.AbstractEventLoop):
-    """The parts of an event loop that tasks, futures and timeouts need, and simulated connections."""
+    """A deterministic asyncio event loop for one simulated process: tasks, futures, timers and simulated
+    connections.
+    """
 
     def __init__(self, name: str, clock: Callable[[], float], network: Network, failures: list[BaseException]) -> None:
         self.name = name
@@ -42,7 +44,7 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """Code of this process runs in the block: asyncio finds this loop."""
+        """Make this loop asyncio's running loop during the block."""
         asyncio._set_running_loop(self)
         try:
             yield
@@ -83,11 +85,11 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
                 self._ready.append(heapq.heappop(self._timers)[2])
 
     def is_due(self, now: float) -> bool:
-        """Whether `drain` has something to run at this time of its clock."""
+        """Return whether a callback is ready or a timer is due at `now`, a time of the process's clock."""
         return bool(self._ready) or (bool(self._timers) and self._timers[0][0] <= now)
 
     def next_timer(self) -> float:
-        """The time of the next timer on this process's clock; infinity without one."""
+        """Return the time of the next timer on this process's clock; infinity without one."""
         while self._timers and self._timers[0][2].cancelled():
             heapq.heappop(self._timers)
         return self._timers[0][0] if self._timers else float("inf")
@@ -97,7 +99,7 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         self._interrupted = True
 
     def halt(self) -> None:
-        """Run nothing after the present callback, and ignore what that raises."""
+        """Stop the loop permanently after the current callback, and ignore any exception from that callback."""
         self._closed = self._interrupted = True
 
     def kill(self) -> None:
@@ -149,7 +151,7 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         return timer
 
     def _timer_handle_cancelled(self, _timer: asyncio.TimerHandle) -> None:
-        """Cancelled timers are skipped when they are due."""
+        """Ignore asyncio's notice of a cancelled timer: such timers are skipped when they are due."""
 
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
@@ -170,7 +172,7 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
             self._fail(error)
 
     def _fail(self, error: BaseException) -> None:
-        """An unhandled exception is a violation, although a real process would only log it."""
+        """Report an unhandled exception as a failure of the simulation, although a real process would only log it."""
         if not self._closed:
             self._failures.append(error)
 

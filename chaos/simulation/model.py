@@ -1,4 +1,4 @@
-"""The registry as its log describes it: what every image was at every revision, and which requests were applied.
+"""A reference model of the registry, built from its log: each image at each revision, and the applied requests.
 
 It reads each entry once, when the first peer applies it. Names and deletions come from the commands themselves. Of the
 product's results it takes numbers, versions and revisions, which must continue those before.
@@ -15,7 +15,7 @@ _UNKNOWN = "?"
 
 
 class Defect(Exception):
-    """The log, or an answer, contradicts the model."""
+    """A log entry or a response contradicts the reference model."""
 
 
 class ImageState(NamedTuple):
@@ -29,7 +29,7 @@ class ImageState(NamedTuple):
 
 
 class Model:
-    """All committed entries up to the latest that any peer has applied."""
+    """The reference model of the registry's images and applied requests, built from the entries that peers apply."""
 
     def __init__(self) -> None:
         self._images: dict[str, list[ImageState]] = {}
@@ -37,7 +37,7 @@ class Model:
         self._revisions: list[tuple[int, int]] = [(0, 0)]  # (log index, revision after it), both increasing
 
     def learn(self, index: int, payload: bytes, results: Sequence[Any]) -> None:
-        """Add an entry and its results. Raises Defect."""
+        """Update the model with a log entry and its results. Raises Defect if they contradict earlier entries."""
         _, _, commands = unpack(payload)
         for command, result in zip(commands, results, strict=True):
             if "ok" not in result or result["ok"].get("replayed"):
@@ -77,7 +77,7 @@ class Model:
         states.append(now)
 
     def check_read(self, uuid: str, revision: int, image: Any) -> None:
-        """Check that this is the image, or its absence, as of a revision. Raises Defect."""
+        """Check that a read returned the `image` (None: not found) that the model has at `revision`. Raises Defect."""
         states = self._images.get(uuid, ())
         known = next((state for state in reversed(states) if state.revision <= revision), None)
         seen = None if image is None else (image["version"], image["number"], image.get("name"))
@@ -94,7 +94,7 @@ class Model:
         return request in self._applied
 
     def rewind(self, index: int) -> int:
-        """Forget the entries after `index`, which a new epoch lacks. Returns the revision that is left."""
+        """Discard the entries after `index`, which a new epoch lacks, and return the last remaining revision."""
         self._images = {
             uuid: kept
             for uuid, states in self._images.items()
@@ -106,7 +106,7 @@ class Model:
 
 
 def request_of(command: dict[str, Any]) -> tuple[Any, ...] | None:
-    """What makes a request unique: a gateway's session and sequence, or the caller and its idempotency key."""
+    """Return the identity of a command's request: session and sequence, or caller and idempotency key; else None."""
     if command["op"] == "session_operation":
         return command["session"], command["sequence"]
     if command.get("key") is not None:

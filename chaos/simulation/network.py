@@ -33,7 +33,7 @@ class Stream:
         self.ended = False
 
     def attach(self, protocol: asyncio.Protocol) -> None:
-        """Connect the reader."""
+        """Set the protocol that receives this stream's bytes."""
         self.protocol = protocol
 
     def detach(self) -> asyncio.Protocol | None:
@@ -48,7 +48,7 @@ class Stream:
             self.size += len(data)
 
     def end(self) -> None:
-        """The writer has ended. The reader notices after all written bytes."""
+        """Close the writing side. The reader sees the end of the stream after all written bytes."""
         if not self.ended:
             self.ended = True
             self.chunks.append(_END)
@@ -59,7 +59,10 @@ class Stream:
         self.size = 0
 
     def take(self, chunks: int, cut: Callable[[int], int] | None) -> bytes | None:
-        """The next bytes, or None for the end. `cut(length)` returns how much of the last chunk arrives."""
+        """Remove and return the bytes of up to `chunks` writes, or None at the end of the stream.
+
+        `cut(length)` returns how much of the last chunk arrives now; the rest stays in the stream.
+        """
         if self.chunks[0] is _END:
             self.chunks.popleft()
             return None
@@ -76,7 +79,7 @@ class Stream:
 
 
 class Connection:
-    """Two streams. `outward` begins at the process that has connected."""
+    """A simulated TCP connection: the stream `outward` leads from the dialler to the listener, and `homeward` back."""
 
     def __init__(self, number: int, dialler: Process, listener: Process) -> None:
         self.dialler = dialler
@@ -87,7 +90,7 @@ class Connection:
 
 
 class SimulatedTransport(asyncio.Transport):
-    """One end of a connection."""
+    """The asyncio transport at one end of a simulated connection."""
 
     def __init__(self, network: Network, connection: Connection, mine: Stream, theirs: Stream) -> None:
         super().__init__()
@@ -127,7 +130,7 @@ class SimulatedTransport(asyncio.Transport):
         self.lost()
 
     def lost(self) -> None:
-        """Report the end of the connection to the own protocol."""
+        """Mark the transport as closed, and schedule `connection_lost` of its protocol."""
         self._closing = True
         process = self._mine.source
         protocol = self._theirs.detach()
@@ -136,7 +139,7 @@ class SimulatedTransport(asyncio.Transport):
 
 
 class _Server:
-    """The result of `create_server`."""
+    """A stand-in for the `asyncio.Server` that `create_server` returns, and for its listening socket."""
 
     def __init__(self, network: Network, address: str) -> None:
         self._network = network
@@ -155,31 +158,40 @@ class _Server:
 
 
 class Connections:
-    """Stands in for `raftreg.listeners.connections`, which has sockets. Simulated listeners need no bounds."""
+    """A replacement for the product's connection manager (`raftreg.listeners.connections`), without sockets or
+    limits.
+    """
 
     def __init__(self, _limits: object, _requests_at_once: int = 1) -> None:
         self._holds = itertools.cycle((True, False, True, True, False, False))
 
     @property
     def hold_requests(self) -> bool:
-        """Delays some ticks of a busy peer by an iteration or two. Not more: its clock stands meanwhile."""
+        """Whether requests seem to be waiting, which makes a busy peer delay its tick by a loop iteration.
+
+        The value follows a fixed cycle, and is true at most twice in a row, because the peer's clock stands still
+        meanwhile.
+        """
         return next(self._holds)
 
     async def listen(self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int, _tls: object) -> Any:
         return await asyncio.get_running_loop().create_server(factory, host, port)
 
     def keep(self, protocol: asyncio.BaseProtocol) -> None:
-        """The connection is in use."""
+        """Do nothing: simulated connections are never evicted, so they need not be marked as in use."""
 
     def cut(self, protocol: Any, _reason: str) -> None:
         protocol.abort()
 
     def close(self) -> None:
-        """All connections end with their process."""
+        """Do nothing: simulated connections end with their process."""
 
 
 class Network:
-    """All connections. `abort_loses()` decides whether an aborted connection loses the bytes in transit."""
+    """The simulated network: its listeners, connections and blocked directions.
+
+    `abort_loses()` decides whether an aborted connection loses the bytes in transit.
+    """
 
     def __init__(self, processes: dict[str, Process], abort_loses: Callable[[], bool]) -> None:
         self._processes = processes
@@ -199,7 +211,9 @@ class Network:
     async def dial(
         self, name: str, address: str, factory: Callable[[], asyncio.BaseProtocol]
     ) -> tuple[asyncio.BaseTransport, asyncio.BaseProtocol]:
-        """Connect, or wait for ever on a blocked link. Raises ConnectionRefusedError without a listener."""
+        """Connect the process `name` to `address`. Hangs on a blocked link; raises ConnectionRefusedError without a
+        listener.
+        """
         opened = asyncio.get_running_loop().create_future()
         target = address.rpartition(":")[0]
         if not self._is_open(name, target):
@@ -251,15 +265,15 @@ class Network:
     # -- for the world --------------------------------------------------------------------------------------------
 
     def hold(self, process: Process, until: float) -> None:
-        """Let nothing leave this process until then."""
+        """Hold back the traffic from a process until the simulated time `until`, while it waits for its disk."""
         self.held[process] = until
 
     def release(self, now: float) -> None:
-        """The time has passed."""
+        """Let traffic flow again from the processes whose `hold` has expired at `now`."""
         self.held = {process: until for process, until in self.held.items() if until > now}
 
     def deliverable(self) -> list[Stream]:
-        """Streams with bytes that can arrive now. Connections without readers are removed."""
+        """Return the streams whose bytes can arrive now, and discard the connections that have no reader left."""
         readable: list[Stream] = []
         forgotten = False
         for connection in self.connections:
@@ -293,7 +307,7 @@ class Network:
         return f"{len(data)} bytes"
 
     def _end_at_reader(self, stream: Stream) -> None:
-        """The reader receives the end, and closes its side as asyncio does."""
+        """Deliver the end of a stream by closing the reader's transport, as asyncio does."""
         transport = stream.protocol.transport  # type: ignore[union-attr]
         if transport is not None:
             stream.target.loop.call_soon(transport.close)

@@ -15,16 +15,19 @@ if TYPE_CHECKING:
 
 PAUSE_S = 0.5
 SPARES = 2
-"""Machines beside the first voters, on which new peers can start."""
+"""The number of spare machines, beyond the initial voters, on which new peers can start."""
 
 
 class Operator(Caller):
-    """Makes one change after the other, and repeats each command until it has succeeded or is refused for good."""
+    """A simulated operator who adds, removes and moves voters, one at a time.
+
+    It retries each command until the command succeeds or is definitely refused.
+    """
 
     def __init__(self, world: World) -> None:
         super().__init__(world, "operator", "operator")
         self.idle = True
-        self.changes = 0  # that were completed
+        self.changes = 0  # the number of completed changes
 
     def start(self) -> None:
         self.begin()
@@ -48,7 +51,9 @@ class Operator(Caller):
         self.spawn(work())
 
     async def _do(self, action: str, peer: RegistryProcess, **more: str) -> Any:
-        """The answer of the leader; None: the change was refused."""
+        """Request a membership change, retrying while the registry is unavailable. Return the result; None if
+        refused.
+        """
         while True:
             try:
                 return await self.ask("change-voters", {"action": action, "name": peer.name, **more})
@@ -77,7 +82,7 @@ class Operator(Caller):
 
 
 def voter_change(schedule: Schedule) -> bool:
-    """An operator adds, removes, replaces or moves a voter. The change goes on while other faults happen."""
+    """Have the operator start to add, remove, replace or move a voter. The change continues during other faults."""
     operator = schedule.operator
     world = schedule.world
     if not operator.idle:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 Patches = list[tuple[Any, str, Any]]
-"""(owner, name, replacement)"""
+"""A list of attributes to replace, each as (module or class, attribute name, replacement)."""
 
 
 @contextlib.contextmanager

@@ -53,11 +53,11 @@ TIMING = Timing(
 
 
 class DiskFailure(Exception):
-    """A durable commit failed. The product ends its process then."""
+    """An injected failure of a durable commit. The product must exit its process when it occurs."""
 
 
 class Process:
-    """A process with its event loop and clocks. `clock_ahead_s` and `wall_ahead_us` are the errors of the clocks.
+    """A simulated process with its own event loop and clocks. `clock_ahead_s` and `wall_ahead_us` are their errors.
 
     `slept_s` is how long its machine was suspended: the monotonic clock does not count that, the boot clock does.
     """
@@ -69,7 +69,7 @@ class Process:
         self.paused_until = 0.0
         self.clock_ahead_s = self.slept_s = 0.0
         self.wall_ahead_us = 0
-        self.writing_s = 0.0  # what its disk has taken in this run; the world's time passes afterwards
+        self.writing_s = 0.0  # disk time of the current `run`; the world's clock advances afterwards
         self.certificate: dict[str, Any] = {"subject": ((("commonName", name),), (("organizationalUnitName", role),))}
         self.loop = self._new_loop()
 
@@ -77,29 +77,29 @@ class Process:
         return SimulatedLoop(self.name, self.clock, self.world.network, self.world.failures)  # type: ignore[abstract]
 
     def clock(self) -> float:
-        """The monotonic clock of the process, in seconds."""
+        """Return the monotonic clock of the process, in seconds."""
         return self.world.now + self.writing_s + self.clock_ahead_s - self.slept_s
 
     def boot_clock(self) -> float:
-        """The clock that goes on while the machine is suspended, in seconds."""
+        """Return the process's CLOCK_BOOTTIME in seconds, which keeps running while the machine is suspended."""
         return self.clock() + self.slept_s
 
     def now_us(self) -> int:
-        """The wall clock of the process, in microseconds since 1970."""
+        """Return the wall clock of the process, in microseconds since 1970."""
         return self.world.wall_us() + int(self.writing_s * 1e6) + self.wall_ahead_us
 
     @property
     def raft(self) -> RaftNode | None:
-        """Its Raft node, if it runs one."""
+        """The process's Raft node; None if it runs none."""
         return None
 
     @property
     def serves(self) -> bool:
-        """Whether it answers calls."""
+        """Whether the process can respond to simulated API calls."""
         return self.alive
 
     def begin(self) -> None:
-        """Start with a new event loop."""
+        """Mark the process as alive, and give it a new event loop."""
         self.loop = self._new_loop()
         with self.world.inside(self):
             self.age_clock = AgeClock()
@@ -107,7 +107,7 @@ class Process:
         self.paused_until = self.writing_s = 0.0
 
     def run(self) -> None:
-        """Run everything that is due."""
+        """Run the process's ready callbacks and due timers, unless it is dead or paused."""
         if not self.alive or self.paused_until > self.world.now:
             return
         self.world.touched.add(self.name)
@@ -116,7 +116,7 @@ class Process:
             self._wait_for_disk()
 
     def _wait_for_disk(self) -> None:
-        """Stand still for as long as the disk has taken. What was sent since then leaves after that."""
+        """Pause the process for the time that its slow commits took, and hold back its outgoing traffic until then."""
         self.paused_until = max(self.paused_until, self.world.now + self.writing_s)
         self.writing_s = 0.0
         self.world.network.hold(self, self.paused_until)
@@ -141,14 +141,14 @@ class Process:
 
 @dataclass(frozen=True)
 class Shape:
-    """Parameters of a schedule's peers. `append_batch_bytes` splits a replication into several messages."""
+    """The size limits of a schedule's peers. A small `append_batch_bytes` splits replication into several messages."""
 
     limits: Limits
     append_batch_bytes: int
 
 
 class Disk(Protocol):
-    """A process whose commits may fail or be slow."""
+    """The interface through which `SimulatedStore` lets a process fail or delay commits, and report a full disk."""
 
     disk_is_full: bool
 
@@ -156,7 +156,7 @@ class Disk(Protocol):
 
 
 class SimulatedStore(Store):
-    """The product's store on the simulated disk of a process."""
+    """The product's LMDB `Store`, with commits and free space controlled by a simulated process."""
 
     def __init__(self, process: Disk, *arguments: Any, **options: Any) -> None:
         self._process = process
@@ -170,7 +170,7 @@ class SimulatedStore(Store):
 
 
 class RegistryProcess(Process):
-    """A voter, or an observer if its name is not among the voters: the product's `Peer` with its background tasks."""
+    """A simulated voter or observer of the registry: the product's `Peer` with its background tasks and its disk."""
 
     def __init__(
         self, world: World, name: str, voters: tuple[str, ...], tls: TlsFiles, shape: Shape, *, observer: bool
@@ -200,7 +200,7 @@ class RegistryProcess(Process):
         self.changes: VoterChanges | None = None
         self.leases: LeaseKeeper | None = None
         self.compactor: ChangeCompactor | None = None
-        self.commit_fails: Literal["", "before", "after"] = ""  # it has reached the disk
+        self.commit_fails: Literal["", "before", "after"] = ""  # before or after the commit reaches the disk
         self.commit_takes_s = 0.0
         self.disk_is_full = False
         self.fatal_reason: str | None = None
@@ -252,11 +252,13 @@ class RegistryProcess(Process):
 
     @staticmethod
     def _defect(sentence: str) -> None:
-        """The product refuses a command that meets a defect. Here it ends the peer, so that the run fails."""
+        """Raise for a command that hit a bug in the state machine, so that the run fails. The product would only refuse
+        it.
+        """
         raise RuntimeError(sentence)
 
     def _fatal(self, reason: str) -> None:
-        """The product requests the immediate end of its process."""
+        """Handle the product's request to exit at once: record the reason, and halt the event loop."""
         self.fatal_reason = self.fatal_reason or reason
         self.loop.halt()
 
@@ -284,7 +286,7 @@ class RegistryProcess(Process):
             self.crash()
 
     def crash(self) -> None:
-        """SIGKILL or a power failure: everything uncommitted is lost."""
+        """Kill the peer, as SIGKILL or a power failure does: everything uncommitted is lost."""
         self.end()
         self._installs_before = self.installs
         self.running.raft.close()
@@ -293,16 +295,16 @@ class RegistryProcess(Process):
 
     @property
     def installs(self) -> int:
-        """Snapshots installed since the beginning of the schedule."""
+        """The number of snapshots that the peer has installed during the schedule, across restarts."""
         return self._installs_before + (self.peer.raft.snapshots.installed if self.peer is not None else 0)
 
     def remembers(self, other: str) -> tuple[int, int]:
-        """The (term, index) that this voter has durably stored as the position of another one."""
+        """Return the (term, index) that this voter has durably stored as the position of another one."""
         known = self._durable_positions.get(other)
         return (-1, -1) if known is None else known[:2]
 
     def errors(self) -> list[str]:
-        """What the status of the running peer shows under `errors`."""
+        """Return the `errors` in the running peer's status."""
         with self.world.inside(self):
             return list(self.running.status()["errors"])
 
@@ -312,15 +314,15 @@ class RegistryProcess(Process):
     # -- disks ----------------------------------------------------------------------------------------------------
 
     def make_disk(self) -> None:
-        """Create an empty store, as `raftreg init` does."""
+        """Create the peer's empty LMDB environment, as `raftreg init` does."""
         self.world.templates.copy(self.name, self.voters, self.directory)
 
     def wipe(self, *, recovering: bool) -> None:
-        """Replace the store by an empty one of the same epoch; `recovering` is set by `raftreg rejoin`."""
+        """Replace the LMDB environment with an empty one of the same epoch. `recovering` imitates `raftreg rejoin`."""
         self.initialise(read_identity(self.directory), recovering=recovering and not self.observer)
 
     def initialise(self, like: Identity, *, recovering: bool = False) -> None:
-        """Replace the store by an empty one, with epoch and voters of another store."""
+        """Replace the LMDB environment with an empty one that has the epoch and voters of the identity `like`."""
         shutil.rmtree(self.directory)
         initialise(
             self.directory,
@@ -337,7 +339,9 @@ class RegistryProcess(Process):
         )
 
     def join(self, like: Identity, peers: dict[str, str]) -> None:
-        """Make a new peer on this machine, as `raftreg join` does. It starts as after a crash."""
+        """Initialise a new peer on this machine, as `raftreg join` does. The schedule starts it later, as after a
+        crash.
+        """
         if self.alive:
             self.crash()
         shutil.rmtree(self.directory, ignore_errors=True)
@@ -360,22 +364,22 @@ class RegistryProcess(Process):
         self.known_voters = frozenset()
 
     def next_address(self) -> str:
-        """An unused address of this machine."""
+        """Return an unused Raft address of this machine, to which the peer can be moved."""
         host, _, port = self.config.raft_listen.rpartition(":")
         return f"{host}:{int(port) + 2}"
 
     def return_home(self) -> None:
-        """Use the first address again, which the configurations of all peers have."""
+        """Restore the peer's original configuration, with the address that all peers' configurations have for it."""
         self.config = self._first_config
 
     def listen_at(self, address: str) -> None:
-        """Restart the peer with another address."""
+        """Change the peer's Raft address and kill it, so that the schedule restarts it there."""
         self.config = replace(self.config, raft_listen=address)
         if self.alive:
             self.crash()
 
     def copy_disk(self) -> None:
-        """Copy everything that is committed now."""
+        """Save a copy of the peer's committed data and note its log position, for a later `roll_back`."""
         self.copy_disk_to(self.directory.with_name(f"{self.name}.copy"))
         self.copied = (self.running.raft.term, self.running.raft.journal.last_index)
 
@@ -389,13 +393,13 @@ class RegistryProcess(Process):
         return self.directory.with_name(f"{self.name}.copy").exists()
 
     def roll_back(self) -> None:
-        """Replace the disk by the copy."""
+        """Replace the stopped peer's disk with the copy from `copy_disk`."""
         shutil.rmtree(self.directory)
         self.directory.with_name(f"{self.name}.copy").rename(self.directory)
 
 
 class Templates:
-    """Empty stores, made once for all schedules of this process, because each costs several fsyncs."""
+    """A cache of empty LMDB environments that schedules copy, because creating one costs several fsyncs."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -405,7 +409,7 @@ class Templates:
         self.copy_made(f"{len(voters)}-{name}", make, target)
 
     def copy_made(self, name: str, make: Callable[[Path], object], target: Path) -> None:
-        """Copy the directory that `make` fills, which is called only the first time for this name."""
+        """Copy the template directory `name` to `target`. On first use, `make` creates the template."""
         source = self._directory / name
         if not source.exists():
             make(source)
@@ -421,7 +425,7 @@ def shape(
     window_bytes: int,
     observers_bytes_per_s: int,
 ) -> Shape:
-    """Limits so small that a few hundred writes reach the states of a year.
+    """Return peer limits so small that a few hundred writes reach states that take a year in production.
 
     An entry must be smaller than a batch: pysyncobj would split it, which peers refuse.
     """

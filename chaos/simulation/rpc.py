@@ -1,6 +1,6 @@
-"""Requests of clients and gateways to a peer's API, over links that may lose the request or the answer.
+"""Simulates requests of clients and gateways to a peer's API, over links that may lose the request or the response.
 
-HTTP is not simulated: each handler calls the same services as the HTTP handler of that name. Without an answer, the
+HTTP is not simulated: each handler calls the same services as the HTTP handler of that name. Without a response, the
 outcome is unknown to the client.
 """
 
@@ -32,7 +32,7 @@ _BOOTSTRAP_ROWS = 8
 
 
 class Call:
-    """One request: in transit, being served, or its answer in transit."""
+    """One simulated API call, from the sending of its request to the delivery of its response."""
 
     def __init__(self, client: Process, server: RegistryProcess, method: str, body: Document) -> None:
         self.client = client
@@ -50,7 +50,7 @@ class Call:
 
     @property
     def movable(self) -> bool:
-        """Whether the request or answer is in transit and can arrive now."""
+        """Whether the request or response is in transit and can arrive now."""
         network = self.client.world.network
         if not self._arrived:
             return (self.client.name, self.server.name) not in network.blocked
@@ -62,7 +62,9 @@ class Call:
 
     @property
     def receiver(self) -> Process:
-        """Where the request or answer arrives next."""
+        """The process at which the call arrives next: the server for the request, and then the client for the
+        response.
+        """
         return self.client if self._arrived else self.server
 
     @property
@@ -70,7 +72,9 @@ class Call:
         return self.answered.done() or not self.client.alive
 
     def move(self) -> None:
-        """Deliver the request to the peer, or the answer to the client."""
+        """Deliver the request to the peer, or the response to the client. The call fails if the peer has crashed
+        since.
+        """
         if not self.server.serves or self.server.loop is not self._life:
             self.lose()
         elif not self._arrived:
@@ -84,7 +88,7 @@ class Call:
         self._finish(errors.Unreachable(f"the connection to {self.server.name} broke"))
 
     def arrive_again(self) -> None:
-        """Deliver a delayed copy of the request, whose sender may have ended. Its answer is lost."""
+        """Deliver a delayed duplicate of the request, whose sender may have ended. Its response is discarded."""
 
         async def serve() -> None:
             with contextlib.suppress(errors.RegistryError):
@@ -115,7 +119,9 @@ async def _propose(server: RegistryProcess, body: Document) -> list[Result]:
 
 
 async def _propose_in_session(server: RegistryProcess, body: Document) -> list[Result]:
-    """A handshake or operations. As the API does, it refuses a delayed request, which would end the session."""
+    """Propose a session's handshake or operations. Like the API, refuse a delayed request that would end the
+    session.
+    """
     first = body["commands"][0]
     reads = server.running.reads
     if first["op"] == "open_session":
@@ -138,7 +144,7 @@ async def _bootstrap(server: RegistryProcess, body: Document) -> Document:
 
 
 async def _changes(server: RegistryProcess, body: Document) -> list[Document]:
-    """The messages that a connection to the changefeed gets first: some changes, and a heartbeat."""
+    """Return the first messages that a changefeed connection would get: one chunk of changes, and a heartbeat."""
     peer = server.running
     after = wire.parse_cursor(body["after"])
     feed = Feed(peer.reads, epoch=peer.store.identity.epoch, limits=peer.limits)
@@ -160,7 +166,9 @@ async def _heartbeat(server: RegistryProcess, body: Document) -> Document:
 
 
 async def _read(server: RegistryProcess, body: Document) -> Document:
-    """An image, or only the newest revision, with the values of the response headers."""
+    """Serve a read at the requested consistency. Return the image if one was requested, the revision and the
+    staleness.
+    """
     reads = server.running.reads
     await reads.barrier(body["consistency"], body.get("max_staleness_s"))
     view = reads.view()
@@ -175,7 +183,10 @@ async def _read(server: RegistryProcess, body: Document) -> Document:
 
 
 async def _change_voters(server: RegistryProcess, body: Document) -> tuple[Identity, dict[str, str]]:
-    """What a new peer must know; see `raftreg.offline.joining`."""
+    """Carry out a membership change, and return the identity and peer addresses that a new peer needs to join.
+
+    See `raftreg.offline.joining`.
+    """
     assert server.changes is not None
     arguments = {name: value for name, value in body.items() if name != "action"}
     await getattr(server.changes, body["action"])(**arguments)

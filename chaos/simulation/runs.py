@@ -31,14 +31,17 @@ from raftreg.peer import peer
 from raftreg.storage import durable
 from zonegw.group import replica
 
-# Objects between two searches for unreachable cycles.
+# Allocations between two runs of Python's garbage collector.
 GARBAGE_MAX = 100_000
 
 
 @dataclass(frozen=True)
 class Job:
-    """One seed with its parameters. With `groups` the schedule is of a zone group, and the seed draws its peers.
-    Voters that are `declared` begin on empty disks."""
+    """The seed and parameters of one simulated schedule.
+
+    With `groups`, it simulates a zone's group, whose peers the seed draws. With `declared`, the voters bootstrap on
+    empty disks from static membership. `without` names a safety rule to disable.
+    """
 
     seed: int
     voters: int
@@ -51,7 +54,7 @@ class Job:
 
 @dataclass
 class Totals:
-    """The sums over all schedules."""
+    """The summed counters of all simulated schedules, and the schedules that failed."""
 
     schedules: int = 0
     acknowledged: int = 0
@@ -79,7 +82,7 @@ class Totals:
 
 
 class Bench:
-    """The resources for schedules in this process: a directory on a real disk, certificates, empty stores."""
+    """A runner of schedules in this process, with what they share: a directory, certificates and LMDB templates."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = Path(tempfile.mkdtemp(prefix="sim-", dir=directory))
@@ -141,7 +144,7 @@ def _run(job: Job) -> Outcome:
 
 
 def run_all(jobs: Sequence[Job], directory: Path, workers: int | None = None) -> Iterator[tuple[Job, Outcome]]:
-    """The results in the order of the jobs, from one process per core.
+    """Run the jobs in worker processes, by default one per core, and yield each with its outcome, in order.
 
     Closing the iterator stops the run: it waits only for the schedules that have begun.
     """

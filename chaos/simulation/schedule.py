@@ -1,4 +1,4 @@
-"""One schedule: a seed draws the parameters of the cluster, a mix of faults, and then every event.
+"""One simulated run of the registry: a seed draws the cluster's parameters, a mix of faults, and then every event.
 
 Each seed uses only some kinds of faults, with different rates. With all of them at once, a schedule makes hardly any
 progress, and rare states need long sequences of one kind of fault.
@@ -28,14 +28,14 @@ from raftreg.raft import engine
 T = TypeVar("T")
 
 STEPS = 1900
-# Every second schedule changes the voters, with this many chances among its kinds of faults.
+# Every second schedule changes the voters. That fault then has this weight among its kinds of faults.
 VOTER_CHANGE = "voter-change"
 VOTER_CHANGE_SHARE = 3
-# Acknowledged writes before and after everything is repaired. Those under faults are what a schedule is for.
+# The minimum numbers of acknowledged writes before and after the final healing. Those under faults matter most.
 UNDER_FAULTS_MIN = 50
 AFTER_FAULTS_MIN = 20
-SLOWLY_MIN = 5  # of these with slow disks, if the schedule had them
-# So many writes fewer than an even pace are no reason to stop faults.
+SLOWLY_MIN = 5  # further writes with all disks slow, if the schedule had that fault
+# Faults pause when the acknowledged writes lag more than this behind the pace of WRITES_PER_EVENT.
 STALLED_WRITES = 8
 WRITES_PER_EVENT = 0.02  # an even pace
 # If the drawn kinds of faults are impossible, others are injected up to this step.
@@ -59,14 +59,16 @@ FAULT_RATES = (0.01, 0.02, 0.04)
 SMALL_BATCH_BYTES = 1024  # a few entries, so that a repeated transmission is split
 SLOW_OBSERVERS_BYTES_PER_S = 5000  # so little that observers lag for much of a schedule
 MENDS_PER_FAULT = (1, 2, 4)
-# One of so many schedules ends with a registry that can't go on. Its voters must name this command.
+# One in this many schedules ends with the loss of most disks. The voters must then recommend the command WAY_OUT.
 DISKS_LOST_EVERY = 10
 WAY_OUT = "raftreg recover"
 
 
 @dataclass(frozen=True)
 class Mix:
-    """The parameters that a seed draws before the first event."""
+    """The parameters of a schedule, drawn from the seed: kinds and rates of faults, limits, and numbers of
+    processes.
+    """
 
     kinds: tuple[str, ...]
     fault_rate: float
@@ -110,11 +112,11 @@ class Outcome:
     seed: int
     steps: int = 0
     acknowledged: int = 0
-    under_faults: int = 0  # of these, before everything was repaired
+    under_faults: int = 0  # the acknowledged writes before the final healing
     reads: int = 0
     installs: int = 0
     faults: Counter[str] = field(default_factory=Counter)
-    counts: Counter[str] = field(default_factory=Counter)  # of what only some kinds of schedules have
+    counts: Counter[str] = field(default_factory=Counter)  # counters that only some kinds of schedules have
     violation: str | None = None
     stuck: bool = False
     trace: list[str] = field(default_factory=list)
@@ -122,7 +124,7 @@ class Outcome:
 
 
 class Schedule:
-    """Runs one seed."""
+    """One simulated run of the registry for one seed: it injects faults while clients work, heals, and checks."""
 
     machine: ClassVar[type[RegistryProcess]] = RegistryProcess
     possible_faults: ClassVar[tuple[str, ...]] = tuple(kind for kind in FAULTS if kind != VOTER_CHANGE)
@@ -165,7 +167,7 @@ class Schedule:
         self._recovering: set[str] = set()
         self._joining: dict[str, int] = {}  # voters with empty disks in a new epoch, and where it began
         self.epoch = 1
-        self.slow_disks_s = 0.0  # of a fault that all disks had at the same time
+        self.slow_disks_s = 0.0  # the commit time of the last `slow-disks` fault
 
     def close(self) -> None:
         self.world.close()
@@ -210,7 +212,7 @@ class Schedule:
     # -- one event ------------------------------------------------------------------------------------------------
 
     def step(self) -> None:
-        """One event of the world, one fault or one repair, and then the cheap checks."""
+        """Perform one random step (an ordinary event, a fault or a repair), and then run the cheap checks."""
         world = self.world
         draw = self.random.random()
         world.steps += 1
@@ -223,7 +225,7 @@ class Schedule:
         self._check()
 
     def _is_stalled(self) -> bool:
-        """Whether so few writes pass that repairs should come first."""
+        """Return whether so few writes were acknowledged that repairs should replace new faults."""
         return self.world.checker.acknowledged + STALLED_WRITES < WRITES_PER_EVENT * self.world.steps
 
     def _event(self) -> None:
@@ -276,7 +278,10 @@ class Schedule:
         return a, b
 
     def block(self, links: set[tuple[str, str]], *, short: bool = False) -> None:
-        """Block these directions until they are repaired. With `short`, that is the next repair."""
+        """Block the traffic of these (source, target) pairs until a later repair.
+
+        `short` puts the repair first in the list from which repairs are drawn at random.
+        """
         network = self.world.network
         new = links - network.blocked
         network.blocked |= new
@@ -291,30 +296,41 @@ class Schedule:
         self._mending.insert(0 if first else len(self._mending), mend)
 
     def may_lose(self, victim: RegistryProcess) -> bool:
-        """Whether a majority of the voters keeps its data if this one loses its own too, whatever set counts."""
+        """Return whether the victim may lose its disk: a majority must keep its data, in every membership in use."""
         is_voter = all(victim.name in voter.known_voters for voter in self.world.voters if voter.known_voters)
         return victim.observer or (is_voter and len(self._behind | {victim.name}) * 2 < self._fewest_voters())
 
     def may_have_wrong_clock(self, victim: RegistryProcess) -> bool:
-        """Whether the clocks of half of the voters stay right, whatever set counts and whatever machine joins it."""
+        """Return whether the victim's clock may go wrong: half of the voters must keep correct clocks.
+
+        That must hold in every membership in use, whichever machine joins it.
+        """
         return 2 * len(self.world.wrong_clocks() | {victim.name}) <= self._fewest_voters()
 
     def may_remove_a_voter(self) -> bool:
-        """The same if there is one voter less. An operator who reads `errors` sets the clocks right first."""
+        """Return whether half of the voters would still have correct clocks after any one voter is removed.
+
+        A real operator would see wrong clocks under `errors`, and correct them first.
+        """
         return 2 * len(self.world.wrong_clocks()) < self._fewest_voters()
 
     def _fewest_voters(self) -> int:
-        """In the smallest set that any voter counts with. An operator who is at work may be about to remove one."""
+        """Return the size of the smallest membership that any voter uses, less one while the operator may remove a
+        voter.
+        """
         fewest = min(len(voter.known_voters) for voter in self.world.voters if voter.known_voters)
         return fewest - (not self.operator.idle)
 
     def is_remembered(self, victim: RegistryProcess, beyond: tuple[int, int]) -> bool:
-        """Whether every other voter has durably stored that this one held more than `beyond`."""
+        """Return whether every other voter durably remembers a log position of the victim after `beyond` (term, index).
+
+        Returns False while another voter is down, or the membership is being changed.
+        """
         others = [peer for peer in self.world.voters if peer is not victim]
         return self.operator.idle and all(peer.alive and peer.remembers(victim.name) > beyond for peer in others)
 
     def replace(self, victim: RegistryProcess, change: Callable[[], None]) -> None:
-        """Kill the peer and replace its disk. It starts later."""
+        """Kill the peer, and call `change` to replace its disk. The schedule restarts it later."""
         if victim.alive:
             victim.crash()
         change()
@@ -328,12 +344,15 @@ class Schedule:
         return peer.name not in self._behind and (not peer.alive or not peer.running.raft.recovering)
 
     def next_epoch(self) -> int:
-        """The number of a new epoch; an operator never uses one twice."""
+        """Allocate the number of a new epoch. As a careful operator would, it never returns a number twice."""
         self.epoch += EPOCH_STEP
         return self.epoch
 
     def begin_epoch(self, first: RegistryProcess, index: int, *, recovering: bool) -> None:
-        """Only this voter has the data of the new epoch, up to `index`. The others may start as recovering."""
+        """Reset the schedule's tracking of voters for a new epoch, whose log up to `index` only the voter `first` has.
+
+        `recovering` is whether the other voters start in recovery.
+        """
         for peer in self.world.peers:
             peer.retired = not peer.observer and peer.name not in first.voters
         for peer in self.world.retired:
@@ -347,7 +366,7 @@ class Schedule:
     # -- checks ---------------------------------------------------------------------------------------------------
 
     def _check(self) -> None:
-        """Cheap checks of the peers that have run since the last event."""
+        """Check the cheap invariants of the peers that ran since the last event, and raise for unhandled exceptions."""
         touched = self.world.touched
         self.world.touched = set()
         for name in touched:
@@ -387,13 +406,15 @@ class Schedule:
     # -- the end --------------------------------------------------------------------------------------------------
 
     def _converge(self) -> None:
-        """After all repairs, the peers must agree, recover and drain every queue within a limited time."""
+        """Stop the clients, and run until the peers agree and all queues are drained. Raises Violation if that takes
+        too long.
+        """
         for worker in self.workers:
             worker.stopping = True
         self._until(self._has_converged, "converge")
 
     def _work_in_peace(self) -> None:
-        """Write without faults: first while all disks are equally slow, if the schedule had that."""
+        """Check that the healed cluster accepts writes: first with all disks slow, if the schedule had that fault."""
         for client in self.clients:
             client.hurried = True
         if self.slow_disks_s:
@@ -465,7 +486,10 @@ class Schedule:
         )
 
     def _members(self) -> list[RegistryProcess]:
-        """The peers that the leader knows. One that was removed while all others moved can't learn of it."""
+        """Return the running observers, and the running peers in the leader's membership; none without a leader.
+
+        A peer that was removed while all others changed their addresses can't learn of that, and keeps running.
+        """
         known = [peer.running.raft.members.effect.members for peer in self.world.leaders()]
         return [peer for peer in self.world.up() if known and (peer.observer or peer.name in known[0])]
 
@@ -489,7 +513,9 @@ class Schedule:
         self.outcome.installs = sum(peer.installs for peer in self.world.peers)
 
     def _lose_most_disks(self) -> None:
-        """Replace the disks of a majority at once. No leader may be elected, and every voter must name the way out."""
+        """Wipe the disks of a majority, and check that no leader is elected and each voter recommends `raftreg
+        recover`.
+        """
         voters = self.world.voters
         for voter in voters:
             voter.crash()
@@ -506,5 +532,5 @@ class Schedule:
 
     @property
     def workers(self) -> list[Caller]:
-        """Clients and gateways."""
+        """The processes that send the workload to the registry: clients and gateways."""
         return [*self.clients, *self.gateways]

@@ -1,4 +1,4 @@
-"""A replicated state in LMDB without a peer. It applies commands and is validated after each entry."""
+"""Runs the registry's state machine on LMDB without Raft, for tests and fuzzers."""
 
 from __future__ import annotations
 
@@ -23,19 +23,22 @@ CHAIN_START = bytes(16)
 
 
 def uuid_of(alias: str) -> str:
-    """The same UUID for the same alias, in every run."""
+    """Return a UUID derived from `alias`, which is the same in every run."""
     return str(uuids.uuid5(uuids.NAMESPACE_OID, alias))
 
 
 def no_defect(sentence: str) -> None:
-    """Apply refuses a command that raises an unexpected exception. In a test that is a defect."""
+    """Fail the test when a command raises an unexpected exception, which the state machine would turn into a
+    refusal.
+    """
     raise AssertionError(sentence)
 
 
 class Life:
-    """`do` applies one entry with the given commands. `now_us` is the time in the entry, in microseconds.
+    """A test driver of the registry's state machine, which applies commands without Raft and validates the state.
 
-    `failed` gets a sentence about each command that raised an unexpected exception.
+    `do` applies one log entry, whose time is `now_us`. `failed` is called with a description of each command that
+    raised an unexpected exception.
     """
 
     failed: Callable[[str], None] = staticmethod(no_defect)
@@ -55,7 +58,10 @@ class Life:
         return results
 
     def live_on(self, passed_us: int) -> None:
-        """Let time pass with an entry now and then, none of which changes anything. Alone, `now_us` makes a jump."""
+        """Advance the state's clock by `passed_us`, in small steps with entries that change no image.
+
+        Setting `now_us` directly would look like a clock jump.
+        """
         while passed_us > 0:
             step = min(passed_us, CLOCK_STEP_MAX_US)
             self.now_us, passed_us = self.now_us + step, passed_us - step
@@ -79,14 +85,14 @@ class Life:
         return error
 
     def image(self, number: int) -> Image:
-        """An image that must exist."""
+        """Return the image with this number, and assert that it exists and is not deleted."""
         image = queries.get_image(self.view, {"number": number})
         assert image is not None
         assert "deleted" not in image
         return image
 
     def changes(self, after: int) -> list[Document]:
-        """All change records after a revision."""
+        """Return the change records after a revision, up to 1,000."""
         changes: list[Any] = [*queries.changes_since(self.view, after, 1000, 1 << 24)]
         return changes
 
@@ -96,7 +102,7 @@ class Life:
 
 @contextmanager
 def a_state(directory: Path, name: str = "state") -> Iterator[View]:
-    """An empty state in one write transaction, which is aborted at the end."""
+    """Yield a view of an empty registry state, in a write transaction that is aborted after the block."""
     env = lmdb.open(str(directory / name), map_size=1 << 28, max_dbs=1, sync=False, subdir=True)
     try:
         db = env.open_db(b"state@1")

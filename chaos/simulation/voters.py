@@ -1,6 +1,7 @@
-"""Several voters and observers in one process on a virtual clock: the product's Raft node, journal, transport rules,
-frame codec and snapshots on real LMDB; only sockets and time are replaced, so that a test decides every delivery and
-every crash.
+"""A Raft cluster in one process, in which a test decides every delivery, tick and crash.
+
+It runs the product's Raft node, journal, transport rules, frame codec and snapshots on real LMDB. Only sockets and time
+are replaced.
 
 The replicated state is a list: each entry appends its payload; `values(name)` is what a voter has applied.
 """
@@ -48,7 +49,9 @@ _VALUE = b"value:"
 
 
 def apply_value(view: View, index: int, payload: bytes | None) -> int:
-    """Append one value; returns the index. Applying an index twice or out of order is a bug of the caller."""
+    """Apply an entry to the test state machine, a list of payloads, and return its index. Asserts that it is the
+    next.
+    """
     assert index == max(applied_index(view), 1) + 1, f"entry {index} applied after {applied_index(view)}"
     view.put(_APPLIED, b"%d" % index)
     if payload is not None:
@@ -61,11 +64,11 @@ def applied_index(view: View) -> int:
 
 
 class DiskFailure(Exception):
-    """A durable commit failed; the product ends its process on it."""
+    """An injected failure of a durable commit. The product must exit its process when it occurs."""
 
 
 class _Port:
-    """The network of one voter: frames go into the cluster's queues."""
+    """The fake network interface of one node, which puts outgoing frames into the cluster's queues."""
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self._cluster = cluster
@@ -82,10 +85,11 @@ class _Port:
 
 
 class Cluster:
-    """Voters and observers named by single letters; all links are up after construction and nothing has been delivered.
+    """A Raft cluster on a virtual clock that a test drives step by step. Its nodes are named by single letters.
 
-    Observers have no links among each other. `ahead_s` says by how much a wall clock is ahead of the right one. Without
-    `compares_clocks` no frame is about them, for schedules that count frames.
+    After construction, all links are up and nothing has been delivered. Observers have no links among each other.
+    `ahead_s` has the error of each wall clock. Without `compares_clocks`, clock and pace messages are dropped, for
+    tests that count frames.
     """
 
     def __init__(
@@ -139,7 +143,7 @@ class Cluster:
         return self.run(name, kind, store, fatal)
 
     def run(self, name: str, kind: type[RaftNode], store: Store, fatal: Fatal) -> RaftNode:
-        """A node on an open store, as part of this cluster."""
+        """Create a Raft node on an open `Store`, add it to the cluster, and return it."""
         self.nodes[name] = kind(
             store,
             apply=apply_value,
@@ -155,11 +159,11 @@ class Cluster:
         return self.nodes[name]
 
     def right_s(self) -> float:
-        """The right time, in seconds since 1970."""
+        """Return the true simulated time, without any node's clock error, in seconds since 1970."""
         return START_S + self.clock.now
 
     def wall_us(self, name: str) -> int:
-        """The wall clock of a voter or observer."""
+        """Return the wall clock of a voter or observer, in microseconds since 1970."""
         return round((self.right_s() + self.ahead_s.get(name, 0.0)) * 1e6)
 
     def bring_back(self, name: str) -> None:
@@ -183,7 +187,7 @@ class Cluster:
         )
 
     def crash(self, name: str) -> None:
-        """SIGKILL or power loss: what was not committed to disk is gone, and so are the bytes in its links."""
+        """Kill a node as SIGKILL or a power failure does: it loses its uncommitted data and the frames on its links."""
         for peer in list(self.nodes):
             if peer != name:
                 self.disconnect(name, peer)
@@ -205,15 +209,17 @@ class Cluster:
                 self.nodes[source].link_up(target, observer=target in self.observers)
 
     def _say_hello(self, source: str, target: str) -> None:
-        """As `raftreg.links.voters` does: a voter that has forgotten promises begins to recover and says hello
-        again."""
+        """Perform the link handshake from `source` to `target`, as `raftreg.links.voters` does.
+
+        If the target remembers a later position of the source, the source begins to recover and repeats the handshake.
+        """
         node = self.nodes[source]
         if not self.nodes[target].greet(source, node.hellos.own()):
             node.begin_recovery(f"{target} remembers more")
             assert self.nodes[target].greet(source, node.hellos.own())
 
     def disconnect(self, a: str, b: str) -> None:
-        """The connections between a and b break: what was in flight is lost, both notice."""
+        """Break the link between two nodes. The frames in flight are lost, and both nodes notice."""
         for source, target in ((a, b), (b, a)):
             self.cut.add((source, target))
             self.queues[(source, target)].clear()
@@ -235,7 +241,7 @@ class Cluster:
                 self.connect(name, peer)
 
     def lose(self, source: str, target: str) -> None:
-        """The frames in flight from source to target are gone; the flap was too short for anyone to notice."""
+        """Drop the frames in flight from `source` to `target`, without either node noticing."""
         self.queues[(source, target)].clear()
 
     def in_flight(self, source: str, target: str) -> list[Message]:
@@ -244,7 +250,9 @@ class Cluster:
     # -- time and delivery ----------------------------------------------------------------------------------------
 
     def tick(self, name: str, *, after: float = 0.0) -> None:
-        """One tick; a voter that asks for its process to be ended, or whose disk fails, is crashed at once."""
+        """Advance the clock by `after`, and run one tick of a node. A fatal error or a disk failure crashes the
+        node.
+        """
         self.clock.now += after
         try:
             self.nodes[name].tick()
@@ -256,7 +264,7 @@ class Cluster:
             self.crash(name)
 
     def fail_next_commit(self, name: str) -> None:
-        """The next durable commit of a voter fails, after the early messages of that tick have left."""
+        """Make the next durable commit of a voter fail. Messages that its tick sends before the commit still leave."""
         store = self.nodes[name].store
 
         def commit() -> None:
@@ -310,7 +318,9 @@ class Cluster:
     # -- commands and state ---------------------------------------------------------------------------------------
 
     def propose(self, name: str, value: str, acknowledged: list[str]) -> None:
-        """Offer one entry at a leader; `value` is appended to `acknowledged` when its client would be answered."""
+        """Queue an entry for a leader's next tick. `value` is appended to `acknowledged` when the write is
+        acknowledged.
+        """
         self._offers[name].append((value, acknowledged))
 
     def _append_offers(self, name: str) -> None:
@@ -325,11 +335,11 @@ class Cluster:
         return [bytes(value).decode() for _, value in view.scan(_VALUE, _VALUE + b"\xff")]
 
     def log(self, name: str) -> list[tuple[int, int]]:
-        """(index, term) of every entry a voter holds."""
+        """Return the (index, term) of every entry in a node's log."""
         return [(entry[1], entry[2]) for entry in self.nodes[name].journal[:]]
 
     def prepare_snapshot(self, name: str) -> None:
-        """Have the copy of the state ready that a lagging peer would otherwise wait a heartbeat for."""
+        """Make a node build its snapshot now, so that a lagging peer need not wait a heartbeat for it."""
         snapshots = self.nodes[name].snapshots
         first_index = self.nodes[name].journal.first_index
         assert snapshots.spool.ready(first_index) is None

@@ -42,7 +42,7 @@ async def _connect_by_name(factory: Callable[[], Any], host: str, port: int, tls
 
 
 class World:
-    """The processes by name, and everything that they share."""
+    """The simulated world of one schedule: its processes, clock, random generator, network, checker and trace."""
 
     def __init__(self, directory: Path, seed: int, templates: Templates, tls: TlsFiles) -> None:
         self.directory = directory
@@ -81,24 +81,30 @@ class World:
         self._patches.close()
 
     def forget_cluster(self) -> None:
-        """No store is left, so the next cluster has a history of its own."""
+        """Reset the checker after all disks were wiped, because the next cluster has a history of its own."""
         self.checker = Checker()
         self.leading.clear()
 
     # -- clocks ---------------------------------------------------------------------------------------------------
 
     def _machine_clock(self, kind: int) -> float:
-        """A clock of the machine on which the present code runs, as the consensus code reads it."""
+        """Return the monotonic or boot clock of the simulated process that is running. Replaces
+        `time.clock_gettime`.
+        """
         if self._inside is None:
             return self.now
         return self._inside.boot_clock() if kind == time.CLOCK_BOOTTIME else self._inside.clock()
 
     def _wall_clock(self) -> float:
-        """The same of its wall clock, in seconds since 1970."""
+        """Return the wall clock of the simulated process that is running, in seconds since 1970. Replaces
+        `time.time`.
+        """
         return (self.wall_us() if self._inside is None else self._inside.now_us()) / 1e6
 
     def _age_clock(self) -> float:
-        """The product's clock of the process that runs, which remembers steps of the wall clock."""
+        """Read the `AgeClock` of the simulated process that is running. Each has its own, as it remembers clock
+        steps.
+        """
         return 0.0 if self._inside is None else self._inside.age_clock()
 
     def wall_us(self) -> int:
@@ -106,7 +112,9 @@ class World:
 
     @contextlib.contextmanager
     def inside(self, process: Process) -> Iterator[None]:
-        """Code of this process runs in the block."""
+        """Make `process` the current process during the block, so that the product's code reads that process's
+        clocks.
+        """
         before = self._inside
         self._inside = process
         try:
@@ -115,7 +123,7 @@ class World:
             self._inside = before
 
     def drain(self, process: Process) -> None:
-        """Run a process until it is idle. Like `inside`, but faster."""
+        """Run a process's event loop until it is idle, with that process's clocks. `inside` is inlined for speed."""
         before = self._inside
         self._inside = process
         try:
@@ -133,7 +141,9 @@ class World:
         spares: tuple[str, ...] = (),
         kind: type[RegistryProcess] = RegistryProcess,
     ) -> None:
-        """`spares` are machines without a peer."""
+        """Add the registry's processes with empty disks, without starting them. `spares` are machines for later
+        peers.
+        """
         for name in (*voters, *observers, *spares):
             process = kind(self, name, voters, self.tls, shape, observer=name in observers)
             self.processes[name] = process
@@ -151,7 +161,7 @@ class World:
 
     @property
     def retired(self) -> list[RegistryProcess]:
-        """Machines on which a new peer can start."""
+        """The spare machines and those of removed peers, on which a new peer can start."""
         return [peer for peer in self._machines() if peer.retired]
 
     @property
@@ -159,7 +169,7 @@ class World:
         return [peer for peer in self.peers if not peer.observer]
 
     def wrong_clocks(self) -> set[str]:
-        """The machines whose wall clock is days off, spare ones included."""
+        """Return the names of the machines whose wall clock is at least a day off, including spare machines."""
         return {peer.name for peer in self._machines() if abs(peer.wall_ahead_us) >= DAY_US}
 
     def up(self) -> list[RegistryProcess]:
@@ -171,7 +181,9 @@ class World:
     # -- what can happen ------------------------------------------------------------------------------------------
 
     def note(self, event: str, about: Process | None = None) -> None:
-        """Add a line to the trace, with the new state of a peer. It is formatted only for a violation."""
+        """Add an event to the trace, with the Raft state of the process `about`. It is formatted only for a
+        violation.
+        """
         raft = None if about is None else about.raft
         seen = () if raft is None else (raft.is_leader, raft.recovering, raft.term, raft.journal.last_index)
         line = (self.steps, self.now, event, seen)
@@ -179,11 +191,11 @@ class World:
         self._events = hash((self._events, line))
 
     def events_hash(self) -> str:
-        """A hash of all events; equal events have equal hashes (with a fixed PYTHONHASHSEED)."""
+        """Return a hash of all events so far, to compare runs. It is reproducible only with a fixed PYTHONHASHSEED."""
         return f"{self._events & (1 << 64) - 1:016x}"
 
     def trace_lines(self) -> list[str]:
-        """The last events as lines of text."""
+        """Return the last events as lines of text."""
         lines = []
         for step, at, event, seen in self._trace:
             became = ""
@@ -235,7 +247,7 @@ class World:
             self.run(process)
 
     def call(self, client: Process, server: RegistryProcess, method: str, body: dict[str, Any]) -> Call:
-        """Send a request. It arrives when the world moves it."""
+        """Put an API request in transit, and return the call. It arrives when the schedule passes it to `move`."""
         made = Call(client, server, method, body)
         self.calls.append(made)
         return made
@@ -247,7 +259,7 @@ class World:
         self.note(f"{seconds:.2f} s pass")
 
     def until_next_timer(self) -> float:
-        """The time until the next timer, limited."""
+        """Return the seconds until the next future timer at which a process can run; 0.1 if no process has to wait."""
         waits = [
             max(process.loop.next_timer() - process.clock(), process.paused_until - self.now)
             for process in self.processes.values()
@@ -260,7 +272,9 @@ class World:
         self.note(f"the connection {connection.dialler.name} -> {connection.listener.name} breaks at {side}")
 
     def peer_died(self, peer: RegistryProcess, reason: str) -> None:
-        """A peer has ended itself. Without a fault that explains it, this is a violation."""
+        """Crash a peer that has reported a fatal error. Raises Violation unless an injected disk failure explains
+        it.
+        """
         explained = peer.commit_fails
         peer.crash()
         self.note(f"{peer.name} ended itself: {reason}")

@@ -1,9 +1,9 @@
-"""Clients that work while the cluster breaks. `known` lists the workloads by name.
+"""Clients that send requests while faults are injected. `known` lists the workloads by name.
 
 workload         the interface: clients, and a final part after healing
 recording        clients that record every operation in the history
 images_api       the client of a zone's Images API
-registry_load    a load of writes on the registry, also for tests and measured runs
+registry_load    a load of writes on the registry, also for tests and benchmarks
 register         compare-and-set on a few images at the registry
 registry_images  images at the registry, with repeated requests
 image_set        images created, read and listed in every zone
@@ -15,4 +15,6 @@ feed             consumers of the changefeed
 data             image data with checksums, in two zones
 backup           the backup job of a cloud (`backup_job`)
 servers          backups that rotate under replication rules, until their zone is destroyed
+group            uploads, imports and reads through the balancer of a group
+nova_backups     backups with the requests and properties that Nova sends
 """

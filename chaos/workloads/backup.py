@@ -1,4 +1,4 @@
-"""The backup job of a cloud in every zone. Each backup must succeed, after any number of attempts."""
+"""The backup workload: runs a `BackupJob` in every zone. Each backup must succeed, after any number of attempts."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """A backup job as clouds run it: several clients register and upload instance snapshots through one zone.
 
-Every answer is recorded in a history.
+Every write is recorded in a history.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ from chaos.checker.history import History
 from chaos.workloads.images_api import OCTETS, RETRIED, Image, ImagesApi, ImagesApiError
 
 CLIENTS = 8
-# Compressed increments of small servers; enough that data matter, not so much that the disk decides.
+# The sizes of compressed increments of small servers: large enough to matter, but the disk is not the bottleneck.
 BACKUP_BYTES_MIN = 16 * 1024
 BACKUP_BYTES_MAX = 192 * 1024
-# One backup with all its retries: longer than any outage that the gateway has to bridge.
+# The timeout of one request with all its retries: longer than any outage that the gateway has to bridge.
 BACKUP_TIMEOUT_S = 60.0
 
 
 class BackupRequests:
-    """Requests at one gateway, each repeated until it succeeds, and recorded once.
+    """The Images API requests of a backup job. Each is retried until it succeeds, and a write is recorded once.
 
     They raise ImagesApiError after a refusal, or after BACKUP_TIMEOUT_S.
     """
@@ -44,7 +44,7 @@ class BackupRequests:
 
     async def upload(self, client: str, one: str, data: bytes) -> None:
         asked = {"uuid": one, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
-        # As the `openstack` command sends it. Without it, a repetition may be taken for the rest of a file.
+        # The `openstack` command also sends the size. Without it, a retry may be mistaken for a truncated retry.
         headers = {**OCTETS, "X-OpenStack-Image-Size": str(len(data))}
         upload = self._persist("PUT", f"/v2/images/{one}/file", one, _is_active, data=data, headers=headers)
         await self._noted(client, "upload", asked, upload)
@@ -54,12 +54,12 @@ class BackupRequests:
         await self._noted(client, "delete", {"uuid": one, "gateway": self._gateway}, delete)
 
     async def newest_first(self, **filters: str) -> list[str]:
-        """The UUIDs of images, as Nova lists them for a rotation. This is not recorded."""
+        """List the UUIDs of the matching images, newest first, as Nova does for a rotation. This is not recorded."""
         query = {**filters, "sort_key": "created_at", "sort_dir": "desc"}
         return [image["id"] for image in (await self._persist("GET", "/v2/images", "", None, params=query))["images"]]
 
     async def _noted(self, client: str, kind: str, asked: dict[str, Any], request: Awaitable[Image]) -> None:
-        """Await a request and record it. Its duration counts as a pause of the client."""
+        """Await a request, record it in the history, and update `longest_pause_s` with its duration."""
         operation = self._history.invoke(client, kind, **asked)
         began = time.monotonic()
         try:
@@ -75,7 +75,7 @@ class BackupRequests:
 
 
 class BackupJob(BackupRequests):
-    """`count` backups by concurrent clients. `allow` limits the progress, so that a test can place its faults.
+    """A job that makes `count` backups with concurrent clients. `allow` paces it, so that a test can time its faults.
 
     `on_done` is called with the number of finished backups after each one.
     """
@@ -104,7 +104,7 @@ class BackupJob(BackupRequests):
         self._moved = asyncio.Condition()
 
     async def run(self) -> None:
-        """Make all backups. Raises ImagesApiError for one that failed or took longer than BACKUP_TIMEOUT_S."""
+        """Make all backups. If a request is refused or times out, raises ImagesApiError in an ExceptionGroup."""
         async with asyncio.TaskGroup() as tasks:
             for number in range(self._clients):
                 tasks.create_task(self._client(f"backup-{number}"))

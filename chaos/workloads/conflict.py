@@ -1,4 +1,4 @@
-"""Images that two zones write at the same time: their home zone, isolated or not, and another zone.
+"""The conflict workload: an image's home zone, partitioned or not, and another zone write the image concurrently.
 
 The home zone puts writes that the registry refuses into its dead-letter queue, and the checker knows these images.
 Sometimes the other zone deletes an image that the home zone is writing.

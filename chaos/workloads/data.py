@@ -1,4 +1,4 @@
-"""Images with data, stored in their home zone and read there and in another zone. Checksums are compared."""
+"""The data workload: uploads images in their home zone, downloads them there and elsewhere, and records the hashes."""
 
 from __future__ import annotations
 
@@ -72,13 +72,17 @@ async def upload(zone: ZoneClient, uuid: str, data: bytes) -> bool:
 
 
 async def download(zone: ZoneClient, one: str, *, promised: bool = True) -> Answer | None:
-    """Read an image's data. A zone that has no metadata of them yet returns 204."""
+    """Download an image's data, and record their hash. Returns None unless the status is 200.
+
+    A zone that doesn't know of the data yet returns 204. `promised`: the request must succeed even in a partitioned
+    zone.
+    """
     path = f"/v2/images/{one}/file"
     return await zone.noted("download", {"uuid": one}, "GET", path, _checksum, good=(200,), promised=promised)
 
 
 async def arrived(zone: ZoneClient, one: str) -> None:
-    """Wait until a healed zone can read the data. Raises TimeoutError."""
+    """Wait until the zone serves the image's data. Raises TimeoutError after RECOVERY_MAX_S."""
     async with asyncio.timeout(config.RECOVERY_MAX_S):
         while True:
             try:

@@ -1,8 +1,7 @@
-"""Consumers of the changefeed that read it in stretches and resume at their cursor.
+"""The feed workload: consumers read the changefeed, disconnect regularly, and resume at their cursor.
 
-One consumer for each peer and observer reads all image changes. Another one, which may change its source, reads those
-of
-one tenant.
+Each voter and observer has a consumer that reads all image changes. One more consumer, which may switch between peers,
+reads the changes of one tenant.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ OF_TENANT = FeedFilter(kinds=frozenset({"image"}), tenants=frozenset({PROJECT}))
 
 @dataclass
 class Consumer:
-    """A consumer: its client, its filter, and the cursor that it has reached."""
+    """A changefeed consumer: how it connects, its filter, and the cursor that it has reached."""
 
     name: str
     connect: Callable[[], Client]
@@ -60,7 +59,7 @@ class Feed(Workload):
                 await stretch(site, consumer, client, None)
 
     async def finish(self, site: Site) -> None:
-        """Every consumer reads up to the end, so that a missing change is missing for good."""
+        """Let every consumer read up to the newest revision, so that a change that it lacks is certainly lost."""
         async with site.client() as client:
             head = (await client.status())["revision"]
         for consumer in self._consumers:
@@ -70,7 +69,7 @@ class Feed(Workload):
 
 
 async def stretch(site: Site, consumer: Consumer, client: Client, head: int | None) -> None:
-    """Read for FEED_STRETCH_S or up to revision `head`, then disconnect and record the changes as one operation."""
+    """Read the changefeed for FEED_STRETCH_S or up to revision `head`, and record the changes as one operation."""
     asked = {"consumer": consumer.name, "after": consumer.cursor, "wanted": consumer.owner}
     operation = site.history.invoke(consumer.name, "feed", **asked)
     changes: list[ImageChange] = []

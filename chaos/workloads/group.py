@@ -1,7 +1,7 @@
-"""The whole life of images with data, through the balancer of each zone that is a group.
+"""The group workload: creates, uploads, imports, renames and deletes images through the balancer of each group.
 
-Each request reaches another gateway than the one before, and each write is read back at once. Staged data wait for
-their import over several turns, so that faults find some.
+Each request reaches another gateway than the one before, and writes are read back at once. Staged data wait for their
+import over several loop iterations, so that faults hit some of them.
 """
 
 from __future__ import annotations
@@ -27,8 +27,11 @@ IMPORT = {"method": {"name": "glance-direct"}}
 
 
 class GroupLife(Workload):
-    """For the checker, a stage and an import are both an `upload` that is `staged`: every staged image is imported in
-    the end, so an acknowledgement of either means that the image must become active with these data."""
+    """The workload that takes images with data through their life cycle at the balancer of each group.
+
+    A stage and an import are both recorded as an `upload` that is `staged`. Every staged image is imported in the end,
+    so an acknowledgement of either means that the image must become active with these data.
+    """
 
     name: ClassVar[str] = "group"
 
@@ -99,7 +102,7 @@ async def _use(zone: ZoneClient, chance: random.Random, alive: list[str]) -> Non
         await rename(zone, one, f"name-{chance.getrandbits(32):08x}")
         await show(zone, one)
     elif drawn < 0.7:
-        # Whatever the answer, the client does not use the image again.
+        # Whatever the response, the client does not use the image again.
         alive.remove(one)
         await zone.noted("delete", {"uuid": one}, "DELETE", f"/v2/images/{one}")
         await show(zone, one)

@@ -1,4 +1,4 @@
-"""Image numbers allocated by the registry for clients of every peer, beside the blocks of the gateways.
+"""The ids workload: clients of every peer allocate image numbers, while the gateways are granted ID blocks.
 
 Some requests are repeated with the same key. They must return the same numbers and allocate no others. Tasks and
 threads also allocate without a key through clients that they share, and some of their calls are cancelled.

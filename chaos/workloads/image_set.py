@@ -1,4 +1,4 @@
-"""Images created in every zone, read at once and listed now and then."""
+"""The set workload: clients in every zone create images, read them, and occasionally list them."""
 
 from __future__ import annotations
 
@@ -49,17 +49,17 @@ async def create(zone: ZoneClient, one: str, made: list[str]) -> None:
 
 
 async def show(zone: ZoneClient, one: str) -> Answer | None:
-    """Read an image, which may be deleted."""
+    """Get an image's metadata and record the read. A 404 counts as a success; a failed request returns None."""
     return await zone.noted("get", {"uuid": one}, "GET", f"/v2/images/{one}", shown, good=(200, 404))
 
 
 def number(answer: Answer) -> Values:
-    """The values of the answer to a create."""
+    """Extract the image number from the response to a create, for the history."""
     return {"number": answer.document()["os_glance_v1_id"]}
 
 
 def shown(answer: Answer) -> Values:
-    """The values of the answer to a read."""
+    """Extract for the history whether a read found the image, and if so its number and name."""
     if answer.status == 404:
         return {"found": False}
     image = answer.document()

@@ -17,7 +17,7 @@ from raftreg.protocol.http_once import send_once
 Image = dict[str, Any]
 """An image as the Images API shows it."""
 
-# One request; a gateway answers from its own disk.
+# The timeout of one request. A gateway responds from its own disk.
 REQUEST_TIMEOUT_S = 15.0
 RETRY_PAUSE_S = 0.2
 LIST_PAGE = 1000
@@ -28,12 +28,12 @@ PATCH = {"Content-Type": "application/openstack-images-v2.1-json-patch"}
 
 
 class ImagesApiError(Exception):
-    """A request was refused. The message contains the gateway's answer."""
+    """A request to the Images API was refused or did not succeed in time. The message contains any response."""
 
 
 @dataclass(frozen=True)
 class Answer:
-    """The answer of a gateway."""
+    """An HTTP response of a gateway or its balancer, with the complete body."""
 
     status: int
     headers: Mapping[str, str]
@@ -49,9 +49,9 @@ class Answer:
 
 
 class ImagesApi:
-    """Requests with the token of one tenant. Use it as an async context manager.
+    """A client of one zone's Images API, with the token of one tenant. Use it as an async context manager.
 
-    Unless stated otherwise, methods raise aiohttp.ClientError, OSError or TimeoutError when there is no answer.
+    Unless stated otherwise, methods raise aiohttp.ClientError, OSError or TimeoutError when there is no response.
     """
 
     def __init__(self, zone: Zone, timeout_s: float = REQUEST_TIMEOUT_S) -> None:
@@ -74,14 +74,14 @@ class ImagesApi:
             await self._http.close()
 
     async def ask(self, method: str, path: str, **options: Any) -> Answer:
-        """Send one request."""
+        """Send one request without retries, and return the response, whatever its status."""
         if self._http is None:
             raise RuntimeError("use as `async with`")
         async with self._http.request(method, self.url + path, **options) as answer:
             return Answer(answer.status, answer.headers, await answer.read())
 
     async def expect(self, status: int, method: str, path: str, **options: Any) -> Answer:
-        """Send one request. Raises ImagesApiError for another status."""
+        """Send one request and return the response. Raises ImagesApiError unless it has the given `status`."""
         answer = await self.ask(method, path, **options)
         if answer.status != status:
             raise self._refusal(method, path, answer)
@@ -101,11 +101,11 @@ class ImagesApi:
         retried: Collection[int] = RETRIED,
         **options: Any,
     ) -> Image:
-        """Repeat a request about the image `uuid` until it succeeds; returns the document of the answer.
+        """Retry a request about the image `uuid` until it succeeds, and return the JSON document of the response.
 
-        An attempt without an answer may have succeeded. `is_done` decides this from the image (None: no such image);
-        without `is_done`, a conflict (409) at the next attempt does. Raises ImagesApiError for a refusal, and
-        TimeoutError after `patience_s`.
+        An attempt without a response may have succeeded. `is_done` decides this from the image (None: no such image).
+        Without `is_done`, a conflict (409) at the next attempt counts as success. Raises ImagesApiError for a refusal,
+        and TimeoutError after `patience_s`.
         """
         unanswered = False
         async with asyncio.timeout(patience_s):
@@ -126,7 +126,9 @@ class ImagesApi:
                 await asyncio.sleep(RETRY_PAUSE_S)
 
     async def _image(self, uuid: str) -> Image | None:
-        """The image; None if it does not exist. Raises TimeoutError for another answer."""
+        """Return the image, or None if it does not exist. Any other status raises TimeoutError, so that `persist`
+        retries.
+        """
         answer = await self.ask("GET", f"/v2/images/{uuid}")
         if answer.status not in (200, 404):
             raise TimeoutError
@@ -138,7 +140,7 @@ class ImagesApi:
         return document
 
     async def images(self) -> list[Image]:
-        """All images that the tenant can see in this zone. Raises ImagesApiError."""
+        """Return all images that the tenant can see in this zone. Raises ImagesApiError."""
         images: list[Image] = []
         path: str | None = f"/v2/images?limit={LIST_PAGE}"
         while path:
@@ -148,10 +150,10 @@ class ImagesApi:
         return images
 
     async def status(self) -> dict[str, Any]:
-        """The gateway's status document. Raises ImagesApiError."""
+        """Return the gateway's status document. Raises ImagesApiError."""
         return await self.document("/zonegw/v1/status", headers={"X-Auth-Token": self._status_token})
 
     async def download(self, uuid: str) -> tuple[str, int]:
-        """SHA-512 and size of an image's data. Raises ImagesApiError."""
+        """Download an image's data, and return their SHA-512 and size. Raises ImagesApiError."""
         body = (await self.expect(200, "GET", f"/v2/images/{uuid}/file")).body
         return hashlib.sha512(body).hexdigest(), len(body)

@@ -1,4 +1,4 @@
-"""All workloads by name. Add new ones here."""
+"""The table of the standard workloads by name. Add new workloads here."""
 
 from __future__ import annotations
 
@@ -37,5 +37,5 @@ WORKLOADS = {workload.name: workload for workload in _ALL}
 
 
 def workloads(names: Iterable[str]) -> list[type[Workload]]:
-    """The workloads with these names, or all for none."""
+    """Return the named workloads, or all workloads if `names` is empty."""
     return chosen("workload", WORKLOADS, names)

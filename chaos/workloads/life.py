@@ -1,7 +1,8 @@
-"""Images created, renamed and deleted in their home zone, isolated or not, and read in another zone.
+"""The life workload: creates, renames and deletes images in their home zone, and reads them there and in another zone.
 
-Only one client writes an image, and only after the previous answer, so every read can be checked: the home zone shows
-the client's writes, and the other zone what the client has already seen (`X-Zonegw-Revision` in the request).
+The home zone may be partitioned. Only one client writes an image, and only after the previous response, so every read
+can be checked. The home zone must show the client's writes, and the other zone what the client has already seen
+(`X-Zonegw-Revision` in the request).
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class Life(Workload):
         if drawn < 0.4:
             await rename(home, one, f"name-{chance.getrandbits(32):08x}")
         elif drawn < 0.5:
-            # Whatever the answer, the client does not use the image again.
+            # Whatever the response, the client does not use the image again.
             alive.remove(one)
             await home.noted("delete", {"uuid": one}, "DELETE", f"/v2/images/{one}")
         elif drawn < 0.8:
@@ -61,14 +62,17 @@ class Life(Workload):
 
 
 async def rename(zone: ZoneClient, one: str, name: str, *, promised: bool = True) -> None:
-    """Change an image's name."""
+    """Rename an image, and record the update. `promised`: the request must succeed even in a partitioned zone."""
     patch = [{"op": "replace", "path": "/name", "value": name}]
     asked = {"uuid": one, "set": {"name": name}}
     await zone.noted("update", asked, "PATCH", f"/v2/images/{one}", promised=promised, json=patch, headers=PATCH)
 
 
 async def look_abroad(home: ZoneClient, abroad: ZoneClient, one: str) -> None:
-    """Read an image at home, then in the other zone with that revision. The other zone may refuse while it lags."""
+    """Read an image in its home zone, and then in another zone at the same revision or later.
+
+    The other zone may refuse while it lags.
+    """
     seen = await show(home, one)
     revision = seen.headers.get(REVISION, "none") if seen else "none"
     if revision == "none":

@@ -49,7 +49,10 @@ class Owner:
 
 @dataclass(frozen=True)
 class NovaBackup:
-    """One backup. The create has `attributes` and `first_properties`; the update adds `later_properties`."""
+    """The metadata and data of one Nova backup.
+
+    Nova's create request has `attributes` and `first_properties`, and its update adds `later_properties`.
+    """
 
     uuid: str
     owner: Owner
@@ -68,7 +71,7 @@ class NovaBackup:
 
 
 def generate(count: int, chance: random.Random) -> list[NovaBackup]:
-    """One backup for each of `count` servers, which have various projects and base images."""
+    """Generate one backup for each of `count` servers, which have various projects and base images."""
     owners = [
         Owner(chance.randbytes(16).hex(), chance.randbytes(16).hex(), chance.randbytes(4).hex())
         for _ in range(_PROJECTS)
@@ -114,9 +117,9 @@ def _backup(owner: Owner, inherited: Mapping[str, str], chance: random.Random) -
 async def back_up(
     api: ImagesApi, backups: Sequence[NovaBackup], *, at_once: int, tokens: Mapping[Owner, str] | None = None
 ) -> None:
-    """Create `at_once` images, then update and upload each of them, and so on. Raises ImagesApiError.
+    """Send the backups in batches of `at_once`: create a batch's images, then update and upload each of them.
 
-    Without `tokens`, all backups belong to the tenant of `api`.
+    Without `tokens`, all backups belong to the tenant of `api`. Raises ImagesApiError.
     """
 
     def credentials(backup: NovaBackup) -> dict[str, str]:
@@ -135,7 +138,7 @@ async def back_up(
 
 
 def incomplete(backups: Iterable[NovaBackup], registry: Iterable[Mapping[str, Any]]) -> list[str]:
-    """The UUIDs of the backups that are not active at the registry, with all their properties and their hash."""
+    """Return the UUIDs of the backups that the registry lacks, or has with a wrong status, properties or hash."""
     active = {
         image["uuid"]: (image["properties"], image["os_hash_value"])
         for image in registry

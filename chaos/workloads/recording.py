@@ -1,4 +1,4 @@
-"""Clients that record every operation in the history, before the request and after the answer."""
+"""Clients that record every operation in the history, before the request and after the response."""
 
 from __future__ import annotations
 
@@ -52,10 +52,10 @@ class ZoneClient(ImagesApi):
         promised: bool = True,
         **options: Any,
     ) -> Answer | None:
-        """Send a request and record it as an operation; returns a successful answer.
+        """Send a request and record it in the history. Return the response if its status is in `good`, or else None.
 
-        `values` extracts the recorded values of the answer. `promised`: the zone must answer it also while it is
-        isolated.
+        `asked` has the request's values to record, and `values` extracts those of the response. `promised`: the zone
+        must serve the request even while it is partitioned.
         """
         where = {"gateway": self.gateway} | ({"zone": self.zone} if promised else {})
         operation = self._history.invoke(self.process, kind, **asked, **where)
@@ -76,7 +76,7 @@ class ZoneClient(ImagesApi):
 
 
 def _freshness(answer: Answer) -> Values:
-    """State, revision and staleness in the headers of the answer."""
+    """Extract the gateway's state, revision and staleness from the response headers."""
     found: Values = {"state": answer.headers.get("X-Zonegw-State"), "revision": answer.headers.get("X-Zonegw-Revision")}
     try:
         found["staleness_s"] = float(answer.headers.get("X-Zonegw-Staleness", "unknown"))
@@ -86,7 +86,7 @@ def _freshness(answer: Answer) -> Values:
 
 
 class RegistryClient:
-    """Records the calls of a registry client."""
+    """A wrapper that records the calls of a registry client in the history."""
 
     def __init__(self, client: Client, history: History, process: str) -> None:
         self.client = client

@@ -1,8 +1,7 @@
-"""A few images whose names serve as registers, written and read by clients of every peer and observer.
+"""The register workload: the names of a few images serve as registers, whose operations must be linearizable.
 
-A client reads, and then usually sets the value that it has read to a unique one (compare-and-set). Everything is
-linearizable. Half of the clients know only one process, so that a peer which wrongly believes to be leader is asked
-too.
+A client reads a register, and then usually replaces the value with a unique one by compare-and-set. Each voter has a
+client that knows only that voter, so that a peer which wrongly believes that it is the leader gets requests too.
 Clients of observers only read.
 """
 
@@ -87,6 +86,10 @@ async def _set(client: Client, one: str, value: str, base: int | None) -> Values
 
 
 def _written(image: Image, value: str) -> Values:
-    """The values of an answer. A retry returns the image as it is now, possibly with a later change."""
+    """Extract the revision and version of a write for the history.
+
+    The version is omitted if the image has another value: a retry returns the current image, possibly with a later
+    change.
+    """
     committed = {"committed": f"{FIRST_EPOCH}.{image['revision']}"}
     return committed | ({"version": image["version"]} if image["name"] == value else {})

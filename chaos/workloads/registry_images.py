@@ -1,7 +1,7 @@
-"""Images at the registry itself, created, changed, read and deleted by clients of every peer.
+"""The images workload: clients create, update, read and delete images directly at the registry.
 
 Two clients work on each image at the same time. Some writes are repeated with the same idempotency key, as after a lost
-answer: they must apply once and return the first result.
+response: they must apply once and return the first result.
 """
 
 from __future__ import annotations
@@ -64,21 +64,24 @@ class RegistryImages(Workload):
 
 
 async def look(registry: RegistryClient, uuid: str) -> Values | None:
-    """A linearizable read. A missing image is a successful answer."""
+    """Read an image linearizably, and record the read. A missing image counts as a successful read."""
     return await registry.noted("get", {"uuid": uuid}, _read(registry.client, uuid))
 
 
 async def write(
     registry: RegistryClient, chance: random.Random, kind: str, asked: Values, method: str, path: str, body: Any
 ) -> None:
-    """One write, sometimes repeated with its key."""
+    """Send and record one write, and sometimes repeat it with the same idempotency key."""
     key = new_key()
     for _ in range(2 if chance.random() < REPEATED else 1):
         await registry.noted(kind, asked | {"key": key}, _written(registry.client, method, path, body, key))
 
 
 async def _written(client: Client, method: str, path: str, body: Any, key: str) -> Values:
-    """The result that belongs to this key. The client's own methods return the image as it is now."""
+    """Send a write with an idempotency key, and return the values of its result for the history.
+
+    This uses a raw request, because the client's own methods return the current image instead of the key's result.
+    """
     ok = await client.request(method, path, body=body, key=key)
     answered = {name: ok[name] for name in ("number", "version") if ok.get(name) is not None}
     return {**answered, "committed": f"{FIRST_EPOCH}.{ok['revision']}"}

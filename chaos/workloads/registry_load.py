@@ -30,7 +30,7 @@ KINDS = {"create": 6, "update": 3, "delete": 1, "allocate": 1}
 
 
 class RegistryLoad:
-    """Clients that work for as long as the `async with` block lasts.
+    """A continuous write load on the registry, which runs during the `async with` block and records a history.
 
     `kinds` restricts the operations. The history is written to the cluster's directory unless one is given.
     """
@@ -67,13 +67,17 @@ class RegistryLoad:
         await self._wait(len(self._acknowledged_at) + more, timeout_s)
 
     async def next_after(self, moment: float, timeout_s: float = PROGRESS_TIMEOUT_S) -> float:
-        """The time of the first acknowledgement after `moment`, both of the monotonic clock. Waits for it."""
+        """Wait for the first acknowledgement after `moment`, and return its time. Both times are of the monotonic
+        clock.
+        """
         while not self._acknowledged_at or self._acknowledged_at[-1] <= moment:
             await self._wait(len(self._acknowledged_at) + 1, timeout_s)
         return next(at for at in self._acknowledged_at if at > moment)
 
     def longest_pause_s(self, began: float, ended: float) -> float:
-        """The longest time without an acknowledgement, in seconds, between two moments of the monotonic clock."""
+        """Return the longest time without an acknowledgement, in seconds, between two moments of the monotonic
+        clock.
+        """
         within = [began, *(at for at in self._acknowledged_at if began < at < ended), ended]
         return max(after - before for before, after in itertools.pairwise(within))
 
@@ -111,7 +115,7 @@ class RegistryLoad:
                         self._moved.notify_all()
 
     async def _operation(self, registry: RegistryClient, chance: random.Random, own: list[str]) -> Values | None:
-        """One operation; its result if it was acknowledged."""
+        """Send and record one random write. Return its result if it was acknowledged, or else None."""
         client = registry.client
         kind = chance.choices(self._kinds, [KINDS[kind] for kind in self._kinds])[0]
         if kind == "allocate":
@@ -147,6 +151,6 @@ async def _delete(client: Client, uuid: str) -> Values:
 
 
 def disordered_ids(operations: Sequence[Operation]) -> list[str]:
-    """A sentence for each allocation of image numbers that does not lie above all earlier ones."""
+    """Return a description of the first ID allocation that is not above all earlier ones; an empty list without one."""
     found = linearizability.check(operations, IdAllocation(), allocation)
     return [finding.sentence() for finding in found.having(linearizability.VIOLATION)]

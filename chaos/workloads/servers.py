@@ -1,4 +1,5 @@
-"""Servers are backed up as Nova does it with `--rotate 1`, under rules that change. At the end their zone burns.
+"""The servers workload: backs up servers as Nova does with `--rotate 1`, under replication rules that change. At the
+end, it destroys their zone and restores them in another.
 
 The last zone is their home, and the first one the target of the rules. A cluster with one zone has no servers.
 """
@@ -33,12 +34,13 @@ from zonegw.servers import plan
 from zonegw.servers.backups import Backup, by_server
 from zonegw.servers.work import Outcome
 
-# Longer than a fault, and so short that a run sees delays end.
+# The retention period: longer than a fault, but short enough to expire during a run.
 KEEP_S = 8
-# The delays that a server's rule may have; None: the rule is deleted.
+# The retention periods that a server's rule may have; None: the rule is deleted.
 _WITHOUT_DELAY, _WITH_DELAY, _CHANGING = _RULES = (0,), (KEEP_S,), (KEEP_S, 0, None)
-# What a server does at the end. It rotates while no data can cross; or also while its zone is cut off; or it is safe.
-# Only the last kind is ever given up, and replaced by a new server.
+# What a server does before its zone is lost. _UNCOPIED rotates while no data can be copied. _CUT_OFF rotates while its
+# zone is also partitioned from the registry. _SHORT_LIVED stays safe; only this kind is ever given up (all its backups
+# are deleted) and replaced by a new server.
 _UNCOPIED, _CUT_OFF, _SHORT_LIVED = _ENDS = "uncopied", "cut-off", "short-lived"
 _ROTATIONS_CUT_OFF = 3
 # Some backups are rotated before their copy is made, and several during one fault.
@@ -49,7 +51,11 @@ _PROPERTIES = ("image_type", "backup_type", "instance_uuid")
 
 @dataclass
 class _Seen:
-    """`backups` are by SHA-512. `ever_…` are from all reports, `copies` and `on_disks` from the last samples."""
+    """The workload's observations of the registry's server report and of the target zone's disks.
+
+    `backups` maps the SHA-512 of uploaded data to the backup's UUID. `ever_safe` and `ever_newest` accumulate over all
+    reports. `copies` and `on_disks` are from the latest samples.
+    """
 
     backups: dict[str, str] = field(default_factory=dict)
     ever_safe: dict[str, set[str]] = field(default_factory=dict)
@@ -59,7 +65,10 @@ class _Seen:
 
 
 class _Server:
-    """One client with a rule of its own name, and its present server. `backups` are not deleted, the oldest first."""
+    """A client that backs up one server at a time, under a replication rule that has the client's name.
+
+    `id` is the current server, and `backups` are its undeleted backups, the oldest first.
+    """
 
     def __init__(self, site: Site, seen: _Seen, name: str, delays: Sequence[int | None], end: str) -> None:
         self._site = site
@@ -96,7 +105,11 @@ class _Server:
         await self.set_rule(self._delays[0])
 
     async def set_rule(self, keep_s: int | None) -> None:
-        """Wait for as long as the registry is away. All attempts have one key, so none outlasts a later change."""
+        """Set the server's replication rule with this retention period, or delete the rule for None.
+
+        Retries while the registry is unavailable. All attempts share an idempotency key, so none can undo a later
+        change.
+        """
         cluster = self._site.cluster
         history = self._site.history
         rule: Rule = {
@@ -118,7 +131,10 @@ class _Server:
                     return history.ok(operation)
 
     async def back_up(self) -> None:
-        """Nova's steps. The user also deletes the earlier backups that have left the rotation."""
+        """Create and upload a backup as Nova does, and then delete all of the server's backups but the newest.
+
+        That includes backups that Nova's rotation would miss, because they have lost a property.
+        """
         async with self._at_home() as nova:
             one = await self._create(nova)
             data = backup_data(self._chance)
@@ -132,12 +148,15 @@ class _Server:
             self.backups = [newest]
 
     async def _fail_to_back_up(self) -> None:
-        """Nova deletes an image whose upload has failed, and doesn't rotate."""
+        """Imitate a failed backup: as Nova does, delete the new image and don't rotate."""
         async with self._at_home() as nova:
             await nova.delete(self._name, await self._create(nova))
 
     async def _tamper(self) -> None:
-        """Try once, in either zone, to remove the newest backup's copy or a property, or to copy it without a rule."""
+        """Make one random attempt, in either zone, to undermine the protection of the newest backup.
+
+        The attempt deletes the backup's copy, removes a property, or copies the backup without a rule.
+        """
         cluster = self._site.cluster
         chance = self._chance
         one = self.backups[-1]
@@ -156,7 +175,9 @@ class _Server:
             await zone.noted(kind, {"uuid": one}, method, path, good=(200, 202, 204), **options)
 
     async def give_up(self) -> None:
-        """Delete all backups on purpose, after attempts to shorten their delay, and begin with a new server."""
+        """Delete all the server's backups, after trying to shorten their retention period, and switch to a new
+        server.
+        """
         history = self._site.history
         await self._tamper()
         if len(self._delays) > 1:
@@ -172,7 +193,10 @@ class _Server:
             await self.protect()
 
     async def restore(self, planned: dict[str, str]) -> None:
-        """Read the backup that the planner chooses, as its owner; and again after the operator has undeleted it."""
+        """Download the backup that the restore planner chose, as its owner in the target zone.
+
+        If the backup was deleted, also undelete it as the operator and download it again.
+        """
         cluster = self._site.cluster
         backup = planned.get(self.id)
         if backup is None:
@@ -229,7 +253,9 @@ class Servers(Workload):
             await _all(server.live() for server in self._servers)
 
     async def finish(self, site: Site) -> None:
-        """Give up some safe servers, and wait for the removal of all that were given up."""
+        """Make all servers safe, delete all backups of some, and wait until the target zone has removed their
+        copies.
+        """
         if not self._servers:
             return
         seen = self._seen
@@ -247,7 +273,10 @@ class Servers(Workload):
                 await _until(lambda: all(seen.on_disks.isdisjoint(seen.ever_safe.get(one, ())) for one in ended))
 
     async def destroy(self, site: Site) -> None:
-        """No more data cross the link, servers rotate, the target restarts, and the home zone ends for good."""
+        """Destroy the home zone at the worst moment, and then restore the servers in the target zone.
+
+        First the copying of data is blocked, the servers rotate their backups, and the target zone restarts.
+        """
         if not self._servers:
             return
         cluster = site.cluster
@@ -266,7 +295,7 @@ class Servers(Workload):
             await asyncio.to_thread(cluster.restart, *cluster.wiring.processes_of(target))
             if troubles := await asyncio.to_thread(cluster.settle, config.DRAIN_MAX_S):
                 raise ClusterError("; ".join(troubles))
-            await asyncio.sleep(KEEP_S + 2 * config.DELETIONS_LOOK_S)  # so that no delay saves a server
+            await asyncio.sleep(KEEP_S + 2 * config.DELETIONS_LOOK_S)  # let all retention periods expire
             burn = site.history.invoke(self.name, BURN)
             await asyncio.to_thread(cluster.kill, *cluster.wiring.processes_of(home))
             site.history.ok(burn)
@@ -275,7 +304,9 @@ class Servers(Workload):
         await _all(server.restore(planned) for server in self._servers)
 
     async def _plan(self, site: Site) -> dict[str, str]:
-        """By server, the backup that `zonegw server restore` chooses in the target."""
+        """Return and record, for each server, the backup that `zonegw server restore` would choose in the target
+        zone.
+        """
         cluster = site.cluster
         (target, *_, home) = site.cluster.gateways
         wanted = plan.Wanted(cluster.zone_of(home))
@@ -309,7 +340,7 @@ class Servers(Workload):
 
     @contextlib.asynccontextmanager
     async def _sampled(self, site: Site) -> AsyncIterator[None]:
-        """Sample the report and the target's disks during the block."""
+        """Record the registry's server report and the target zone's stored backups periodically during the block."""
 
         async def repeat(sample: Callable[[], Coroutine[Any, Any, object]]) -> None:
             while True:
@@ -336,7 +367,10 @@ class Servers(Workload):
         return {"safe": safe, "copies": copies}
 
     async def _sample_disks(self, site: Site) -> None:
-        """It reads twice: one reading could miss both a backup that arrives and the one that it replaces."""
+        """Record which backups are on the target zone's disks.
+
+        The disks are read twice, because one pass could miss both an arriving backup and the backup that it replaces.
+        """
         wiring = site.cluster.wiring
         seen = self._seen
         directories = [wiring.gateway_dir(one) / "data" for one in wiring.processes_of(site.cluster.gateways[0])] * 2
@@ -347,14 +381,14 @@ class Servers(Workload):
 
 
 async def _all(work: Iterable[Coroutine[Any, Any, None]]) -> None:
-    """Run all at once, each to its end, and then raise their errors."""
+    """Run the coroutines concurrently until all have ended, and then raise their errors as an ExceptionGroup."""
     ends = await asyncio.gather(*work, return_exceptions=True)
     if failures := [end for end in ends if isinstance(end, Exception)]:
         raise ExceptionGroup("servers have failed", failures)
 
 
 async def _until(holds: Callable[[], bool]) -> None:
-    """Raises TimeoutError."""
+    """Poll until `holds` returns true. Raises TimeoutError after DRAIN_MAX_S."""
     async with asyncio.timeout(config.DRAIN_MAX_S):
         while not holds():  # noqa: ASYNC110 - other processes
             await asyncio.sleep(_SAMPLE_S)

@@ -1,4 +1,4 @@
-"""Images shared with another tenant. It may see them only while they are shared."""
+"""The sharing workload: shares images with another tenant, which may see them only while they are shared."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Sharing(Workload):
                     await self._step(owner, chance.choice((guest, guest, far_guest)), chance, images)
 
     async def _step(self, owner: ZoneClient, guest: ZoneClient, chance: random.Random, images: list[str]) -> None:
-        """Mostly reads. An image is shared once, later unshared, and then not used again."""
+        """Read a random image as the guest, or occasionally share or unshare it. An unshared image is then dropped."""
         one = chance.choice(images)
         drawn = chance.random()
         if drawn < 0.15 and one not in self._shared:
@@ -63,7 +63,7 @@ async def look(guest: ZoneClient, one: str) -> None:
 
 
 def tenant(one: str) -> Values:
-    """The recorded values: an image, and the tenant with which it is shared."""
+    """Return the values that the history records for a sharing request: the image, and the guest tenant."""
     return {"uuid": one, "tenant": GUEST_PROJECT}
 
 

@@ -1,4 +1,4 @@
-"""The interface of workloads."""
+"""The base class of workloads, and the context that their clients share during a run."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from raftreg.client.client import Client
 
 @dataclass
 class Site:
-    """The cluster, history and seed of a run."""
+    """The context that a run's workloads and faults share: cluster, history, seed, and the event that stops clients."""
 
     cluster: ClusterUnderTest
     history: History
@@ -26,11 +26,11 @@ class Site:
     stopped: asyncio.Event = field(default_factory=asyncio.Event)
 
     def client(self, at: str | None = None) -> Client:
-        """A client of the registry that finds the leader, or with `at` one that asks only this peer or observer."""
+        """Return a registry client that finds the leader, or with `at` a client of only that peer or observer."""
         return self.cluster.client(config.REQUEST_MAX_S, at=at)
 
     def chance(self, process: str) -> random.Random:
-        """The random numbers of one client, determined by the seed."""
+        """Return a new random generator that is determined by the run's seed and the client's name."""
         return random.Random(f"{self.seed}.{process}")
 
     async def pace(self) -> bool:
@@ -43,7 +43,7 @@ class Site:
 
 
 class Workload(ABC):
-    """Clients of one kind. An object is used for one run."""
+    """A set of clients that send one kind of requests while faults are injected. An object is used for one run."""
 
     name: ClassVar[str]
 
@@ -53,14 +53,17 @@ class Workload(ABC):
 
     @abstractmethod
     def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
-        """The clients. Each works until the run is over."""
+        """Return a coroutine for each of the workload's clients. Each must end once `site.stopped` is set."""
 
     async def finish(self, site: Site) -> None:
-        """Work after healing and draining, such as reading in one zone what was created in another."""
+        """Run the workload's final requests after healing and draining, such as reads of what another zone created."""
         return
 
     async def destroy(self, site: Site) -> None:
-        """Work after the final state was read, which may leave the cluster broken. Other checks don't see it."""
+        """Run a destructive last phase after the final state was read. It may leave the cluster broken.
+
+        Only the checks of the servers workload see its operations.
+        """
         return
 
 

@@ -1,4 +1,4 @@
-"""While only a minority is impaired, the healthy parts keep serving.
+"""Checks that the healthy parts of a cluster keep serving while only a minority is impaired.
 
 An `expectation` operation lasts while a gray fault is in force. It has the `fault`, the `service` that must go on, and
 the longest pause that is allowed, `pause_max_s`. Each `probe` operation is one attempt to use a `service`.
@@ -28,7 +28,7 @@ def check_availability(operations: Sequence[Operation]) -> Check:
 
 
 def longest_pause_s(began: float, successes: Sequence[float], ended: float) -> float:
-    """The longest time between `began` and `ended` without a success. All three are times of one clock."""
+    """Return the longest time between `began` and `ended` without a success. All three are times of one clock."""
     within = sorted(moment for moment in successes if began < moment < ended)
     return max(later - earlier for earlier, later in pairwise([began, *within, ended]))
 

@@ -1,4 +1,4 @@
-"""P13: a connected zone catches up, in a time that follows from its link and its backlog."""
+"""Checks promise P13: a connected zone catches up within a time that depends on its link and its backlog."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from typing import TypedDict
 
 from chaos.checker.results import Check
 
-# For the pauses between a zone's attempts to connect, and TCP's between its retransmissions.
+# Time allowed for the pauses between a zone's attempts to connect, and between TCP's retransmissions.
 _RECONNECT_S = 30.0
-# For the handshakes of TCP and TLS, the session, and slow start.
+# Round trips allowed for the TCP and TLS handshakes, opening the session, and slow start.
 _ROUND_TRIPS = 20
-# A write of a backup, and the image that it results in, both uncompressed.
+# Uncompressed sizes of one pending write of a backup, and of the resulting image in the changefeed.
 _WRITE_BYTES = 1000
 _CHANGE_BYTES = 1500
 # The zone must reach this share of the throughput of one TCP connection.
@@ -41,20 +41,20 @@ class Backlog(TypedDict):
 
 
 class CatchUp(TypedDict):
-    """What became of a backlog while the zone was on its link."""
+    """The measurement of how a zone drained its backlog after its link was healed."""
 
     zone: str
     link: Link
     backlog: Backlog
     took_s: float | None
-    """From the link's return until the zone was online, drained and current; None if that did not happen."""
+    """The seconds from the link's healing until the zone was online, drained and current; None if it never was."""
     last_status: str
     incomplete: list[str]
     """The UUIDs of buffered backups that the registry did not have in full at the end."""
 
 
 def bound_s(link: Link, backlog: Backlog) -> float:
-    """The time in which a zone must catch up. It does not allow a round trip for each write."""
+    """Return the seconds within which a zone must catch up. The limit does not include a round trip for each write."""
     changes = backlog["pending_writes"] + backlog["revisions_behind"]
     up_bytes = backlog["pending_writes"] * _WRITE_BYTES + backlog["extra_bytes"]
     down_bytes = changes * _CHANGE_BYTES + backlog["extra_bytes"]
@@ -68,7 +68,7 @@ def bound_s(link: Link, backlog: Backlog) -> float:
 
 
 def _loss_limit_bytes_per_s(link: Link) -> float:
-    """The throughput to which random loss limits a TCP connection, by the Mathis equation."""
+    """Return the throughput to which random loss limits a TCP connection, by the Mathis equation."""
     if not link["loss"] or not link["round_trip_s"]:
         return math.inf
     return _SEGMENT_BYTES / link["round_trip_s"] * math.sqrt(1.5 / link["loss"])
@@ -85,7 +85,9 @@ def describe(catch_up: CatchUp) -> str:
 
 
 def check_catch_ups(catch_ups: Iterable[CatchUp]) -> Check:
-    """Each zone caught up within its bound, and then the registry had all its backups."""
+    """Check that each zone caught up within its time limit, and that the registry then had all of the zone's
+    backups.
+    """
     check = Check("a connected zone catches up on its link", "P13")
     for catch_up in catch_ups:
         zone = catch_up["zone"]

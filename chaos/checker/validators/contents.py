@@ -1,4 +1,4 @@
-"""Attributes of an image have the values of the last write, and its data are those that were stored."""
+"""Checks that an image's attributes have the values of the last write, and that its data match the upload."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from chaos.checker.results import Image, Result
 
 
 def check_updates(result: Result, history: ImageHistory, row: Image | None) -> None:
-    """Versions increase in the order of acknowledgement, and each attribute has a value of a possible last write."""
+    """Check that an image's versions increase in the order of acknowledgement, and that no update is lost.
+
+    In the registry's final `row`, each updated attribute must have the value of a write that may have been the last.
+    """
     updates = history.acknowledged("update")
     versioned = [u for u in updates if u.answered.get("version") is not None]
     for rank, one in enumerate(versioned):
@@ -52,7 +55,7 @@ def _attribute(row: Image, name: str) -> Any:
 
 
 def check_data(result: Result, history: ImageHistory, row: Image | None) -> None:
-    """Every download and the registry's hash match an upload, and an acknowledged upload is not lost."""
+    """Check that every download and the registry's hash match an upload, and an acknowledged upload is not lost."""
     stored = {upload.value("sha512") for upload in history.possible("upload")}
     for download in history.acknowledged("download"):
         if not stored or download.value("sha512") in stored:

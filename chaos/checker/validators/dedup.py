@@ -1,4 +1,7 @@
-"""The end of a run with replicated backups. That downloads have the hash of their upload is checked for all runs."""
+"""Checks the end of the dedup workload: each zone serves all backups itself, and the data stores have converged.
+
+The hashes of downloads are checked in `contents`, as for all runs.
+"""
 
 from __future__ import annotations
 
@@ -8,13 +11,14 @@ from chaos.checker.history import Operation
 from chaos.checker.image_histories import ImageHistory
 from chaos.checker.results import Check
 
-# Kinds of operations: the time in which no zone can read from another, and a wait for a promise about the stores.
+# Kinds of operations. ALONE marks the phase in which no zone can read from another. SETTLED is a wait until a condition
+# on the data stores holds.
 ALONE = "zones-alone"
 SETTLED = "settled"
 
 
 def check_dedup(operations: Sequence[Operation], histories: Mapping[str, ImageHistory]) -> list[Check]:
-    """No checks for other runs."""
+    """Check the final phases of the dedup workload. Returns no checks for a run without that workload."""
     checks = [_restored(one, histories) for one in operations if one.kind == ALONE]
     for wait in (one for one in operations if one.kind == SETTLED and one.acknowledged):
         checks.append(check := Check(wait.asked["promise"], "data"))

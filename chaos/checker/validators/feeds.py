@@ -1,11 +1,11 @@
-"""The changefeed is complete and in order, without duplicates, also after a resumption and with a filter.
+"""Checks that the changefeed is complete, in order and without duplicates, also when resumed or filtered.
 
-A consumer records an operation `feed` for each stretch that it has read:
+A consumer records an operation `feed` for each *stretch*: the part of the feed that it read on one connection:
 
     feed  consumer, after: cursor, wanted: tenant or None -> until: cursor, changes: [{revision, uuid, version, owner}]
 
-`after` is the cursor of the request, `until` the last cursor of the answer. The checker compares the stretches with all
-changes, which are read after the run.
+`after` is the cursor of the request, `until` the last cursor of the response. The checker compares the stretches with
+all changes, which are read after the run.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from chaos.checker.validators.sessions import revision_of
 
 
 def check_feeds(operations: Iterable[Operation], changes: Sequence[ImageChange]) -> Check:
-    """Check every stretch of every consumer against all changes."""
+    """Check what each changefeed consumer received against `changes`, the complete feed that was read after the run."""
     check = Check("the changefeed is complete and in order", "feed")
     by_consumer: dict[str, list[Operation]] = defaultdict(list)
     for operation in operations:
@@ -57,7 +57,7 @@ def _rising(check: Check, whose: str, changes: Sequence[ImageChange], after: int
 
 
 def _check_complete(check: Check, stretch: Operation, passed: Iterable[ImageChange]) -> None:
-    """The stretch contains exactly the wanted changes, with the same content."""
+    """Check that one read of the changefeed returned exactly the changes of `passed` that match its filter."""
     wanted = stretch.asked.get("wanted")
     expected = {c["revision"]: _content(c) for c in passed if wanted in (None, c.get("owner")) or c.get("public")}
     got = {c["revision"]: _content(c) for c in stretch.answered["changes"]}

@@ -1,5 +1,8 @@
-"""A zone of several gateways: each of them shows and serves everything, files have their copies, and a failover costs
-neither a write nor the session with the registry."""
+"""Checks zones that have a group of gateways.
+
+Each gateway must list and serve every image, and each file must have enough copies. A failover must lose neither a
+write nor the session with the registry.
+"""
 
 from __future__ import annotations
 
@@ -13,13 +16,16 @@ from chaos.checker.parked import ParkedWrite
 from chaos.checker.results import Check, Image
 
 Files = Mapping[str, Mapping[str, str]]
-"""Peer -> data key -> SHA-512 of the file."""
+"""The files on a group's disks: gateway name -> data key -> SHA-512 of the file."""
 _COMPARED = ("name", "status", "size", "os_hash_value")
 
 
 class GroupEvidence(TypedDict):
-    """The final state of one group, which the history knows as `gateway`. The mappings are by peer. `downloads`: UUID
-    -> SHA-512 of what the peer served, or its refusal."""
+    """The final state of one group, whose name in the history is `gateway`.
+
+    The mappings are keyed by the names of its gateways. For each of them, `downloads` maps an image's UUID to the
+    SHA-512 of the served data, or to the error response.
+    """
 
     zone: str
     gateway: str
@@ -36,7 +42,7 @@ def check_groups(
     histories: Mapping[str, ImageHistory],
     operations: Iterable[Operation],
 ) -> list[Check]:
-    """The checks of groups; none for a run without groups."""
+    """Check the listings, downloads, files and parked writes of each group. Returns no checks without groups."""
     if not groups:
         return []
     same = Check("each gateway of a group lists what the registry has", "P5")
@@ -58,7 +64,10 @@ def check_groups(
 
 
 def _check_listings(check: Check, group: GroupEvidence, registry: Sequence[Image]) -> None:
-    """That no image is missing is checked for these listings as for those of all zones."""
+    """Check that every image that a group's gateways list matches the registry's record.
+
+    Missing images are detected by `check_acknowledged`, as for all zones.
+    """
     registered = rows(registry)
     for peer, listing in group["listings"].items():
         for uuid, image in rows(listing).items():
@@ -70,7 +79,10 @@ def _check_listings(check: Check, group: GroupEvidence, registry: Sequence[Image
 
 
 def _check_downloads(check: Check, group: GroupEvidence, registry: Sequence[Image]) -> None:
-    """That the registry's hash is that of an upload is checked for all images."""
+    """Check that each gateway of a group served its active images with the hash that the registry records.
+
+    `check_data` compares the registry's hash with the uploads.
+    """
     active = {uuid: image for uuid, image in rows(registry).items() if image.get("status") == "active"}
     for peer, listing in group["listings"].items():
         for uuid in rows(listing).keys() & active.keys():
@@ -79,7 +91,7 @@ def _check_downloads(check: Check, group: GroupEvidence, registry: Sequence[Imag
 
 
 def check_files(check: Check, zone: str, files: Files, registry: Sequence[Image]) -> None:
-    """The data of every image in this zone are intact on GROUP_COPIES gateways, and no other file exists."""
+    """Check that the zone's image data are intact on at least GROUP_COPIES gateways, and that no other file exists."""
     wanted = {
         location["key"]: (uuid, location["sha512"])
         for uuid, image in rows(registry).items()
@@ -98,7 +110,7 @@ def check_files(check: Check, zone: str, files: Files, registry: Sequence[Image]
 
 
 def _check_parked(check: Check, group: GroupEvidence, histories: Mapping[str, ImageHistory]) -> None:
-    """Only a write from another zone is a reason to park one."""
+    """Check that a group parked writes only for images that were also written from outside the group."""
     for write in group["parked"]:
         history = histories.get(write["uuid"], ImageHistory(write["uuid"]))
         writers = {one.value("gateway") for kind in ("create", "update", "delete") for one in history.possible(kind)}
@@ -109,7 +121,9 @@ def _check_parked(check: Check, group: GroupEvidence, histories: Mapping[str, Im
 
 
 def _check_visible(check: Check, gateway: str, history: ImageHistory) -> None:
-    """After an acknowledged upload, no gateway answers that the image has no data (204) or does not exist (404)."""
+    """Check that no download through the group returns 204 (no data) or 404 after an acknowledged upload there, unless
+    the image may have been deleted.
+    """
     uploads = [one for one in history.acknowledged("upload") if not one.asked.get("staged")]
     for read in history.by_kind.get("download", ()):
         before = [one for one in uploads if one.precedes(read) and one.value("gateway") == gateway]

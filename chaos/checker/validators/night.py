@@ -1,4 +1,6 @@
-"""The busy night: no request fails without an excuse, load causes no election, and memory and traffic stay bounded.
+"""Checks the night workload, which runs hundreds of concurrent transfers at one group.
+
+No request may fail unless its gateway is killed, load must cause no election, and memory and traffic must stay bounded.
 
 A fault's `killed` names the process that it kills. A request that was not acknowledged has `code` and `gave_up`.
 """
@@ -14,16 +16,20 @@ from chaos.checker.history import FAIL, Operation
 from chaos.checker.results import Check
 
 MEMORY_MAX_BYTES = 2**30
-# For each upload: the messages that create the image and begin and finish its upload, with their TLS handshakes.
+# Bytes that gateways may exchange per upload: the messages that create the image and begin and finish the upload, with
+# their TLS handshakes.
 MESSAGES_MAX_BYTES = 16 * 1024
 _REQUESTS = ("create", "upload", "download")
 
 
 class NightEvidence(TypedDict):
-    """What was measured beside the history, which knows the group as `gateway`.
+    """The measurements of the night workload that are not in the history.
 
-    `sent_to`: image -> the process that got its upload, for those that failed. `elections`: by phase without faults.
-    `peak_bytes`: by gateway process; 0 if unknown. `bytes_between_gateways`: during uploads, with a shared store only.
+    `gateway`: the group's name in the history.
+    `sent_to`: for failed uploads, image UUID -> the process that received the upload.
+    `elections`: the number of elections in each phase without faults.
+    `peak_bytes`: the peak memory of each gateway process; 0 if unknown.
+    `bytes_between_gateways`: the traffic within the group during uploads; measured only with a shared data store.
     """
 
     gateway: str
@@ -64,14 +70,14 @@ def check_night(operations: Sequence[Operation], night: NightEvidence) -> list[C
 
     direct = Check("uploads to a shared store pass no second gateway", "data")
     if (between := night["bytes_between_gateways"]) is not None:
-        # Without any byte, the count has missed the links: followers must talk to the leader.
+        # Zero bytes mean that the wrong links were measured, because followers must talk to the leader.
         limit = MESSAGES_MAX_BYTES * len(uploads)
         direct.verify(0 < between <= limit, f"gateways exchanged {between:,} bytes; messages explain 1 to {limit:,}")
     return [served, met, calm, memory, direct]
 
 
 def figures(operations: Sequence[Operation], night: NightEvidence) -> dict[str, str]:
-    """The results of the night in words, by subject."""
+    """Summarize the night workload's requests, elections, memory and traffic for the report, as text by subject."""
     found = {}
     faults = _faults(operations)
     for kind in _REQUESTS:
@@ -92,7 +98,10 @@ def figures(operations: Sequence[Operation], night: NightEvidence) -> dict[str, 
 
 
 def _is_excused(request: Operation, faults: Sequence[Operation], night: NightEvidence) -> bool:
-    """Whether it is an upload that its gateway had when it was killed. A refusal comes from a gateway that lives."""
+    """Return whether a failed request is acceptable: it is an upload whose gateway was killed during the transfer.
+
+    A definite refusal is never acceptable, because it comes from a running gateway.
+    """
     own = night["sent_to"].get(request.asked["uuid"])
     if request.kind != "upload" or request.outcome == FAIL or own is None:
         return False

@@ -1,4 +1,4 @@
-"""P3: image numbers are unique, never change, and increase at each gateway."""
+"""Checks promise P3: image numbers are unique, never change, and increase at each gateway."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from chaos.checker.results import Image, Result
 
 
 def check_uniqueness(result: Result, operations: Sequence[Operation], registry: Sequence[Image]) -> None:
-    """Every number belongs to one image, and every UUID to one row and one acknowledged create."""
+    """Check that every number belongs to one image, and every UUID to one row and one acknowledged create."""
     owners: dict[int, set[str]] = defaultdict(set)
     for image in registry:
         if (number := number_of(image)) is not None:
@@ -32,7 +32,10 @@ def check_uniqueness(result: Result, operations: Sequence[Operation], registry: 
 
 
 def _add_allocated(result: Result, owners: dict[int, set[str]], operations: Iterable[Operation]) -> None:
-    """Add ranges of numbers without expanding them: sorted, each must end before the next begins."""
+    """Reject allocated ranges of numbers that overlap, and add each range to `owners` for the known numbers in it.
+
+    The ranges are not expanded: once sorted, each must end before the next begins.
+    """
     ranges = sorted(
         (o.answered["first"], o.answered["last"], o.number)
         for o in operations
@@ -53,7 +56,7 @@ def _add_allocated(result: Result, owners: dict[int, set[str]], operations: Iter
 
 
 def check_number(result: Result, history: ImageHistory, row: Image | None) -> None:
-    """An image keeps the number that its create returned."""
+    """Check that an image keeps the number that its create returned."""
     for create in history.acknowledged("create"):
         number = create.value("number")
         if row is not None and number is not None and number_of(row) != number:
@@ -63,7 +66,7 @@ def check_number(result: Result, history: ImageHistory, row: Image | None) -> No
 
 
 def check_number_order(result: Result, operations: Iterable[Operation]) -> None:
-    """An image created after the acknowledgement of another one at the same gateway has a higher number."""
+    """Check that an image created after the acknowledgement of another one at the same gateway has a higher number."""
     by_gateway: dict[str, list[Operation]] = defaultdict(list)
     for operation in operations:
         if operation.acknowledged and operation.kind == "create" and operation.value("number") is not None:
@@ -73,7 +76,7 @@ def check_number_order(result: Result, operations: Iterable[Operation]) -> None:
 
 
 def _check_rising(result: Result, gateway: str, creates: list[Operation]) -> None:
-    """In order of invocation, each number is above all numbers that were acknowledged before."""
+    """Check that each create got a higher image number than all creates that were acknowledged before it began."""
     by_completion = sorted(creates, key=lambda create: create.completed)
     position = 0
     highest = 0

@@ -1,7 +1,7 @@
-"""P6: an isolated zone answers the promised requests, and in time.
+"""Checks promise P6: a partitioned zone serves requests for its own images, and in time.
 
 The history contains the faults too. A `fault` operation lasts from the moment when the fault is in force until healing
-begins. Its values: the zones that are `cut` off, the processes that are `down`, and when the injection `began`.
+begins. Its values: the partitioned zones (`cut`), the processes that are `down`, and when the injection `began`.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from chaos.checker.history import Operation
 from chaos.checker.results import Check
 
 FAULT = "fault"
-# The promised requests, for images of the zone itself.
+# The kinds of requests that a partitioned zone must serve for its own images.
 PROMISED = ("create", "upload", "update", "delete", "get", "download", "list", "share")
 
 
 def check_cut_off(operations: Iterable[Operation]) -> Check:
-    """Every promised request to an isolated zone with a running gateway was answered in time."""
+    """Check that partitioned zones served the requests in PROMISED in time, except while their gateway was down."""
     check = Check("isolated zones answer requests", "P6")
     all_operations = list(operations)
     faults = [operation for operation in all_operations if operation.kind == FAULT]
@@ -31,7 +31,7 @@ def check_cut_off(operations: Iterable[Operation]) -> Check:
 
 
 def _is_cut_off(operation: Operation, cuts: Iterable[Operation]) -> bool:
-    """Whether the zone was isolated during the whole operation."""
+    """Return whether the zone was isolated during the whole operation."""
     zone = operation.value("zone")
     return any(
         zone in cut.asked["cut"] and cut.invoked < operation.invoked and _ended(operation) < cut.completed
@@ -40,7 +40,7 @@ def _is_cut_off(operation: Operation, cuts: Iterable[Operation]) -> bool:
 
 
 def _is_down(operation: Operation, stops: Iterable[Operation]) -> bool:
-    """Whether the gateway may have been down or starting during the operation."""
+    """Return whether the gateway may have been down or starting during the operation."""
     gateway = operation.value("gateway")
     return any(
         gateway in stop.asked["down"]
@@ -51,7 +51,7 @@ def _is_down(operation: Operation, stops: Iterable[Operation]) -> bool:
 
 
 def _ended(operation: Operation) -> float:
-    """When the client knew the outcome or gave up."""
+    """Return the time at which the client learned the operation's outcome or stopped waiting for it."""
     return float(operation.answered.get("gave_up", operation.completed))
 
 
@@ -60,7 +60,7 @@ def _check_answer(check: Check, operation: Operation) -> None:
     took = _ended(operation) - operation.invoked
     if not operation.acknowledged:
         refused = operation.answered.get("code", "no answer")
-        # A refusal that the client has caused, such as an existing UUID, is an answer.
+        # A refusal that the client has caused, such as for an existing UUID, shows that the gateway works.
         check.verify(refused in config.ANSWERS_OF_HEALTH, f"{request}: {refused}", operation.number)
     else:
         check.verify(took <= config.CUT_OFF_ANSWER_MAX_S, f"{request}: answered after {took:.1f} s", operation.number)

@@ -1,4 +1,4 @@
-"""All peers and observers have the same digest at the same applied index."""
+"""Checks that all voters and observers have the same state digest at the same applied index."""
 
 from __future__ import annotations
 
@@ -9,7 +9,11 @@ from chaos.checker.results import Check
 
 
 def check_digests(digests_of: Mapping[str, Mapping[str, str]], expected: Iterable[str]) -> Check:
-    """`digests_of` is process -> applied index (as a string) -> digest. Each `expected` process must be comparable."""
+    """Check that the peers' state digests are equal at each applied index.
+
+    `digests_of` is process -> applied index (as a string) -> digest. If several processes are `expected` and one shares
+    no index with another, the check is undecided.
+    """
     check = Check("all peers hold the same state", "P1")
     at: dict[str, dict[str, str]] = defaultdict(dict)
     for name, digests in digests_of.items():

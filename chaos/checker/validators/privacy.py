@@ -1,4 +1,6 @@
-"""P8: another tenant finds an image if, and only if, it is shared with the tenant in that zone.
+"""Checks promise P8: another tenant sees an image if, and only if, it is shared with the tenant in that zone.
+
+These kinds of operations are used:
 
 share, unshare  uuid, tenant            by the owner
 spy             uuid, tenant -> found   by the tenant
@@ -44,13 +46,21 @@ def _check_look(check: Check, history: ImageHistory, look: Operation) -> None:
 
 
 def _may_see(shares: list[Operation], ends: list[Operation], look: Operation) -> bool:
-    """Whether the image may have been shared: a share had begun, and no later end was completed."""
+    """Return whether the tenant's read may show the image.
+
+    It may if a share began before the read ended, and no later unshare or delete (`ends`) at the read's gateway was
+    acknowledged before the read.
+    """
     here = [end for end in ends if end.acknowledged and end.value("gateway") == look.value("gateway")]
     over = [end for end in here if end.precedes(look)]
     return any(share.invoked < look.completed and not any(share.precedes(end) for end in over) for share in shares)
 
 
 def _must_see(shares: list[Operation], ends: list[Operation], look: Operation) -> bool:
-    """Whether it was shared through this gateway before, and no end can have begun."""
+    """Return whether the tenant's read must show the image.
+
+    It must if a share at the same gateway was acknowledged before the read, and no unshare or delete (`ends`) began
+    before the read ended.
+    """
     here = [s for s in shares if s.acknowledged and s.value("gateway") == look.value("gateway") and s.precedes(look)]
     return bool(here) and not any(end.invoked < look.completed for end in ends)

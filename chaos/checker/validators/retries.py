@@ -1,4 +1,4 @@
-"""P4: requests with the same idempotency key apply once and return the first result."""
+"""Checks promise P4: requests with the same idempotency key apply once and return the first result."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ REPEATED = ("number", "first", "last", "version")
 
 
 def check_retries(operations: Iterable[Operation]) -> Check:
-    """Operations with the same `key` have equal results."""
+    """Check that acknowledged operations with the same idempotency key returned the same result."""
     check = Check("retries return the first result", "P4")
     by_key: dict[str, list[Operation]] = defaultdict(list)
     for operation in operations:
@@ -42,7 +42,8 @@ def _result(operation: Operation) -> dict[str, Any]:
 
 
 def check_applied_once(histories: Mapping[str, ImageHistory], changes: Sequence[ImageChange]) -> Check:
-    """An image has one change for each acknowledged write, at most one for each unknown one, and no other.
+    """Check that the changefeed has one change for each acknowledged write of an image, at most one for each write of
+    unknown outcome, and no others.
 
     `histories` must be of `merged` operations. Images written through a gateway are left out: a gateway may turn one
     request into several changes.
@@ -65,7 +66,11 @@ def check_applied_once(histories: Mapping[str, ImageHistory], changes: Sequence[
 
 
 def merged(operations: Iterable[Operation]) -> list[Operation]:
-    """One operation for all attempts with one key, from the first invocation to the first acknowledgement."""
+    """Merge all attempts with the same idempotency key into one operation.
+
+    The merged operation lasts from the first invocation to the first acknowledgement. Operations without a key are
+    unchanged.
+    """
     found: dict[Any, Operation] = {}
     for operation in operations:
         key = operation.asked.get("key") or operation.number

@@ -1,11 +1,11 @@
-"""P12: a server that was reported safe comes back, with the backup that the report named or a later one.
+"""Checks promise P12: a server that was reported safe can be restored, from the reported backup or a later one.
 
 A *home* zone makes the backups, and a *target* zone copies them. Kinds of operations, beside `upload` and `delete`:
 
     create        uuid, server, rule              a backup; the order of these operations is that of the backups
-    set-rule      rule, keep_s                    a deleted rule has no delay
-    report        -> safe, copies                 the safe servers; and by server, the backup that it comes back from
-    target-disks  -> backups                      whose bytes the target's disks have
+    set-rule      rule, keep_s                    the retention period; 0 for a deleted rule
+    report        -> safe, copies                 the safe servers; and by server, its recovery point
+    target-disks  -> backups                      the backups whose data are on the target's disks
     give-up       server                          all its backups are about to be deleted on purpose
     burn                                          the home zone is destroyed
     plan          -> copies                       by server, the backup that the planner chooses in the target
@@ -32,7 +32,10 @@ WAYS = BY_UUID, UNDELETED = "by its UUID", "after undelete"
 
 
 class _Backups:
-    """The operations of servers. `named` has, by server and backup, the first report that called it safe with that."""
+    """An index of the servers workload's operations, shared by the checks of this module.
+
+    `named` maps server -> backup -> the first report that listed the server as safe with this backup.
+    """
 
     def __init__(self, operations: Sequence[Operation]) -> None:
         self.by_kind: dict[str, list[Operation]] = defaultdict(list)
@@ -48,15 +51,16 @@ class _Backups:
                 self.named[server].setdefault(report.answered["copies"][server], report)
 
     def rank(self, backup: str) -> int:
+        """Return the backup's position in the order of creation: a newer backup has a higher rank."""
         return self.created[backup].number
 
     def newest_on(self, disks: Operation) -> dict[str, int]:
-        """By server, the rank of its newest backup there."""
+        """Return, for each server, the `rank` of its newest backup in one listing of the target zone's disks."""
         found = sorted(disks.answered["backups"], key=self.rank)
         return {self.created[one].asked["server"]: self.rank(one) for one in found}
 
     def least_keep_s(self, backup: str, until: float) -> float:
-        """The shortest delay that the backup's rule may have had between its creation and `until`."""
+        """Return the shortest retention period that the backup's rule may have had between its creation and `until`."""
         create = self.created[backup]
         own = [one for one in self.by_kind[SET_RULE] if one.asked["rule"] == create.asked["rule"]]
         earlier = [one for one in own if one.precedes(create)]
@@ -65,7 +69,10 @@ class _Backups:
 
 
 def check_servers(operations: Sequence[Operation]) -> list[Check]:
-    """No checks for a run without servers."""
+    """Check that servers which were reported safe survive the loss of their zone.
+
+    Returns no checks for a run without the servers workload.
+    """
     run = _Backups(operations)
     if not run.by_kind[SET_RULE]:
         return []
@@ -104,7 +111,11 @@ def _agreed(run: _Backups) -> Check:
 
 
 def _always_there(run: _Backups) -> Check:
-    """The zone may burn at any time. A server that is given up has a backup for the rule's delay."""
+    """Check that, once a server was reported safe, the target zone always had the reported backup or a later one.
+
+    The home zone may be lost at any time. If all of a server's backups are deleted on purpose, this must hold for the
+    rule's retention period.
+    """
     check = Check("the other zone always has a safe server's backup", "P12")
     samples = [(disks, run.newest_on(disks)) for disks in run.by_kind[DISKS]]
     for server, reports in run.named.items():
@@ -127,7 +138,10 @@ def _always_there(run: _Backups) -> Check:
 
 
 def _delayed(run: _Backups) -> Check:
-    """What becomes of the rule or the image after the report doesn't count."""
+    """Check that the copy of a deleted backup stayed in the target zone for its rule's retention period.
+
+    Changes to the rule or the image after a report has named the backup must not shorten that period.
+    """
     check = Check("a deleted backup stays for its rule's delay", "P12")
     for backup, report in (pair for reports in run.named.values() for pair in reports.items()):
         if backup not in run.deleted or not (keep_s := run.least_keep_s(backup, report.completed)):
@@ -152,7 +166,11 @@ def _removed(run: _Backups) -> Check:
 
 
 def _met(run: _Backups) -> Check:
-    """Without such a server, the run has not needed the protection."""
+    """Check that the run tested the critical case: when the home zone was destroyed, some safe server had only backups
+    in the target zone that rotation had already deleted.
+
+    Without such a server, the run did not depend on retained copies.
+    """
     check = Check("the zone burns between a rotation and a copy", "P12")
     for burn in run.by_kind[BURN]:
         for disks in [one for one in run.by_kind[DISKS] if burn.precedes(one)][:1]:

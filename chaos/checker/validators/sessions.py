@@ -1,6 +1,6 @@
-"""P7: clients of a gateway read their own writes, and reads at a gateway are monotonic.
+"""Checks promise P7: clients of a gateway read their own writes, and reads at a gateway are monotonic.
 
-Operations contain their `gateway`, and answers its `revision` as in the response header: "EPOCH.REVISION".
+Each operation names its `gateway`. Each response has the gateway's `revision`, as in the header: "EPOCH.REVISION".
 """
 
 from __future__ import annotations
@@ -17,13 +17,15 @@ Revision = tuple[int, int]
 
 
 def revision_of(cursor: Any) -> Revision | None:
-    """(epoch, revision) of a cursor; None if the gateway has none yet."""
+    """Parse a cursor "EPOCH.REVISION". Returns None for any other value, as from a gateway that has no cursor yet."""
     epoch, dot, revision = str(cursor).partition(".")
     return (int(epoch), int(revision)) if dot and epoch.isdecimal() and revision.isdecimal() else None
 
 
 def check_monotonic(operations: Iterable[Operation]) -> Check:
-    """The revisions at a gateway never decrease, and are not below the revision (`after`) of a request."""
+    """Check that the revisions that a gateway returns never decrease, and are at least what a request demands
+    (`after`).
+    """
     check = Check("reads at a gateway are monotonic", "P7")
     by_gateway: dict[str, list[Operation]] = defaultdict(list)
     for operation in operations:
@@ -48,7 +50,10 @@ def _revision(operation: Operation) -> Revision:
 
 
 def rising(check: Check, operations: list[Operation], value: Callable[[Operation], Any], what: str) -> None:
-    """In order of invocation, each value is at least as high as every earlier answer."""
+    """Check that each operation's `value` is at least that of every operation that completed before it began.
+
+    `what` is the start of a violation's description.
+    """
     by_end = sorted(operations, key=lambda operation: operation.completed)
     position = 0
     highest = None
@@ -66,7 +71,9 @@ def rising(check: Check, operations: list[Operation], value: Callable[[Operation
 
 
 def check_own_writes(histories: Mapping[str, ImageHistory]) -> Check:
-    """A read through a gateway returns the last acknowledged write through it, unless another write came between."""
+    """Check that a read through a gateway returns the last acknowledged write through it, unless another write came
+    between.
+    """
     check = Check("clients read their own writes", "P7")
     for history in histories.values():
         for read in history.acknowledged("get"):
@@ -117,6 +124,6 @@ def _check_attributes(check: Check, history: ImageHistory, read: Operation) -> N
 
 
 def _own(history: ImageHistory, kind: str, read: Operation) -> list[Operation]:
-    """Writes through the gateway of the read that were acknowledged before it began."""
+    """Return the writes of this `kind` that the read's gateway acknowledged before the read began."""
     gateway = read.value("gateway")
     return [write for write in history.acknowledged(kind) if write.value("gateway") == gateway and write.precedes(read)]

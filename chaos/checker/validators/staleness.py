@@ -1,7 +1,7 @@
-"""The reported staleness is correct, measured with the monotonic clock of the history.
+"""Checks that no response is staler than it reports, measured with the monotonic clock of the history.
 
-An answer with `staleness_s` and `revision` contains every write that was acknowledged at the registry longer ago than
-that. Acknowledged writes record their revision as `committed`. Both have the form "EPOCH.REVISION".
+The `revision` of a response must include every write that the registry acknowledged more than `staleness_s` ago.
+Acknowledged writes record their revision as `committed`. Both revisions have the form "EPOCH.REVISION".
 """
 
 from __future__ import annotations
@@ -18,19 +18,25 @@ from chaos.checker.validators.sessions import Revision, revision_of
 
 @dataclass
 class _Commits:
-    """Acknowledged writes in the order of completion: the times, and the highest revision up to each."""
+    """An index of the highest revision that had been acknowledged at any given time.
+
+    `ends` has the sorted completion times of writes, and `highest` the highest revision up to each, with its
+    operation's number.
+    """
 
     ends: list[float]
     highest: list[tuple[Revision, int]]
 
     def before(self, moment: float) -> tuple[Revision, int] | None:
-        """The highest revision acknowledged before `moment`, and its operation."""
+        """Return the highest revision acknowledged before `moment`, and its operation's number; None if there is
+        none.
+        """
         position = bisect_left(self.ends, moment)
         return self.highest[position - 1] if position else None
 
 
 def check_staleness(operations: Iterable[Operation]) -> Check:
-    """Check every reported staleness against the writes that the answer must contain."""
+    """Check that each response includes all writes that are older than its reported staleness."""
     check = Check("reported staleness is correct", "P6")
     all_operations = list(operations)
     commits = _commits(all_operations)
@@ -39,7 +45,7 @@ def check_staleness(operations: Iterable[Operation]) -> Check:
         revision = revision_of(operation.answered.get("revision"))
         if not operation.acknowledged or claim is None or revision is None:
             continue
-        # The answer was made after the invocation, so its staleness refers at least to that moment.
+        # The response was built after the invocation, so its staleness refers to that moment at the earliest.
         must_know = commits.before(operation.invoked - float(claim) - config.CLAIM_ROUNDING_S)
         if must_know is None or revision >= must_know[0]:
             check.verified += 1

@@ -1,4 +1,4 @@
-"""The balancer of a group: HAProxy with the configuration that operators get, or `tcp_balancer` where it is missing."""
+"""Runs a group's load balancer: HAProxy with the shipped configuration, or `tcp_balancer` if HAProxy is missing."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ NO_HAPROXY = "there is no haproxy in PATH or /usr/sbin (make deps installs it)"
 
 
 def haproxy() -> str | None:
-    """The path of HAProxy; None if it is not installed."""
+    """Return the path of HAProxy; None if it is not installed."""
     return program("haproxy")
 
 
 def can_drop_rights() -> bool:
-    """Whether HAProxy starts here as a service does: by root, with the user and the directory of its package."""
+    """Return whether HAProxy can drop privileges as it does in production: that needs root and /var/lib/haproxy."""
     return os.geteuid() == 0 and Path("/var/lib/haproxy").is_dir()
 
 
@@ -49,7 +49,7 @@ class Balancer:
         )
 
     def serving(self) -> list[str]:
-        """The gateways that get requests and have passed their last health check."""
+        """Return the gateways that the balancer sends requests to and that passed their last health check."""
         rows = csv.DictReader((get(self._stats, "/;csv", None) or b"").decode().splitlines())
         up = {row["svname"] for row in rows if row["# pxname"] == "gateways" and row["status"] == "UP"}
         return [peer for number, peer in enumerate(self._peers, 1) if f"gateway{number}" in up]

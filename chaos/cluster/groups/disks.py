@@ -1,4 +1,4 @@
-"""What the disks of a group's gateways hold. They are read from outside, while the gateways run."""
+"""Inspects the files and databases of a group's gateways directly on disk, while the gateways run."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from zonegw.group.state import CHECKSUM_BYTES, CODES
 
 
 def _files(data_dir: Path) -> list[Path]:
-    """The files of the default data store, with those of unfinished uploads."""
+    """Return the files of a gateway's default data store, including those of unfinished uploads."""
     return [*data_dir.glob("data/??/*"), *data_dir.glob("data/incoming/*")]
 
 
 def checksums(data_dir: Path) -> dict[str, str]:
-    """The SHA-512 of every file in a gateway's data store, by data key."""
+    """Return the SHA-512 of every file in a gateway's data store, by data key."""
     found = {}
     for file in _files(data_dir):
         with contextlib.suppress(FileNotFoundError):
@@ -34,7 +34,7 @@ def checksums(data_dir: Path) -> dict[str, str]:
 
 @functools.cache
 def _sha512(file: Path, version: tuple[int, ...]) -> str:
-    """The disks are looked at again and again, and may hold gigabytes."""
+    """Return a file's SHA-512. It is cached per `version` of the file, because callers poll gigabytes of data."""
     with file.open("rb") as opened:
         return hashlib.file_digest(opened, "sha512").hexdigest()
 
@@ -45,9 +45,10 @@ def _rows(view: View, table: str) -> list[tuple[bytes, bytes]]:
 
 
 def with_too_few_copies(leader: Path, data_dirs: Iterable[Path], copies: int) -> list[str]:
-    """The keys of data that the zone keeps, staged or of an image, and that fewer than `copies` gateways have.
+    """Return the keys of the zone's staged data and image data that fewer than `copies` gateways have.
 
-    The status can't tell: its `copies_missing` is as old as the last comparison.
+    `leader` is the leader's data directory. The status is no substitute: its `copies_missing` is as old as the last
+    comparison.
     """
     with committed_state(replica_directory(leader)) as reader:
         kept = [unpack(row)["key"] for _, row in _rows(reader.view(), "staged")]

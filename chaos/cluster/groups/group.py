@@ -22,7 +22,9 @@ WAIT_MAX_S = 90.0
 
 
 class Group:
-    """The group that the registry knows as `gateway`. All methods block, and raise ClusterError or ProcessError.
+    """The controller of one zone's group of gateway processes, whose name in the registry is `gateway`.
+
+    All methods block, and raise ClusterError or ProcessError.
 
     `peers` are the names of its gateways, in the group and among the cluster's processes: `Cluster.kill`,
     `stop_process`, `start_and_wait` and `isolate` take them. `start` starts one process of the cluster.
@@ -39,7 +41,7 @@ class Group:
         self._start = start
 
     def url(self, peer: str) -> str:
-        """The Images API of one gateway, without the balancer."""
+        """Return the URL of one gateway's Images API, which bypasses the balancer."""
         return f"http://{self._wiring.listen(f'images-{peer}')}"
 
     def data_dir(self, peer: str) -> Path:
@@ -51,7 +53,10 @@ class Group:
         return json.loads(run_module("zonegw.cli.main", *arguments, *options, timeout_s=config.COMMAND_TIMEOUT_S))
 
     def found(self, dialled: Mapping[str, str]) -> None:
-        """Make the group, start it and its balancer, and wait until it is whole. `dialled` has the links' addresses."""
+        """Bootstrap the group, start its gateways and its balancer, and wait until it is healthy.
+
+        `dialled` maps the name of each link to the address to connect to.
+        """
 
         def addresses(peer: str) -> tuple[str, ...]:
             return peer, "--raft", dialled[f"group-raft-{peer}"], "--api", dialled[f"group-api-{peer}"]
@@ -76,12 +81,12 @@ class Group:
         self.zonegw(peer, "rejoin")
 
     def view(self, peer: str) -> dict[str, Any] | None:
-        """The group as one gateway reports it; None if that does not answer."""
+        """Return the section `group` of one gateway's status; None if the gateway is down or does not respond."""
         status = gateway_status(self._wiring, peer) if self._processes[peer].running else None
         return status["group"] if status else None
 
     def leader(self) -> str | None:
-        """The gateway that reports leadership in the highest term; None if none does."""
+        """Return the gateway that reports leadership in the highest term; None if none does."""
         leading = {view["term"]: peer for peer in self.peers if (view := self.view(peer)) and view["leads"]}
         return leading[max(leading)] if leading else None
 
@@ -98,9 +103,9 @@ class Group:
         return found[0]
 
     def is_whole(self) -> bool:
-        """Whether all gateways vote, are connected with each other, follow one leader, and get requests.
+        """Return whether the group is healthy: all gateways vote, are connected, follow one leader, and get requests.
 
-        The registry may be away, and a wiped gateway may still lack image data.
+        The registry may be unreachable, and a wiped gateway may still lack image data.
         """
         views = [view for peer in self.peers if (view := self.view(peer))]
         return (
@@ -112,7 +117,9 @@ class Group:
         )
 
     def wait_whole(self, timeout_s: float = WAIT_MAX_S) -> None:
-        """Wait until `is_whole`. Fails at once when a process has ended."""
+        """Wait until the group is healthy (`is_whole`). Raises ClusterError on timeout, or at once if a process
+        ends.
+        """
         if not wait_until(lambda: bool(self._endings()) or self.is_whole(), timeout_s, config.LOOK_S):
             views = {peer: self.view(peer) for peer in self.peers}
             raise ClusterError(

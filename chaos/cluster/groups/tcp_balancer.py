@@ -24,14 +24,14 @@ FAILED_CHECKS_MAX = 2
 
 
 class TcpBalancer:
-    """Balances over the gateways 1 to `count`."""
+    """A round-robin TCP load balancer with health checks, for the gateways numbered 1 to `count`."""
 
     def __init__(self, count: int) -> None:
         self._order = deque(range(1, count + 1))
         self._failed_checks = dict.fromkeys(self._order, 0)
 
     async def run(self) -> None:
-        """Never returns."""
+        """Forward connections, serve the statistics page and check the gateways' health. Runs until cancelled."""
         for kind in ("IMAGES", "INTERZONE"):
             await asyncio.start_server(partial(self._accept, kind), *split(os.environ[f"{kind}_BIND"]))
         runner = web.ServerRunner(web.Server(self._stats))

@@ -87,7 +87,7 @@ class WanLink:
         self._synchronize()
 
     def sent_bytes(self) -> Counter[Direction]:
-        """The IP bytes that each direction has transmitted. Subtract two results to measure an interval."""
+        """Return the IP bytes that each direction has transmitted. Subtract two results to measure an interval."""
         return self._synchronize()
 
     def close(self) -> None:

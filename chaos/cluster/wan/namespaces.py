@@ -58,12 +58,12 @@ def private_network() -> Iterator[None]:
 
 
 def is_private() -> bool:
-    """Whether this thread has left the host's network."""
+    """Return whether this thread has left the host's network."""
     return _OF_THIS_THREAD.readlink() != _OF_THE_HOST
 
 
 def missing_prerequisite() -> str | None:
-    """Why packet-level links can't run here, and what to do; None if they can."""
+    """Return why packet-level links can't run here, with the remedy; None if they can."""
     if sys.platform != "linux" or os.geteuid() != 0:
         return "packet-level links need root on Linux: run the command there with sudo"
     for name, package in (("ip", "iproute2"), ("nsenter", "util-linux")):

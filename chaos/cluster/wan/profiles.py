@@ -1,4 +1,4 @@
-"""The properties of a wide-area link, and the links that have names."""
+"""The properties of an emulated wide-area link, and named profiles such as `dsl` and `satellite`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 Direction = Literal["up", "down"]
-"""`up` is from the site to the core, where the registry is."""
+"""A direction of a link: `up` leads from the remote site to the registry, and `down` back."""
 
 # Routers usually buffer one round trip of data, and no less than this on short links.
 _BUFFER_MIN_MS = 100.0
@@ -20,11 +20,13 @@ class Profile:
     up_mbit_per_s: float
     round_trip_ms: float
     buffer_ms: float | None = None
-    """A packet that would wait longer is dropped. The default is one round trip, and at least 100 ms."""
+    """The longest time that a packet may queue; beyond it, it is dropped. Default: one round trip, at least 100 ms."""
     loss: float = 0.0
     """The probability that a packet is lost, in each direction."""
     nat_idle_s: float | None = None
-    """A NAT silently drops all packets of a TCP connection that was idle for longer."""
+    """The idle timeout of an emulated NAT, after which it silently drops a TCP connection's packets; None for no
+    NAT.
+    """
 
     def __post_init__(self) -> None:
         if min(self.down_mbit_per_s, self.up_mbit_per_s) <= 0 or self.round_trip_ms < 0 or not 0 <= self.loss <= 1:
@@ -57,7 +59,7 @@ PROFILES = {
     "satellite": Profile(down_mbit_per_s=10, up_mbit_per_s=10, round_trip_ms=600),
     "intercontinental": Profile(down_mbit_per_s=100, up_mbit_per_s=100, round_trip_ms=300),
 }
-# The worst link on which P13 holds.
+# The worst link on which a zone is promised to catch up (P13).
 WORST = Profile(down_mbit_per_s=0.256, up_mbit_per_s=0.256, round_trip_ms=1500, loss=0.05)
-# For preparations that are not measured.
+# A fast link, for the phases of a run that are not measured.
 FAST = Profile(down_mbit_per_s=1000, up_mbit_per_s=1000, round_trip_ms=0)

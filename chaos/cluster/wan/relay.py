@@ -73,7 +73,7 @@ class Nat:
         self._last_packet_at: dict[frozenset[bytes], float] = {}
 
     def admits(self, packet: bytes, idle_max_s: float, now: float) -> bool:
-        """Whether an IPv4 packet passes. A connection that is older than the NAT counts as new."""
+        """Return whether the NAT lets an IPv4 packet pass. A connection that it has not seen before counts as new."""
         if packet[9] != socket.IPPROTO_TCP:
             return True
         segment = packet[4 * (packet[0] & 0x0F) :]

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from chaos.cluster.wan.link import CORE_HOST, WanLink
 from chaos.cluster.wan.profiles import Direction
 
-# A connection without progress for so long has a link that is down.
+# After this time without progress, the link is assumed to be down.
 _SILENCE_MAX_S = 120.0
 _CHUNK_BYTES = 256 * 1024
 

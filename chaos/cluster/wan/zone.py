@@ -12,7 +12,10 @@ from chaos.cluster.state_file import ClusterError
 
 
 class RemoteZone:
-    """A zone of a prepared cluster, and its `link`. All methods block, and raise ClusterError."""
+    """The controller of a zone behind a packet-level link: it partitions the zone and observes how it catches up.
+
+    The cluster must be prepared. All methods block, and raise ClusterError.
+    """
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.cluster = cluster
@@ -22,7 +25,7 @@ class RemoteZone:
         self._processes = cluster.wiring.processes_of(self.gateway)
 
     def status(self, process: str | None = None) -> dict[str, Any]:
-        """The status of one gateway, by default the first. Repeats requests that time out on a busy machine."""
+        """Return the status of one gateway, by default the first. Repeats requests that time out on a busy machine."""
         process = process or self._processes[0]
         deadline = time.monotonic() + config.RECOVERY_MAX_S
         while (status := self.cluster.gateway_status(process)) is None:
@@ -32,7 +35,7 @@ class RemoteZone:
         return status
 
     def summary(self) -> str:
-        """The zone's progress, for messages."""
+        """Describe the zone's state, pending writes, lag and errors in one line, for messages."""
         status = self.status()
         return (
             f"{status['state']}, {status['queue_depth']} pending writes, "
@@ -46,7 +49,9 @@ class RemoteZone:
             raise ClusterError(f"{self.name} is not degraded {config.RECOVERY_MAX_S:.0f} s after its link was cut")
 
     def revisions_behind(self) -> int:
-        """How many of the registry's revisions the slowest gateway lacks; all of them if it has another epoch."""
+        """Return how many of the registry's revisions the slowest gateway lacks; all of them if it has another
+        epoch.
+        """
         epoch, revision = self.cluster.head()
         reached = []
         for process in self._processes:
@@ -55,13 +60,13 @@ class RemoteZone:
         return max(0, revision - min(reached))
 
     def has_caught_up(self) -> bool:
-        """Whether every gateway is online, has no pending write, and has the registry's newest revision."""
+        """Return whether every gateway is online, has no pending write, and has the registry's newest revision."""
         statuses = map(self.status, self._processes)
         is_drained = all(status["state"] == "online" and not status["queue_depth"] for status in statuses)
         return is_drained and not self.revisions_behind()
 
     def wait_caught_up(self, timeout_s: float) -> float | None:
-        """Return the seconds until the zone has caught up; None after the timeout."""
+        """Wait until the zone has caught up, and return the seconds that this took; None after the timeout."""
         began = time.monotonic()
         if not wait_until(self.has_caught_up, timeout_s, config.LOOK_S):
             return None

@@ -1,4 +1,4 @@
-"""Gray faults: a part half works, and the healthy parts must keep serving.
+"""Gray faults: a part is impaired but not down, and the healthy parts must keep serving.
 
 fault         the base classes
 probes        the services that must go on, and the clients that try them

@@ -1,4 +1,4 @@
-"""Disks that half work: a follower's is full, a gateway's hangs, or a data store is read-only."""
+"""Gray faults of disks: a follower's disk is full, a gateway's disk hangs, or a data store is read-only."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _STORE_ERROR = "store default"
 
 
 class FullFollower(OfOneVoter):
-    """A follower's disk is nearly full, and then completely. It must catch up when the disk has free space again."""
+    """A fault that fills a follower's disk, first nearly and then completely. The follower must catch up afterwards."""
 
     name = "gray-full-follower"
     hits_leader = False
@@ -68,7 +68,10 @@ class GroupFullFollower(FullFollower):
 
 
 class HungDisk(OfOneGateway):
-    """No sync of a single gateway returns. It must serve reads, respond to writes, and report its disk."""
+    """A fault that blocks every fsync of a single gateway.
+
+    The gateway must still serve reads, respond to writes, and report the disk in its status.
+    """
 
     name = "gray-hung-disk"
 
@@ -91,7 +94,7 @@ class HungDisk(OfOneGateway):
 
 
 class GroupHungDisk(HungDisk):
-    """No sync of a group's leader returns. The other gateways must acknowledge writes."""
+    """A fault that blocks every fsync of a group's leader. The other gateways must acknowledge writes."""
 
     name = "gray-group-hung-disk"
     within_zone = True
@@ -107,7 +110,10 @@ class GroupHungDisk(HungDisk):
 
 
 class ReadOnlyStore(OfOneGateway):
-    """A gateway's data store is read-only. It must accept metadata, and report the store until that works again."""
+    """A fault that makes a gateway's data store read-only.
+
+    The gateway must still accept metadata, and report the data store in its status until it is writable again.
+    """
 
     name = "gray-read-only-store"
 
@@ -139,7 +145,7 @@ class ReadOnlyStore(OfOneGateway):
 
 
 class GroupReadOnlyStore(ReadOnlyStore):
-    """The data store of a group's leader is read-only. The other gateways must also accept uploads."""
+    """A fault that makes the data store of a group's leader read-only. The other gateways must still accept uploads."""
 
     name = "gray-group-read-only-store"
     within_zone = True

@@ -1,4 +1,4 @@
-"""Slow and failing name lookups, at a time when connections must be made again."""
+"""Gray faults that slow down or fail name lookups while processes have to reconnect."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class DnsFault(GrayFault):
 
 
 class DnsAndBreak(DnsFault):
-    """Lookups are slow or fail at all voters, and their links break briefly. After the break, writes must resume."""
+    """A fault that slows or fails name lookups at all voters, and briefly cuts their links. Writes must then resume."""
 
     name = "gray-dns-break"
     _voters: Voters
@@ -68,7 +68,7 @@ class GroupDnsAndBreak(DnsAndBreak):
 
 
 class DnsInPartition(DnsFault):
-    """A zone is partitioned from the registry and its name servers. It must still reach its own Keystone.
+    """A fault that partitions a zone from the registry and its name servers. The zone must still reach its Keystone.
 
     The zone is a group if the cluster has any.
     """

@@ -1,4 +1,4 @@
-"""The base classes of gray faults."""
+"""The base classes of gray faults, which impair a part of the cluster without stopping it."""
 
 from __future__ import annotations
 
@@ -19,11 +19,14 @@ _MARGIN_S = 4.0
 
 
 class GrayFault(Fault):
-    """A fault during which probes check that the healthy parts serve. A second fault could impair a majority."""
+    """A fault that impairs part of the cluster, while probes check that the healthy parts keep serving.
+
+    It is injected alone, because a second fault could impair a majority.
+    """
 
     alone = True
     observed_min_s: ClassVar[float] = 0.0
-    """For a fault whose harm shows late."""
+    """The minimum time for which the probes run. Set it for a fault whose harm shows late."""
 
     def available(self, cluster: ClusterUnderTest) -> str | None:
         if cluster.wan:
@@ -33,12 +36,14 @@ class GrayFault(Fault):
         return self._missing(cluster)
 
     def _missing(self, cluster: ClusterUnderTest) -> str | None:
-        """Why the means of injection are missing; by default these are the preloaded library."""
+        """Return why the tool that injects this fault is unavailable, or None. The default tool is the preloaded
+        library.
+        """
         return cluster.disturbances.missing
 
     @abstractmethod
     def _probes(self, site: Site) -> list[Probe]:
-        """The services that must go on."""
+        """Return the probes of the services that must stay available during the fault."""
 
     async def observe(self, site: Site) -> None:
         probes = self._probes(site)
@@ -46,7 +51,7 @@ class GrayFault(Fault):
         await asyncio.gather(*(probe.run(site, self.name, duration_s) for probe in probes))
 
     def _choose_voters(self, cluster: ClusterUnderTest, chance: random.Random) -> Voters:
-        """A group for a fault `within_zone`, and otherwise the registry."""
+        """Choose the voters to impair: a random group's if the fault is `within_zone`, and otherwise the registry's."""
         if self.within_zone:
             return GroupVoters(chance.choice([*cluster.groups.values()]))
         return RegistryVoters(cluster)

@@ -36,7 +36,11 @@ _INTERVAL_S = 0.2
 
 @dataclass(frozen=True)
 class Probe:
-    """A `service` that may pause for at most `pause_max_s`. `attempt` tries it once, and returns whether it worked."""
+    """A repeated test of one `service`, which may be unavailable for at most `pause_max_s`.
+
+    `attempt` tries the service once, and returns whether it worked. With `overlaps`, attempts don't wait for each
+    other.
+    """
 
     service: str
     attempt: Callable[[], Awaitable[bool]]
@@ -44,7 +48,7 @@ class Probe:
     overlaps: bool = True
 
     async def run(self, site: Site, fault: str, duration_s: float) -> None:
-        """Make attempts for `duration_s`, and record them with what the checker must expect."""
+        """Try the service repeatedly for `duration_s`, and record the attempts and the allowed pause in the history."""
         expected = {"fault": fault, "service": self.service, "pause_max_s": self.pause_max_s}
         expectation = site.history.invoke(_PROCESS, EXPECTATION, **expected)
         async with asyncio.TaskGroup() as attempts:
@@ -71,7 +75,7 @@ class Probe:
 
 
 def ids(site: Site) -> Probe:
-    """The registry allocates IDs. The attempts go to each voter in turn."""
+    """Return a probe that allocates IDs at the registry, through each voter in turn."""
     voters = itertools.cycle(site.cluster.peers)
 
     async def attempt() -> bool:
@@ -100,7 +104,7 @@ def uploads(site: Site, gateway: str) -> Probe:
 
 
 def lists(site: Site, gateway: str, *, new_tokens: bool = False) -> Probe:
-    """The zone lists images. With `new_tokens`, it must ask its Keystone each time."""
+    """Return a probe that lists images. With `new_tokens`, each request makes the gateway call its Keystone."""
 
     async def attempt() -> bool:
         async with _client(site, gateway, token=uuid.uuid4().hex if new_tokens else None) as zone:
@@ -110,7 +114,7 @@ def lists(site: Site, gateway: str, *, new_tokens: bool = False) -> Probe:
 
 
 def write_responses(site: Site, gateway: str) -> Probe:
-    """Each write gets a response, even if that is a refusal or reports an unknown outcome."""
+    """Return a probe that succeeds if a write gets any response, even a refusal or an unknown outcome."""
 
     async def attempt() -> bool:
         async with _client(site, gateway, timeout_s=RESPONSE_MAX_S) as zone:
@@ -121,7 +125,7 @@ def write_responses(site: Site, gateway: str) -> Probe:
 
 
 def error_reports(site: Site, process: str, part: str) -> Probe:
-    """The status of one gateway process has an error in `part`."""
+    """Return a probe that succeeds if the status of one gateway process reports an error under the key `part`."""
 
     async def attempt() -> bool:
         status = await asyncio.to_thread(site.cluster.gateway_status, process)

@@ -1,4 +1,4 @@
-"""A leader that is much slower than its followers, but fast enough to prevent an election."""
+"""Gray faults that make a leader much slower than its followers, but leave it fast enough to prevent an election."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SYNC_DELAY_MS = 120
 
 
 class SlowLeader(OfOneVoter):
-    """Writes must go on, and another voter must become the leader."""
+    """The base class of faults that slow down the leader. Writes must continue, and another voter must take over."""
 
     def _probes(self, site: Site) -> list[Probe]:
         attempt = partial(asyncio.to_thread, self._is_replaced)

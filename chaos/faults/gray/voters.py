@@ -13,7 +13,7 @@ from chaos.workloads.workload import Site
 
 
 class Voters(Protocol):
-    """The processes that replicate one log. Methods that ask them block."""
+    """The voters of one Raft cluster: the registry's, or a group's. Methods that query them block."""
 
     names: list[str]
 
@@ -22,15 +22,15 @@ class Voters(Protocol):
     def leads(self, name: str) -> bool: ...
 
     def applied_index(self, name: str) -> int | None:
-        """None if the voter does not respond."""
+        """Return the voter's applied log index; None if it does not respond."""
         ...
 
     def disk_of(self, name: str) -> Path:
-        """The directory that would be the voter's own file system."""
+        """Return the voter's data directory, under which a disk fault mounts a small file system."""
         ...
 
     def writes(self, site: Site) -> Probe:
-        """The probe of writes that need a majority of these voters."""
+        """Return a probe that sends writes which need a majority of these voters."""
         ...
 
 

@@ -1,4 +1,6 @@
-"""The clients of a zone. A request is a task of the gateway that answers it, as after `zonegw.group.routing`."""
+"""The clients of a simulated group. Routing is not simulated: a request runs as a task of the gateway that serves
+it.
+"""
 
 from __future__ import annotations
 
@@ -16,14 +18,17 @@ if TYPE_CHECKING:
     from chaos.simulation.world import World
 
 KINDS: tuple[Kind, ...] = ("create", "create", "update", "update", "update", "delete")
-# Requests are for the latest images, so that they meet each other.
+# Requests go to the few latest images, so that they overlap.
 HOT_IMAGES_MAX = 3
-# The share of writes that go to any gateway, and not to one that takes itself for the leader.
+# The share of writes that go to a random gateway instead of one that believes it is the leader.
 MISDIRECTED_RATE = 0.05
 
 
 def shown_by(role: Role, uuid: str) -> Shown:
-    """The image as a read finds it. Before the first bootstrap a gateway answers Unavailable instead of NotFound."""
+    """Return the image as a client of this gateway sees it, or None if it is not found.
+
+    Before its first bootstrap, a gateway raises Unavailable instead of NotFound; that also gives None.
+    """
     try:
         return role.images.show(REQUEST.who, uuid)
     except (NotFound, Unavailable):
@@ -31,7 +36,9 @@ def shown_by(role: Role, uuid: str) -> Shown:
 
 
 class Clients:
-    """Begins requests, and gives their answers to the `history`."""
+    """The simulated clients of a group, which start reads and writes and pass the responses to `history` for
+    checking.
+    """
 
     def __init__(self, world: World, peers: list[GroupPeer]) -> None:
         self._world = world
@@ -43,7 +50,7 @@ class Clients:
         return [peer for peer in self._peers if peer.roles is not None]
 
     def write(self, kinds: Sequence[Kind] = KINDS) -> None:
-        """Begin a write, if a gateway takes one."""
+        """Start a random write, usually at a leader. Does nothing if no suitable gateway runs."""
         chance = self._world.random
         is_misdirected = chance.random() < MISDIRECTED_RATE
         gateways = [peer for peer in self._gateways() if peer.leads or is_misdirected]

@@ -1,4 +1,4 @@
-"""The kinds of faults of a zone group. Each function injects one if that is possible now, and returns whether it did.
+"""The faults of the group simulation. Each function injects one if that is possible, and returns whether it did.
 
 Most of them prefer the leader. Only `recover` goes beyond the promise that a majority keeps its disks.
 """
@@ -21,7 +21,7 @@ DELAYING_S = 2.0
 
 
 def kill(schedule: GroupSchedule) -> bool:
-    """SIGKILL of a peer; it starts again later."""
+    """Kill a peer of the group, usually the leader, as SIGKILL does. The schedule restarts it later."""
     victim = schedule.victim()
     if victim is None:
         return False
@@ -31,7 +31,7 @@ def kill(schedule: GroupSchedule) -> bool:
 
 
 def power_cut(schedule: GroupSchedule) -> bool:
-    """SIGKILL of all peers at once."""
+    """Kill all peers of the group at once."""
     for peer in schedule.peers:
         peer.crash()
     schedule.world.note("all peers are killed")
@@ -39,7 +39,7 @@ def power_cut(schedule: GroupSchedule) -> bool:
 
 
 def pause(schedule: GroupSchedule) -> bool:
-    """A peer stands still, as after SIGSTOP."""
+    """Pause a peer of the group for a while, as SIGSTOP does."""
     victim = schedule.victim()
     if victim is None:
         return False
@@ -50,7 +50,7 @@ def pause(schedule: GroupSchedule) -> bool:
 
 
 def failing_disk(schedule: GroupSchedule) -> bool:
-    """The next commit of a peer fails, before or after it has reached the disk."""
+    """Make the next commit of a peer fail, before or after it has reached the disk."""
     victim = schedule.victim()
     if victim is None:
         return False
@@ -60,7 +60,7 @@ def failing_disk(schedule: GroupSchedule) -> bool:
 
 
 def flap(schedule: GroupSchedule) -> bool:
-    """A connection breaks, at one end first or at both."""
+    """Break a random connection, at one end or at both."""
     if not schedule.world.network.connections:
         return False
     connection = schedule.random.choice(schedule.world.network.connections)
@@ -69,7 +69,7 @@ def flap(schedule: GroupSchedule) -> bool:
 
 
 def one_way(schedule: GroupSchedule) -> bool:
-    """Nothing from one peer arrives at another one."""
+    """Block the traffic from one random peer to another, in that direction only."""
     names = [peer.name for peer in schedule.members()]
     if len(names) < 2:
         return False
@@ -79,7 +79,7 @@ def one_way(schedule: GroupSchedule) -> bool:
 
 
 def partition(schedule: GroupSchedule) -> bool:
-    """Up to half of the peers can't reach the others. Clients and the registry can be reached by all."""
+    """Partition up to half of the peers from the others. All peers still reach clients and the registry."""
     victim = schedule.victim()
     members = schedule.members()
     if victim is None:
@@ -90,7 +90,7 @@ def partition(schedule: GroupSchedule) -> bool:
 
 
 def isolation(schedule: GroupSchedule) -> bool:
-    """One peer receives nothing, can send nothing, or both. That includes the registry."""
+    """Block all incoming traffic of one peer, all its outgoing traffic, or both, including that with the registry."""
     victim = schedule.victim()
     if victim is None:
         return False
@@ -102,7 +102,9 @@ def isolation(schedule: GroupSchedule) -> bool:
 
 
 def zone_cut(schedule: GroupSchedule) -> bool:
-    """The zone is cut off from the registry, or only from its answers, for the time of several other faults."""
+    """Partition the zone from the registry, or block only the registry's responses, for as long as several faults
+    last.
+    """
     answers = {(schedule.registry.name, peer.name) for peer in schedule.peers}
     requests = {(b, a) for a, b in answers}
     schedule.block(schedule.random.choice((answers, answers | requests)), times=4)
@@ -110,14 +112,14 @@ def zone_cut(schedule: GroupSchedule) -> bool:
 
 
 def late_requests(schedule: GroupSchedule) -> bool:
-    """Requests to the registry arrive a second time, seconds later. Another gateway may lead by then."""
+    """Make the next requests to the registry arrive a second time, when the group may have another leader."""
     schedule.delays_requests_until = schedule.world.now + DELAYING_S
     schedule.world.note("requests to the registry get delayed copies")
     return True
 
 
 def hand_over(schedule: GroupSchedule) -> bool:
-    """An operator transfers leadership, to a certain gateway or to any."""
+    """Start a leadership transfer, to a random peer or to one that the leader chooses."""
     leader = next((peer for peer in schedule.peers if peer.leads), None)
     if leader is None or (roles := leader.roles) is None:
         return False
@@ -133,7 +135,7 @@ def hand_over(schedule: GroupSchedule) -> bool:
 
 
 def wiped_disk(schedule: GroupSchedule) -> bool:
-    """A peer loses its data directory and rejoins, if a majority keeps its data."""
+    """Delete a peer's data directory and let it rejoin, provided that a majority keeps its data."""
     victim = schedule.victim()
     members = schedule.members()
     if victim is None or not victim.is_member or schedule.operator.plan:
@@ -147,7 +149,7 @@ def wiped_disk(schedule: GroupSchedule) -> bool:
 
 
 def replaced_peer(schedule: GroupSchedule) -> bool:
-    """An operator removes a peer and adds it again, or adds another one first. Other faults happen meanwhile."""
+    """Have the operator replace a peer: remove it and add it again, or add a spare first. Other faults continue."""
     victim = schedule.victim()
     members = schedule.members()
     if victim is None or not victim.is_member or schedule.operator.plan or any(peer.lacks_data for peer in members):
@@ -164,7 +166,7 @@ def replaced_peer(schedule: GroupSchedule) -> bool:
 
 
 def recover(schedule: GroupSchedule) -> bool:
-    """All peers but one gateway are lost. It goes on alone (`zonegw recover`), and the others are added again."""
+    """Lose all peers but one gateway, which continues alone as after `zonegw recover`. The others are added again."""
     members = schedule.members()
     able = [peer for peer in members if not peer.is_witness and not peer.lacks_data]
     if schedule.operator.plan or not able or not schedule.clients.history.is_exact:

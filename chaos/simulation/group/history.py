@@ -1,7 +1,7 @@
-"""Checks of what the clients of a zone are answered, and of the registry against these answers.
+"""Checks the responses of a simulated group, and the registry's final state against them.
 
-Each write has a name that no other has. A create or update gives it to the image, and adds a property of that name. So
-every answer, and every version in the registry, shows which writes the image has had, and which was the last.
+Each write has a unique name. A create or update gives that name to the image, and adds a property of that name. So
+every response, and every version in the registry, shows which writes the image has had, and which was the last.
 """
 
 from __future__ import annotations
@@ -29,7 +29,10 @@ class Known:
 
 @dataclass(slots=True)
 class Write:
-    """It must come after all that was known `before` it began. Without an answer its outcome is unknown."""
+    """One write of a client, with a unique `name`. Until it gets a response, its outcome is unknown.
+
+    It must be ordered after everything that clients knew of the image `before` it began.
+    """
 
     name: str
     kind: Kind
@@ -50,8 +53,10 @@ class _Image:
 
 
 class History:
-    """Its methods raise Violation. After `recover` writes may be lost: then `is_exact` is False, and only numbers are
-    checked."""
+    """The checker of a group's responses, which tracks what clients know of each image. Its methods raise Violation.
+
+    After the fault `recover`, writes may be lost. Then `is_exact` is False, and only image numbers are checked.
+    """
 
     def __init__(self) -> None:
         self.is_exact = True
@@ -67,7 +72,7 @@ class History:
     def known(self, uuid: str) -> Known:
         return self._images[uuid].known
 
-    # -- answers --------------------------------------------------------------------------------------------------
+    # -- responses ------------------------------------------------------------------------------------------------
 
     def begin(self, kind: Kind, uuid: str) -> Write:
         self._count += 1
@@ -76,7 +81,7 @@ class History:
         return write
 
     def acknowledge(self, gateway: str, write: Write, shown: Shown) -> None:
-        """`shown` is the image in the answer; None for a delete."""
+        """Record and check the acknowledgement of a write. `shown` is the image in the response; None for a delete."""
         self.acknowledged += 1
         image = self._images[write.uuid]
         before = write.before
@@ -88,7 +93,7 @@ class History:
             self._see(gateway, write.uuid, Known(before.writes | {write.name}), shown)
 
     def refuse(self, gateway: str, write: Write, *, is_not_found: bool) -> None:
-        """A write has a definite error."""
+        """Record that a write was definitely refused, and check that no client has seen its effect."""
         write.is_refused = True
         if self.is_exact and write.name in self.known(write.uuid).writes:
             raise Violation(f"{gateway} refused {write.name} of image {write.uuid}, which was shown before")
@@ -96,7 +101,7 @@ class History:
             self._see(gateway, write.uuid, write.before, None)
 
     def read(self, gateway: str, uuid: str, before: Known, shown: Shown) -> None:
-        """A read is answered, which began when `before` was known."""
+        """Record a read's result, and check it against what clients knew `before` the read began."""
         self.reads += 1
         self._see(gateway, uuid, before, shown)
 
@@ -141,8 +146,10 @@ class History:
     # -- the end --------------------------------------------------------------------------------------------------
 
     def check_registry(self, view: View) -> None:
-        """The registry has every acknowledged write once, in order, and no refused one. An image that was deleted
-        before it was sent never gets there."""
+        """Check that the registry has every acknowledged write once and in order, and no refused write.
+
+        An image that was deleted before it was sent never reaches the registry.
+        """
         versions: dict[str, list[Any]] = {uuid: [] for uuid in self._images}
         for change in queries.changes_since(view, 0, queries.revision(view), 1 << 40):
             if change["kind"] == "image" and change["uuid"] in versions:  # the others are those of `uploads`

@@ -19,7 +19,9 @@ PAUSE_S = 0.3
 
 
 class Operator:
-    """Repeats each command of its `plan` at a leader until it has succeeded."""
+    """A simulated operator who adds and removes a group's peers. It retries each command of `plan` until it
+    succeeds.
+    """
 
     def __init__(self, world: World, peers: list[GroupPeer]) -> None:
         self._world = world
@@ -29,7 +31,7 @@ class Operator:
         self._next_at = 0.0
 
     def add(self, *peers: GroupPeer) -> None:
-        """Add the peers, and wait until the leader has made them voters."""
+        """Append commands to the plan that add the peers, and then wait until the leader has made them voters."""
         self.plan.extend(("add", peer) for peer in peers)
         self.plan.extend(("await", peer) for peer in peers)
 
@@ -37,7 +39,7 @@ class Operator:
         self.plan.append(("remove", peer))
 
     def step(self) -> None:
-        """Take the result of the last attempt, or begin the next one."""
+        """Advance the plan: process the result of the last attempt, and start the next attempt if one is due."""
         if self._attempt is not None:
             if self._attempt.done():
                 self._take(self._attempt.result())
@@ -56,7 +58,10 @@ class Operator:
 
     @staticmethod
     def _votes(leader: GroupPeer, peer: GroupPeer) -> bool:
-        """A deposed leader may still know a removed voter of that name."""
+        """Return whether the leader's committed membership has this incarnation of the peer as a voter.
+
+        The name is not enough, because a deposed leader may still know a removed voter of that name.
+        """
         members = leader.running.raft.members.committed
         return peer.name in members.voters and members.incarnation(peer.name) == peer.incarnation
 
@@ -74,13 +79,15 @@ class Operator:
 
     @staticmethod
     async def _try(leader: GroupPeer, action: str, peer: GroupPeer) -> PeerRecord | bool:
-        """The invitation of an added peer, or whether the command has succeeded."""
+        """Try once to add or remove a peer. Return the invitation of an added peer, or else whether the attempt
+        succeeded.
+        """
         replica = leader.running
         assert leader.roles is not None
         with contextlib.suppress(errors.RegistryError, GatewayError):
             if action == "add":
                 await replica.changes.add(peer.name, peer.raft_address, peer.api_url)
-                await replica.caught_up()  # a deposed leader answers from the peers that it knew
+                await replica.caught_up()  # a deposed leader responds from the peers that it knew
                 return leader.invite(peer)
             if peer is leader:
                 await leader.roles.hand_over()

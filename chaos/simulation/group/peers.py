@@ -74,7 +74,10 @@ Applied = Callable[[str, int, state.Changes | None, View], None]
 
 
 def patches(world: World) -> Patches:
-    """What the gateways would take from the real machine, and a violation for a background task that fails."""
+    """Return patches that replace the gateways' clocks, randomness and disk access with the simulated world's.
+
+    They also turn the failure of a background task into a violation.
+    """
 
     async def none_answers(_addresses: object) -> list[str]:
         return []
@@ -98,7 +101,7 @@ def patches(world: World) -> Patches:
 
 @cache
 def _shared_config() -> Config:
-    """Made once, because it parses the policy."""
+    """Return the base configuration of all simulated gateways. It is cached, because building it parses the policy."""
     return Config(
         zone="zone",
         gateway="gateway",
@@ -112,7 +115,7 @@ def _shared_config() -> Config:
 
 
 class _CheckedReplica(Replica):
-    """Reports every entry that it applies."""
+    """A `Replica` that reports every applied entry to a callback, so that the simulation can check it."""
 
     def __init__(self, applied: Applied, *arguments: Any, **options: Any) -> None:
         self._report_applied = applied
@@ -125,7 +128,10 @@ class _CheckedReplica(Replica):
 
 
 class GroupPeer(Caller):
-    """A machine for a gateway or a witness. It `is_member` from the operator's `add` until the `remove`."""
+    """A simulated gateway or witness of a group, with its disk.
+
+    `is_member` is true from when the operator adds it until it is removed.
+    """
 
     def __init__(self, world: World, name: str, limits: Limits, applied: Applied, *, is_witness: bool) -> None:
         super().__init__(world, name, "peer")
@@ -140,7 +146,7 @@ class GroupPeer(Caller):
         self.replica: Replica | None = None
         self.roles: Roles | None = None
         self._machine: Machine | None = None
-        self.commit_fails: Literal["", "before", "after"] = ""  # it has reached the disk
+        self.commit_fails: Literal["", "before", "after"] = ""  # before or after the commit reaches the disk
         self.disk_is_full = False
         self.written: dict[bytes, str] = {}
         self.lacks_data = False  # its disk was wiped, and the others have not filled it yet
@@ -162,7 +168,7 @@ class GroupPeer(Caller):
 
     @property
     def leads(self) -> bool:
-        """Whether it is a gateway that takes itself for the leader."""
+        """Whether this peer is a gateway that believes it is the leader."""
         return self.roles is not None and self.roles.current.leads
 
     # -- life -----------------------------------------------------------------------------------------------------
@@ -178,7 +184,9 @@ class GroupPeer(Caller):
             raise Violation(f"{self.name} does not start: {error}") from error
 
     def _build(self) -> None:
-        """As `zonegw.group.gateway` does, without listeners."""
+        """Construct and start the replica and, at a gateway, its roles, like `zonegw.group.gateway` but without
+        HTTP.
+        """
         config = self.config
         rules = self.config.group
         assert rules is not None
@@ -246,7 +254,7 @@ class GroupPeer(Caller):
             self.world.note(f"{self.name} has learnt that it was removed, and stops")
 
     def crash(self) -> None:
-        """SIGKILL or a power failure, if it runs: everything uncommitted is lost."""
+        """Kill the peer if it runs, as SIGKILL or a power failure does: everything uncommitted is lost."""
         if self.alive:
             self.end()
         if self._machine is not None:
@@ -259,7 +267,7 @@ class GroupPeer(Caller):
     # -- disks ----------------------------------------------------------------------------------------------------
 
     def found(self) -> None:
-        """`zonegw group init`."""
+        """Bootstrap a new group with this gateway as its only peer, as `zonegw group init` does."""
 
         def make(directory: Path) -> None:
             offline.found(self._config_in(directory), self.name, self.raft_address, f"{self.name}:2")
@@ -268,7 +276,9 @@ class GroupPeer(Caller):
         self.is_member = True
 
     def invite(self, peer: GroupPeer) -> PeerRecord:
-        """What this leader puts into the invitation of a peer that it has added (`zonegw.group.control`)."""
+        """Return the record that this leader puts into the invitation of an added peer, as `zonegw.group.control`
+        does.
+        """
         replica = self.running
         identity = replica.store.identity
         members = replica.raft.members.effect.members
@@ -283,7 +293,7 @@ class GroupPeer(Caller):
         )
 
     def join(self, record: PeerRecord) -> None:
-        """What `zonegw join` does with an invitation, on an empty disk."""
+        """Empty this peer's disk and initialise it from an invitation, as `zonegw join` does."""
         self.crash()
         shutil.rmtree(self.directory, ignore_errors=True)
         PeerDirectory(self.directory / "group").create(record, {})
@@ -292,7 +302,7 @@ class GroupPeer(Caller):
         self.is_member, self.lacks_data, self.incarnation = True, False, record.incarnation
 
     def wipe(self) -> None:
-        """Lose the data directory, and run `zonegw rejoin`."""
+        """Kill the peer, delete its data directory, and run `zonegw rejoin`."""
         self.crash()
         shutil.rmtree(self.config.data_dir)
         offline.rejoin(self.config)
@@ -304,8 +314,11 @@ def _tasks_of(role: Role) -> dict[str, Run]:
 
 
 async def _within_role(role: Role, run: Run) -> None:
-    """The end of a role fails the commits that its tasks wait for, just before it cancels them. The simulated loop
-    would report that, although the product takes the exception."""
+    """Run a leader's background task, and ignore the commit errors that the loss of leadership causes.
+
+    An ending role fails its pending commits just before it cancels its tasks. The product handles that exception, but
+    the simulated loop would report it.
+    """
     try:
         await run()
     except (OutcomeUnknown, NotLeader):

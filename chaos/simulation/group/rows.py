@@ -1,4 +1,4 @@
-"""Checks of a group's replicated state: all peers have the same rows at the same applied index.
+"""Checks a group's replicated state: all peers must have the same rows at the same applied index.
 
 The first peer that applies an entry changes a model, of which a digest is kept for each index. So the rows of any peer
 can be compared at any time, also after a restart or a snapshot.
@@ -30,7 +30,10 @@ def _check_counts(name: str, head: state.Head, counts: Mapping[int, int]) -> Non
 
 
 class RowChecker:
-    """Begins with the state of the only peer of a group. Its methods raise Violation."""
+    """A checker that compares each peer's replicated rows with a model. Its methods raise Violation.
+
+    The model starts from `view`, the state of the group's first and only peer.
+    """
 
     def __init__(self, view: View) -> None:
         self._rows = _rows(view)
@@ -40,7 +43,7 @@ class RowChecker:
         self._entries: dict[int, int] = {}
 
     def applied(self, name: str, index: int, changes: state.Changes | None, view: View) -> None:
-        """A peer has applied an entry, with these changes."""
+        """Record the row changes that a peer applied at `index`, and check that they match those of the other peers."""
         entry = hash((view.get(state.HEAD), *(changes or ())))
         if self._entries.setdefault(index, entry) != entry:
             raise Violation(f"{name} applied other changes at index {index} than others did")
@@ -50,7 +53,7 @@ class RowChecker:
             _check_counts(name, state.read_head(view), self._counts)
 
     def _change(self, key: bytes, value: bytes | None) -> int:
-        """Returns by how much the digest changes."""
+        """Set a row of the model, or delete it for None. Return the amount by which the model's digest changes."""
         before = self._rows.pop(key, None)
         if value is not None:
             self._rows[key] = value
@@ -58,7 +61,9 @@ class RowChecker:
         return (0 if value is None else hash((key, value))) - (0 if before is None else hash((key, before)))
 
     def compare(self, name: str, view: View) -> None:
-        """Read all rows of a peer. One that has not received the state yet has none."""
+        """Check all rows of a peer against the model at its applied index. A peer without state yet must have no
+        rows.
+        """
         head = state.read_head(view)
         rows = _rows(view)
         if _digest(rows.items()) != self._digests.get(head.applied, 0):

@@ -1,7 +1,7 @@
-"""One schedule of a zone group: a seed draws the peers, their limits, some kinds of faults, and then every event.
+"""One simulated run of a group: a seed draws the peers, their limits, some kinds of faults, and then every event.
 
-The group is founded by one gateway, and grows by the operator's commands. Faults follow each other within seconds, and
-each comes a few events after some writes began, so that it meets commits under way.
+One gateway bootstraps the group, which grows by the operator's commands. Faults follow each other within seconds. Each
+comes a few events after some writes began, so that it hits commits in progress.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ RECOVER_RATE = 0.08
 FAULTS_PER_SCHEDULE = 5
 KINDS_MIN = 4
 KINDS_MAX = 8
-# These kinds have two chances.
+# Faults that can depose the leader. They have double weight.
 DEPOSING = ("kill", "pause", "failing-disk", "partition", "isolation", "hand-over", "wiped-disk")
 LEADER_RATE = 0.8
 # An election takes one to two seconds.
@@ -69,10 +69,10 @@ CHUNKS = (0, 1, *[1000] * 10)
 SMALL_PART_BYTES = 1200
 SMALL_BATCH_BYTES = 1500
 AFTER_FAULTS_WRITES = 3
-# The shares of steps and their answers that get lost, and that arrive again later.
+# The shares of upload steps and their responses that get lost, and that arrive again later.
 STEP_LOST_RATE = 0.1
 STEP_LATE_RATE = 0.1
-# Without any fault, in seconds of the world.
+# Without faults, the group must make progress within this simulated time.
 PROGRESS_MAX_S = 60.0
 # The only voter needs no ticks but those of its requests.
 REGISTRY_TIMING = Timing(raft_min_timeout_s=7, raft_max_timeout_s=8, heartbeat_s=2, tick_s=2, leader_fallback_s=8)
@@ -81,7 +81,7 @@ _COMPARED = ("number", "name", "properties")
 
 @dataclass(frozen=True)
 class Mix:
-    """The parameters that a seed draws before the first event."""
+    """The parameters of a group's schedule, drawn from the seed: its peers, its limits and its kinds of faults."""
 
     names: str
     grows: bool
@@ -114,7 +114,7 @@ class Mix:
 
 
 class GroupSchedule:
-    """Runs one seed."""
+    """One simulated run of a group for one seed: it bootstraps the group, injects faults, heals, and checks."""
 
     def __init__(
         self, directory: Path, seed: int, templates: Templates, tls: TlsFiles, *, kinds: Sequence[str] = ()
@@ -186,7 +186,10 @@ class GroupSchedule:
             self._until(lambda: not self.operator.plan, "grow")
 
     async def _raise_level(self) -> None:
-        """At feature level 1, a late handshake can end the session if it arrives together with the next operations."""
+        """Raise the registry to the highest feature level.
+
+        At level 1, a late handshake can end the session if it arrives together with the next operations.
+        """
         raises = [
             commands.validate({"op": "raise_level", "actor": {"certificate": "operator"}, "level": level})
             for level in range(2, FEATURE_LEVEL + 1)
@@ -244,7 +247,10 @@ class GroupSchedule:
         self._until(is_done, "answer requests")
 
     def _run_for(self, seconds: float) -> None:
-        """Or until the group takes writes: idle time costs much, and finds little."""
+        """Run events for `seconds` of simulated time, or until GAP_WRITES more writes were acknowledged.
+
+        It stops early because idle time costs much and finds little.
+        """
         history = self.clients.history
         end = self.world.now + seconds
         enough = history.acknowledged + GAP_WRITES
@@ -279,7 +285,9 @@ class GroupSchedule:
         self._check()
 
     def _event(self) -> None:
-        """The next process of a round reads what has arrived, and runs. Time passes if a whole round did nothing."""
+        """Deliver messages to the round's next process that has work, and run it. If none has work, advance the
+        clock.
+        """
         world = self.world
         streams = world.network.deliverable()
         calls = world.movable()
@@ -302,7 +310,10 @@ class GroupSchedule:
         return world.run(process)
 
     def _new_round(self) -> list[Process]:
-        """The last one runs first. Mostly that is a leader, whose messages then share the ticks of the others."""
+        """Return the running processes in a random order for the next round, which takes them from the end of the list.
+
+        Leaders usually run first, so that the others handle their messages in the same round.
+        """
         order = [process for process in self.world.processes.values() if process.alive]
         self.random.shuffle(order)
         if self.random.random() >= REORDER_RATE:
@@ -331,7 +342,7 @@ class GroupSchedule:
     # -- for faults -----------------------------------------------------------------------------------------------
 
     def later(self, seconds: float, action: Callable[[], None]) -> None:
-        """Do something after this time, or when everything is mended."""
+        """Schedule `action` to run after `seconds` of simulated time, or at the final healing if that comes first."""
         self._planned += 1
         heapq.heappush(self._agenda, (self.world.now + seconds, self._planned, action))
 
@@ -342,13 +353,13 @@ class GroupSchedule:
         return [peer for peer in self.peers if peer.is_member]
 
     def victim(self) -> GroupPeer | None:
-        """A peer that runs, mostly a leader."""
+        """Choose a running peer as a fault's target, usually a leader; None if no peer runs."""
         up = [peer for peer in self.peers if peer.alive]
         leaders = [peer for peer in up if peer.running.raft.is_leader] if self.random.random() < LEADER_RATE else []
         return self.random.choice(leaders or up) if up else None
 
     def block(self, links: set[tuple[str, str]], *, times: int = 1) -> None:
-        """Block these directions for so many `times` the usual duration."""
+        """Block the traffic of these (source, target) pairs for a random fault duration, multiplied by `times`."""
 
         def unblock() -> None:
             self._blocks.remove(links)
@@ -374,7 +385,9 @@ class GroupSchedule:
         self._rows.applied(name, index, changes, view)
 
     def _check(self) -> None:
-        """Cheap checks of the peers that have run since the last event. Those that ended will start again."""
+        """Run the cheap checks on the peers that ran since the last event, and schedule the restart of crashed
+        peers.
+        """
         world = self.world
         for failure in world.failures:
             raise (
@@ -402,7 +415,7 @@ class GroupSchedule:
         elif name not in self._leading:
             self._leading.add(name)
             if self._is_faulty:
-                self._request_at_once()  # as those do that have waited for a leader
+                self._request_at_once()  # like clients that have waited for a leader
         if raft.recovering and (raft.is_leader or not peer.lacks_data):
             raise Violation(f"{name} recovers although it leads, or never lost anything")
         peer.lacks_data = raft.recovering
@@ -417,7 +430,9 @@ class GroupSchedule:
         return next((peer.roles.current for peer in self.members() if peer.roles and peer.leads), None)
 
     def _has_converged(self) -> bool:
-        """All peers have applied the whole log, uploads have ended, the queue is sent, and the catalogue is current."""
+        """Return whether all peers have applied the whole log, and uploads, write queue and catalogue are up to
+        date.
+        """
         role = self._leading_role()
         members = self.members()
         if role is None or self.operator.plan or not all(peer.alive and not peer.lacks_data for peer in members):

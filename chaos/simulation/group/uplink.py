@@ -1,4 +1,4 @@
-"""The registry's client of a simulated group. Its changefeed is a series of requests, not one connection."""
+"""The registry client of a simulated group. It reads the changefeed by polling instead of on one connection."""
 
 from __future__ import annotations
 
@@ -8,12 +8,13 @@ from typing import Any
 
 from chaos.simulation.gateways import LIMITS, RegistryClient
 
-# Between two requests for changes: the feed comes both before and after the answers to the drainer.
+# The pauses between changefeed polls vary, so that a change arrives sometimes before and sometimes after the response
+# to the drainer.
 FEED_PAUSES_S = (0.05, 0.5, 1.5, 1.5)
 
 
 class FollowingClient(RegistryClient):
-    """Also serves the feed consumer, for all tenants."""
+    """A simulated registry client that adds the catalogue's bootstrap and the changefeed, unfiltered by tenant."""
 
     IN_SESSION = ("open_session", "session_operation")
 

@@ -1,6 +1,7 @@
-"""Uploads at any gateway, with the product's steps and leases. Steps and their answers get lost, or come again late.
+"""Simulates uploads at any gateway of a group, while their steps (requests to the leader) are lost or repeated.
 
-The bytes are not simulated: a store only notes the keys. No collector runs, so all garbage stays listed for the checks.
+The product's steps and leases run, but no data are stored: the data store only records the keys. No garbage collection
+runs, so all garbage stays listed for the checks.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ _FORMATS = {"disk_format": "raw", "container_format": "bare"}
 
 
 class StepCall(Call):
-    """A step on its way to a gateway."""
+    """A simulated request from a gateway to its leader, which carries a step that begins or ends an upload."""
 
     def __init__(self, client: GroupPeer, server: GroupPeer, step: Step[Any]) -> None:
         super().__init__(client, cast("Any", server), type(step).__name__, {})
@@ -50,7 +51,9 @@ class StepCall(Call):
 
     @property
     def receiver(self) -> Process:
-        """The sender, if it learns next that the connection is broken."""
+        """The process that the call reaches next. If the target gateway is down, that is the sender, which gets an
+        error.
+        """
         return super().receiver if self._gateway.alive else self.client
 
     def arrive_again(self) -> None:
@@ -70,7 +73,7 @@ class StepCall(Call):
 
 
 async def attempt(peer: GroupPeer, step: Step[Any]) -> leader.Verdict:
-    """As `zonegw.group.leader.Leader` asks, without HTTP."""
+    """Make one attempt to have the leader decide a step, as `zonegw.group.leader.Leader` does, but without HTTP."""
     assert peer.roles is not None
     if peer.roles.takes(is_long=False):
         return await leader.decide(peer.roles, step)
@@ -86,7 +89,7 @@ async def attempt(peer: GroupPeer, step: Step[Any]) -> leader.Verdict:
 
 
 class NotedStores(OwnStores):
-    """Adds the key of each complete upload to `written`, by its data."""
+    """Fake data stores that store nothing. They record each complete upload in `written`, as data -> key."""
 
     def __init__(self, config: Config, written: dict[bytes, str]) -> None:
         super().__init__(config)
@@ -104,7 +107,9 @@ class NotedStores(OwnStores):
 
 @dataclass(slots=True)
 class _Sent:
-    """`is_taken` is None without a definite answer."""
+    """The record of one started upload. `is_taken` is True if it was acknowledged, False if refused, None if
+    unknown.
+    """
 
     gateway: GroupPeer
     upload: Upload
@@ -113,7 +118,9 @@ class _Sent:
 
 
 class Uploads:
-    """Begins uploads, and checks them at the end. Some create their image; others compete for one."""
+    """The uploads of a group's schedule, and their final check. Some create their image; others compete for one
+    image.
+    """
 
     def __init__(self, world: World, peers: list[GroupPeer], counts: Counter[str]) -> None:
         self._world = world
@@ -170,8 +177,11 @@ class Uploads:
             self._counts["uploads across terms"] += terms != [peer.running.raft.term]
 
     def check(self, rows: Txn, registry: View) -> None:
-        """An acknowledged upload is its image's only one, and was applied once; a refused one is not its image's. All
-        data are either an image's or garbage."""
+        """Check the outcomes of the uploads against the zone's final rows and the registry.
+
+        An acknowledged upload must be its image's only data, and applied once. A refused upload must not belong to its
+        image. All written data must either belong to an image or be garbage.
+        """
         for sent in self._sent:
             name = sent.data.decode()
             uuid = sent.upload.uuid

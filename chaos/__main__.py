@@ -218,7 +218,8 @@ def command_of(plan: Plan, load: night.Load | None = None) -> str:
     shape += f" --groups {','.join(plan.shape.groups)}" if plan.shape.groups else ""
     shape += f" --cut-off {plan.shape.cut_off}" if plan.shape.cut_off else ""
     shape += f" --link {plan.shape.link}" if plan.shape.link else ""
-    shape = "" if Dedup in plan.workloads else shape
+    if Dedup in plan.workloads:
+        shape = ""
     shape += " --each-once" if plan.each_once else ""
     return f'make chaos TIME={plan.time_s:g} SEED={plan.seed} FAULTS={named} WORKLOAD={work} ARGS="{shape}"'
 

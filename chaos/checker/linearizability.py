@@ -79,9 +79,10 @@ def check(operations: Iterable[Operation], model: Model, key: Callable[[Operatio
     """Check linearizability separately for the operations of each key. `key` returns None for operations to skip."""
     by_key: dict[Hashable, list[Operation]] = defaultdict(list)
     for operation in operations:
-        if (one := key(operation)) is not None and operation.possible:
-            by_key[one].append(operation)
-    return Linearizability([check_one(one, found, model) for one, found in by_key.items()])
+        object_key = key(operation)
+        if object_key is not None and operation.possible:
+            by_key[object_key].append(operation)
+    return Linearizability([check_one(object_key, related, model) for object_key, related in by_key.items()])
 
 
 def check_one(key: Hashable, operations: Sequence[Operation], model: Model) -> Finding:
@@ -90,7 +91,8 @@ def check_one(key: Hashable, operations: Sequence[Operation], model: Model) -> F
     search = _Search(model)
     originals = {operation.number: operation for operation in relevant}
     for _, ends, _, operation in sorted(_events(model.learn(relevant))):
-        if not (search.end(operation) if ends else search.begin(operation)):
+        is_explained = search.end(operation) if ends else search.begin(operation)
+        if not is_explained:
             if search.exhausted:
                 return Finding(key, UNKNOWN, len(relevant))
             window = [originals[one.number] for one in (*search.window(operation), operation)]

@@ -42,7 +42,8 @@ def why_not() -> str | None:
 
 def bindings(directory: Path) -> Path:
     """Create and return a directory for PYTHONPATH that exposes only the distribution's modules `rados` and `rbd`."""
-    (linked := directory / "ceph-bindings").mkdir(parents=True, exist_ok=True)
+    linked = directory / "ceph-bindings"
+    linked.mkdir(parents=True, exist_ok=True)
     for name in ("rados", "rbd"):
         for module in Path("/usr/lib/python3/dist-packages").glob(f"{name}.*.so"):
             if not (linked / module.name).exists():
@@ -73,7 +74,12 @@ class Ceph:
 
         Its user has access only to that pool, except for `vms` and `volumes`, which use nova.
         """
-        user = "glance" if pool == "images" else "nova" if pool in POOLS else pool
+        if pool == "images":
+            user = "glance"
+        elif pool in POOLS:
+            user = "nova"
+        else:
+            user = pool
         return {"name": name, "type": "rbd", "pool": pool, "user": user, "ceph_conf": str(self.conf)}
 
     def run(self, program: str, *arguments: object, data: bytes = b"") -> bytes:
@@ -215,12 +221,14 @@ class Ceph:
         """Create and start the cluster. Closing `stack` stops it."""
         (self.directory / "osd").mkdir(parents=True)
         stack.callback(shutil.rmtree, self.directory / "osd")
-        stack.callback((port := Reservation()).release)
+        port = Reservation()
+        stack.callback(port.release)
         self._configure(port.address, on_disk)
         self.run("ceph-mon", "-i", "a", "--mkfs")
         stack.callback(self.monitor.kill)
         self.monitor.start()
-        self.run("ceph-osd", "-i", 0, "--mkfs", "--no-mon-config", "--osd-uuid", osd := str(uuid4()))
+        osd = str(uuid4())
+        self.run("ceph-osd", "-i", 0, "--mkfs", "--no-mon-config", "--osd-uuid", osd)
         self._connect(stack)
         self.command("osd new", uuid=osd)
         stack.callback(self.osd.kill)

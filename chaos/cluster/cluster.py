@@ -150,7 +150,8 @@ class Cluster:
             self._add(observer, python_command("raftreg.cli.main", "serve", "--observer", path), path)
         for gateway, zone in self.wiring.gateways.items():
             if zone in self.wiring.groups:
-                group = self.groups[zone] = Group(self.wiring, gateway, self.processes, self.start_process)
+                group = Group(self.wiring, gateway, self.processes, self.start_process)
+                self.groups[zone] = group
                 self.processes[group.balancer.process.name] = group.balancer.process
         for gateway in self.gateway_processes:
             path = self.wiring.gateway_dir(gateway)

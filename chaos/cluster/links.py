@@ -120,7 +120,9 @@ class Links:
         """
         if mode == "reset" and direction is not None:
             raise ValueError("a connection can't be reset in one direction; use mode='blackhole'")
-        swallowed = () if mode == "reset" else ((direction,) if direction else BOTH)
+        swallowed: tuple[Direction, ...] = ()
+        if mode != "reset":
+            swallowed = (direction,) if direction else BOTH
         self._change("cutting", names, partial(self._set, enabled=mode != "reset", swallowed=swallowed))
 
     def heal(self, names: Names) -> None:

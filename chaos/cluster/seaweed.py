@@ -38,7 +38,8 @@ def configure(directory: Path, users: Mapping[str, list[str]], secret: str, port
         "s3.port.iceberg": 0,
     }
     for server in ("master", "volume", "filer", "s3"):
-        options[f"{server}.port"], options[f"{server}.port.grpc"] = port(server), port(f"{server}-grpc")
+        options[f"{server}.port"] = port(server)
+        options[f"{server}.port.grpc"] = port(f"{server}-grpc")
     return ["-logtostderr", "server", *(f"-{name}={value}" for name, value in options.items())]
 
 

@@ -184,7 +184,8 @@ class ClusterUnderTest(Cluster):
         peers = [name for name in self.voters_and_observers if not self.is_ready(name)]
         recovering = [name for name in self.peers if name not in peers and self.is_recovering(name)]
         gateways = [name for name in self.gateway_processes if not self._is_linked(name)]
-        return [*peers, *recovering, *gateways, *(one.gateway for one in self.groups.values() if not one.is_whole())]
+        groups = [group.gateway for group in self.groups.values() if not group.is_whole()]
+        return [*peers, *recovering, *gateways, *groups]
 
     def _is_linked(self, gateway: str) -> bool:
         status = self.gateway_status(gateway)

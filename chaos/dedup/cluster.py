@@ -69,7 +69,8 @@ class DedupCluster(ClusterUnderTest):
         users = {self.bucket.access_key: ["Admin"]}
         directory.mkdir()
         options = seaweed.configure(directory, users, secrets.token_hex(), lambda of: split(self.wiring.listen(of))[1])
-        server = self.processes[S3] = Process(S3, [program, *options], log=self.base / "logs" / "s3.log", cwd=directory)
+        server = Process(S3, [program, *options], log=self.base / "logs" / "s3.log", cwd=directory)
+        self.processes[S3] = server
         server.start()
         self.save()
         wait_until(lambda: not server.running or listens(self.wiring.listen(S3)), READY_TIMEOUT_S)

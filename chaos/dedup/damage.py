@@ -53,7 +53,8 @@ async def _body(data: bytes) -> AsyncIterator[bytes]:
 
 def _in_file(file: Path, old: bytes, new: bytes) -> bool:
     with suppress(FileNotFoundError), file.open("rb+") as opened:
-        if (at := opened.read().find(old)) >= 0 and new != old:
+        at = opened.read().find(old)
+        if at >= 0 and new != old:
             opened.seek(at)
             opened.write(new)
         return at >= 0

@@ -75,7 +75,8 @@ class Dedup(Workload):
             ZoneClient(site.cluster, other, site.history, process) as abroad,
         ):
             while await site.pace():
-                if not await _back_up(at_home, one := new_uuid(chance), server, _BOOT_SECTOR + b"".join(disk)):
+                one = new_uuid(chance)
+                if not await _back_up(at_home, one, server, _BOOT_SECTOR + b"".join(disk)):
                     await asyncio.sleep(_PIECES * config.CLIENT_PACE_S)
                     continue
                 kept.append(one)
@@ -132,13 +133,15 @@ class Dedup(Workload):
                         f"a backup of {home} is in both zones before its damage in {zone}",
                         lambda: _not_replicated(cluster),
                     )
-                    if not await damage.replace(cluster, zone, system[_PROBE], bad := damage.flipped(system[_PROBE])):
+                    bad = damage.flipped(system[_PROBE])
+                    if not await damage.replace(cluster, zone, system[_PROBE], bad):
                         raise ClusterError(f"no pack of zone {zone} has the chunk that is to be damaged")
                     spoilt.append((zone, bad))
                     await _back_up(client, new_uuid(chance), server, _BOOT_SECTOR + _block(chance) + system)
         for gateway in cluster.single_gateways:
             await asyncio.to_thread(cluster.zonegw, gateway, "data", "scrub")
-        for peer in (group := cluster.groups[ON_FILES]).peers:  # each reads its own disk
+        group = cluster.groups[ON_FILES]
+        for peer in group.peers:  # each reads its own disk
             await asyncio.to_thread(group.zonegw, peer, "data", "scrub")
 
         async def left() -> list[str]:
@@ -197,8 +200,12 @@ async def _images(cluster: DedupCluster) -> list[Any]:
 
 async def _not_replicated(cluster: DedupCluster) -> list[str]:
     active = [image for image in await _images(cluster) if image["status"] == "active"]
-    zones = {one["uuid"]: sorted(at["zone"] for at in one["locations"] if at["status"] == "active") for one in active}
-    return [f"image {one} is in {there}" for one, there in zones.items() if there != sorted(cluster.zones)]
+    problems = []
+    for image in active:
+        zones = sorted(location["zone"] for location in image["locations"] if location["status"] == "active")
+        if zones != sorted(cluster.zones):
+            problems.append(f"image {image['uuid']} is in {zones}")
+    return problems
 
 
 def _files(cluster: DedupCluster) -> Counter[tuple[str, str]]:

@@ -68,7 +68,8 @@ async def kill_and_restart(
     await load.progress(writes)
     await asyncio.sleep(delay_s)
     killed = time.monotonic()
-    if has_majority := 2 * len(victims) < len(cluster.peers):
+    has_majority = 2 * len(victims) < len(cluster.peers)
+    if has_majority:
         pause_s = await kill_under_load(cluster, load, victims)
         await load.progress(writes)
     else:

@@ -91,7 +91,8 @@ class PoisonedMessage(Fault):
                 with contextlib.suppress(errors.RegistryError):
                     (result,) = await registry.session_operations(session, [operation], gateway=self._gateway)
                     if "ok" in result:  # the session has applied it, even if it was refused
-                        sequence, chain = sequence + 1, hash16(chain + payload)
+                        sequence += 1
+                        chain = hash16(chain + payload)
 
     async def _delete(self, cluster: ClusterUnderTest) -> None:
         async with cluster.client(_DEADLINE_S) as registry:

@@ -75,9 +75,10 @@ class FaultSequence:
     async def _steps(self, until: float, each_once: bool) -> None:
         together = [name for name, kind in self._kinds.items() if not kind.alone]
         alone = [name for name, kind in self._kinds.items() if kind.alone]
-        least, latest = (len(self._kinds), until + config.ROUND_MAX_S) if each_once else (0, until)
+        required_steps = len(self._kinds) if each_once else 0
+        latest = until + config.ROUND_MAX_S if each_once else until
         for step in schedule.steps(self._site.seed, together, alone):
-            end = latest if step.number <= least else until
+            end = latest if step.number <= required_steps else until
             self._progress("no fault")
             await _sleep_until(min(end, time.monotonic() + step.calm_s))
             if time.monotonic() >= end:
@@ -160,7 +161,8 @@ class FaultSequence:
         cluster = self._site.cluster
         whole = await asyncio.to_thread(wait_until, cluster.is_whole, config.RECOVERY_MAX_S, config.LOOK_S)
         for record in records:
-            record.healed, record.recovered = healed, time.monotonic() if whole else None
+            record.healed = healed
+            record.recovered = time.monotonic() if whole else None
             with self._path.open("a", encoding="utf-8") as file:
                 file.write(json.dumps(asdict(record)) + "\n")
         if not whole:

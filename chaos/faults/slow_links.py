@@ -17,7 +17,8 @@ class Latency(Fault):
     _ms = 0
 
     def _aimed(self, far: str, links: tuple[str, ...], chance: random.Random) -> Aim:
-        self._links, self._ms = links, chance.choice(config.FAULT_LATENCIES_MS)
+        self._links = links
+        self._ms = chance.choice(config.FAULT_LATENCIES_MS)
         return Aim(f"{far} by {self._ms} ms each way")
 
     def inject(self, cluster: ClusterUnderTest) -> None:
@@ -93,7 +94,8 @@ class Flapping(Fault):
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
         shaky = chance.choice([*cluster.peers, *cluster.gateways])
         self._links = chance.sample(links_at(cluster, shaky), 2)
-        self._down_s, self._up_s = chance.uniform(0.1, 0.6), chance.uniform(0.1, 0.6)
+        self._down_s = chance.uniform(0.1, 0.6)
+        self._up_s = chance.uniform(0.1, 0.6)
         return Aim(" and ".join(self._links))
 
     def inject(self, cluster: ClusterUnderTest) -> None:

@@ -132,7 +132,7 @@ class Fuzzer:
         )
 
     def locations(self) -> list[Document]:
-        count = self.some(0, 1, 1, 2, 128 + self.maybe(0.2))
+        count = self.some(0, 1, 1, 2, 129 if self.maybe(0.2) else 128)
         size = self.size()
         first = self.random.randrange(3)
         return [
@@ -240,7 +240,9 @@ class Fuzzer:
             "status": "active" if self.maybe(0.8) else self.random.choice(IMPORTED_STATUSES),
             "tags": [self.text()],
             "members": {project: member | times for project, member in self.members().items()},
-            "locations": [{"zone": zone, "store": "s", "key": f"{zone:032}.borrowed.{uuid}"}] * self.maybe(0.9),
+            "locations": [{"zone": zone, "store": "s", "key": f"{zone:032}.borrowed.{uuid}"}]
+            if self.maybe(0.9)
+            else [],
             "properties": self.properties(),
             **(self.attributes() if self.maybe(0.3) else {}),
         }
@@ -279,7 +281,7 @@ class Fuzzer:
             "highest_sequence": acked,
             "acked_sequence": acked,
             "acked_hash": session.hash,
-            "epoch": epoch - older,
+            "epoch": epoch - 1 if older else epoch,
             "epoch_began": 0 if older else began,
         }
         if older:
@@ -403,7 +405,9 @@ class Fuzzer:
         return {"op": "report_servers", "zone": self.random.choice(ZONES), "findings": [finding], "last_run": 1}
 
     def set_doubts(self) -> Document:
-        doubts = {"problem": None, "owners": ["p1"] * self.maybe(0.5), "kept": self.numbers[-2:] * self.maybe(0.5)}
+        owners = ["p1"] if self.maybe(0.5) else []
+        kept = self.numbers[-2:] if self.maybe(0.5) else []
+        doubts = {"problem": None, "owners": owners, "kept": kept}
         verified = {"verified": {"default": self.random.randint(1, 3)}} if self.maybe(0.3) else {}
         return {"op": "set_doubts", "zone": self.random.choice(ZONES), "doubts": doubts, **verified}
 
@@ -467,7 +471,9 @@ class Fuzzer:
         if self.maybe(0.2):
             return {name: value for name, value in command.items() if name != field}
         value: Any = self.command() if self.maybe(0.3) else self.anything()
-        return {**command, field: value if field != "op" or self.maybe(0.5) else self.random.choice(_MAKERS)}
+        if field == "op" and not self.maybe(0.5):
+            value = self.random.choice(_MAKERS)
+        return {**command, field: value}
 
     def step(self) -> Document:
         if self.first:
@@ -500,7 +506,9 @@ class Fuzzer:
                 session.hash = hash16(command["previous_hash"] + command["payload"])
             ok = ok.get("result", {}).get("ok", {})
         elif command["op"] == "open_session":
-            session.token, session.sequence, session.hash = ok["token"], ok["last_sequence"], ok["last_hash"]
+            session.token = ok["token"]
+            session.sequence = ok["last_sequence"]
+            session.hash = ok["last_hash"]
             self.epoch = (ok["epoch"], ok["epoch_began"])
         elif command["op"] == "grant_block":
             session.blocks.append((ok["first"], ok["last"]))

@@ -101,7 +101,8 @@ class _Sender:
             def deliver(_link: FrameProtocol, message: Message) -> None:
                 self._cluster.nodes[target].receive("B", message)
 
-            link = self._links[target] = FrameProtocol(_FRAME_BYTES_MAX, deliver, "B")
+            link = FrameProtocol(_FRAME_BYTES_MAX, deliver, "B")
+            self._links[target] = link
         link.data_received(frame)
         if len(frame) != LENGTH.size + LENGTH.unpack_from(frame.ljust(LENGTH.size))[0]:
             link.abort()  # it would wait for the rest, and take the next frames for it

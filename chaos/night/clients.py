@@ -74,7 +74,8 @@ class Upload:
             yield piece
             if slow_until is not None and left_s > 0:
                 await asyncio.sleep(_SLOW_PAUSE_S)
-                left_s -= _SLOW_PAUSE_S if slow_until.is_set() else 0
+                if slow_until.is_set():
+                    left_s -= _SLOW_PAUSE_S
 
 
 class _HashingClient(ZoneClient):

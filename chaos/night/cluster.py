@@ -97,7 +97,9 @@ class NightCluster(ClusterUnderTest):
 
         def all_answer() -> bool:
             views = {"group": [*map(group.view, group.peers)], "registry": [*map(self.ask_peer, self.peers)]}
-            found.update({who: max(one["term"] for one in some if one) for who, some in views.items() if all(some)})
+            for name, statuses in views.items():
+                if all(statuses):
+                    found[name] = max(status["term"] for status in statuses if status)
             return found.keys() == views.keys()
 
         if not wait_until(all_answer, config.RECOVERY_MAX_S, config.LOOK_S):
@@ -124,7 +126,9 @@ def peak_memory() -> dict[int, int]:
     for file in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
             if found := re.search(rb"(?s)\nPPid:\s*(\d+).*\nVmHWM:\s*(\d+) kB", (file / "status").read_bytes()):
-                parents[int(file.name)], own[int(file.name)] = int(found[1]), int(found[2]) * 1024
+                pid = int(file.name)
+                parents[pid] = int(found[1])
+                own[pid] = int(found[2]) * 1024
     totals: dict[int, int] = defaultdict(int)
     for pid, size in own.items():
         above = pid

@@ -65,8 +65,13 @@ def _options(arguments: list[str]) -> argparse.Namespace:
         parser.error("--peers and --observers are for the registry: the seed draws the peers of a zone group")
     if options.declared and (options.groups or options.observers is not None):
         parser.error("--declared is for the voters of the registry alone")
-    kinds = GROUP_FAULTS if options.groups else DECLARED_FAULTS if options.declared else FAULTS
-    if unknown := sorted(set(options.faults) - set(kinds)):
+    if options.groups:
+        kinds = set(GROUP_FAULTS)
+    elif options.declared:
+        kinds = set(DECLARED_FAULTS)
+    else:
+        kinds = set(FAULTS)
+    if unknown := sorted(set(options.faults) - kinds):
         parser.error(f"no such faults: {', '.join(unknown)}; there are {', '.join(sorted(kinds))}")
     return options
 
@@ -140,12 +145,20 @@ def _print_failure(job: Job, outcome: Outcome) -> None:
 
 
 def _command(job: Job) -> str:
-    parts = [f"make sim SEEDS=1 BASE={job.seed} " + ("GROUPS=1" if job.groups else f"PEERS={job.voters}")]
-    more = [] if job.observers is None else [f"--observers {job.observers}"]
-    more += ["--declared"] if job.declared else []
-    more += ["--faults " + " ".join(job.kinds)] if job.kinds else []
-    more += [f"--without {job.without}"] if job.without else []
-    return parts[0] + (f' ARGS="{" ".join(more)}"' if more else "")
+    cluster = "GROUPS=1" if job.groups else f"PEERS={job.voters}"
+    command = f"make sim SEEDS=1 BASE={job.seed} {cluster}"
+    arguments = []
+    if job.observers is not None:
+        arguments.append(f"--observers {job.observers}")
+    if job.declared:
+        arguments.append("--declared")
+    if job.kinds:
+        arguments.append("--faults " + " ".join(job.kinds))
+    if job.without:
+        arguments.append(f"--without {job.without}")
+    if arguments:
+        command += f' ARGS="{" ".join(arguments)}"'
+    return command
 
 
 def _verdict(totals: Totals) -> int:

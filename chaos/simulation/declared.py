@@ -59,7 +59,8 @@ class DeclaredProcess(RegistryProcess):
         self.make_disk()
 
     def start(self) -> None:
-        if (own := declared.lacking(self.config)) is None:
+        own = declared.lacking(self.config)
+        if own is None:
             super().start()
         else:
             self.begin()

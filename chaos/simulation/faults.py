@@ -117,7 +117,8 @@ def partition(schedule: Schedule) -> bool:
     if len(names) < 2:
         return False
     side = set(schedule.random.sample(names, schedule.random.randint(1, len(names) // 2)))
-    if (leader := schedule.draw(schedule.world.leaders())) is not None and schedule.random.random() < 0.5:
+    leader = schedule.draw(schedule.world.leaders())
+    if leader is not None and schedule.random.random() < 0.5:
         side = {leader.name, *sorted(side)[1:]}
     schedule.block({(a, b) for a in names for b in names if (a in side) != (b in side)})
     return True

@@ -208,7 +208,9 @@ class GatewayProcess(Caller):
             await self.role.images.update(REQUEST, target, Changes({"name": f"{target} renamed"}, []))
 
     async def _delete(self) -> None:
-        if len(self.acknowledged) > 6 and (target := self._one()) is not None:
+        if len(self.acknowledged) <= 6:
+            return
+        if (target := self._one()) is not None:
             await self.role.images.delete(REQUEST, target)
             self.deleted.add(target)
 

@@ -70,10 +70,10 @@ class Model:
         else:
             name = (command.get("attributes") or command.get("set") or {}).get("name", name)
         now = ImageState(index, ok["revision"], ok["version"], ok["number"], name)
-        if before is not None and (
-            (now.version, now.number) != (before.version + 1, before.number) or now.revision <= before.revision
-        ):
-            raise Defect(f"image {ok['uuid']} was {before}, and {command['op']} made it {now}")
+        if before is not None:
+            is_next_version = now.version == before.version + 1 and now.number == before.number
+            if not is_next_version or now.revision <= before.revision:
+                raise Defect(f"image {ok['uuid']} was {before}, and {command['op']} made it {now}")
         states.append(now)
 
     def check_read(self, uuid: str, revision: int, image: Any) -> None:
@@ -87,7 +87,8 @@ class Model:
     def copy(self) -> Model:
         copied = Model()
         copied._images = {uuid: list(states) for uuid, states in self._images.items()}
-        copied._applied, copied._revisions = dict(self._applied), list(self._revisions)
+        copied._applied = dict(self._applied)
+        copied._revisions = list(self._revisions)
         return copied
 
     def has_applied(self, request: tuple[Any, ...]) -> bool:
@@ -95,13 +96,10 @@ class Model:
 
     def rewind(self, index: int) -> int:
         """Discard the entries after `index`, which a new epoch lacks, and return the last remaining revision."""
-        self._images = {
-            uuid: kept
-            for uuid, states in self._images.items()
-            if (kept := [state for state in states if state.entry <= index])
-        }
-        self._applied = {request: at for request, at in self._applied.items() if at <= index}
-        self._revisions = [one for one in self._revisions if one[0] <= index]
+        kept = {uuid: [state for state in states if state.entry <= index] for uuid, states in self._images.items()}
+        self._images = {uuid: states for uuid, states in kept.items() if states}
+        self._applied = {request: entry for request, entry in self._applied.items() if entry <= index}
+        self._revisions = [(entry, revision) for entry, revision in self._revisions if entry <= index]
         return self._revisions[-1][1]
 
 

@@ -90,7 +90,11 @@ def voter_change(schedule: Schedule) -> bool:
     voters = world.voters
     retired = world.retired
     may_remove = len(voters) > 2 and schedule.may_remove_a_voter()
-    actions = ["move", *(["remove"] * 2 if may_remove else []), *(["add", "replace"] * 2 if retired else [])]
+    actions = ["move"]
+    if may_remove:
+        actions += ["remove"] * 2
+    if retired:
+        actions += ["add", "replace"] * 2
     action = schedule.random.choice(actions)
     peer = schedule.random.choice(voters)
     world.note(f"an operator begins to {action} {peer.name if action != 'add' else 'a voter'}")

@@ -181,7 +181,7 @@ class RegistryProcess(Process):
         self.voters = voters
         self.retired = False  # no peer runs on this machine, or one that was removed
         self.known_voters = frozenset(voters)
-        known = (*voters, *(() if self.observer or name in voters else (name,)))
+        known = voters if self.observer or name in voters else (*voters, name)
         self.config = PeerConfig(
             name=name,
             data_dir=self.directory,
@@ -195,7 +195,8 @@ class RegistryProcess(Process):
             timing=TIMING,
             observer=self.observer,
         )
-        self._first_config, self._first_certificate = self.config, self.certificate
+        self._first_config = self.config
+        self._first_certificate = self.certificate
         self.peer: Peer | None = None
         self.changes: VoterChanges | None = None
         self.leases: LeaseKeeper | None = None

@@ -192,7 +192,9 @@ class Schedule:
             outcome.trace = self.world.trace_lines()
         checker = self.world.checker
         outcome.events = self.world.events_hash()
-        outcome.steps, outcome.acknowledged, outcome.reads = self.world.steps, checker.acknowledged, checker.reads
+        outcome.steps = self.world.steps
+        outcome.acknowledged = checker.acknowledged
+        outcome.reads = checker.reads
         return outcome
 
     def _has_more_to_do(self) -> bool:
@@ -319,7 +321,7 @@ class Schedule:
         voter.
         """
         fewest = min(len(voter.known_voters) for voter in self.world.voters if voter.known_voters)
-        return fewest - (not self.operator.idle)
+        return fewest if self.operator.idle else fewest - 1
 
     def is_remembered(self, victim: RegistryProcess, beyond: tuple[int, int]) -> bool:
         """Return whether every other voter durably remembers a log position of the victim after `beyond` (term, index).
@@ -359,7 +361,9 @@ class Schedule:
             if peer.name in first.voters:
                 peer.retired = False
         others = [peer.name for peer in self.world.voters if peer is not first]
-        self._replaced, self._behind, self._recovering = set(others) if recovering else set(), set(others), set()
+        self._replaced = set(others) if recovering else set()
+        self._behind = set(others)
+        self._recovering = set()
         self._joining = dict.fromkeys(others, index)
         self.world.leading.clear()
 
@@ -494,11 +498,12 @@ class Schedule:
         return [peer for peer in self.world.up() if known and (peer.observer or peer.name in known[0])]
 
     def _positions(self) -> str:
-        lines = [
-            f"{peer.name} {raft.role} term {raft.term} log {raft.journal.last_index} applied {raft.applied}"
-            for peer in self.world.up()
-            for raft in [peer.running.raft]
-        ]
+        lines = []
+        for peer in self.world.up():
+            raft = peer.running.raft
+            lines.append(
+                f"{peer.name} {raft.role} term {raft.term} log {raft.journal.last_index} applied {raft.applied}"
+            )
         lines += [f"{worker.name} idle {worker.idle}" for worker in (*self.workers, self.operator)]
         return "; ".join(lines)
 

@@ -64,7 +64,8 @@ class Life:
         """
         while passed_us > 0:
             step = min(passed_us, CLOCK_STEP_MAX_US)
-            self.now_us, passed_us = self.now_us + step, passed_us - step
+            self.now_us += step
+            passed_us -= step
             command = {"op": "delete_image", "image": {"number": NUMBER_MAX}}
             machine.apply(self.view, self.index + 1, pack([1, self.now_us, [command]]))
             self.index += 1

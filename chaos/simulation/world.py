@@ -201,7 +201,12 @@ class World:
             became = ""
             if seen:
                 leads, recovers, term, last_index = seen
-                role = "leads in" if leads else "recovers in" if recovers else "in"
+                if leads:
+                    role = "leads in"
+                elif recovers:
+                    role = "recovers in"
+                else:
+                    role = "in"
                 became = f"   [{role} term {term}, log up to {last_index}]"
             lines.append(f"{step:>6} {at - START_S:9.2f} s  {event}{became}")
         return lines
@@ -242,7 +247,8 @@ class World:
             reached[stream.target.name] = stream.target
         for call in self.movable():
             call.move()
-            reached[call.server.name], reached[call.client.name] = call.server, call.client
+            reached[call.server.name] = call.server
+            reached[call.client.name] = call.client
         for process in reached.values():
             self.run(process)
 

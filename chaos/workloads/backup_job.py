@@ -112,7 +112,8 @@ class BackupJob(BackupRequests):
     async def allow(self, number: int, *, last: bool = False) -> None:
         """Let the job begin `number` backups in all; with `last`, the job ends there."""
         async with self._moved:
-            self.count = number if last else self.count
+            if last:
+                self.count = number
             self._allowed = min(number, self.count)
             self._moved.notify_all()
 

@@ -72,7 +72,8 @@ class GroupLife(Workload):
                     await download(zone, one)
             else:
                 waiting.append(one)
-                self._staged[one] = asked = asked | {"staged": "stage"}
+                asked = asked | {"staged": "stage"}
+                self._staged[one] = asked
                 await zone.noted("upload", asked, "PUT", f"/v2/images/{one}/stage", data=data, headers=OCTETS)
 
     async def _import(self, zone: ZoneClient, one: str) -> None:

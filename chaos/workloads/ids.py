@@ -80,7 +80,8 @@ def _blocking_burst(site: Site, process: str, client: SyncClient) -> None:
         try:
             first, last = client.allocate_ids()
         except errors.RegistryError as error:
-            (site.history.fail if error.definite else site.history.info)(operation, code=error.code)
+            record = site.history.fail if error.definite else site.history.info
+            record(operation, code=error.code)
             return
         site.history.ok(operation, first=first, last=last)
 

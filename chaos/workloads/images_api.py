@@ -111,15 +111,19 @@ class ImagesApi:
         async with asyncio.timeout(patience_s):
             while True:
                 try:
-                    if unanswered and is_done is not None and is_done(image := await self._image(uuid)):
-                        return image or {}
+                    if unanswered and is_done is not None:
+                        image = await self._image(uuid)
+                        if is_done(image):
+                            return image or {}
                     answer = await self.ask(method, path, **options)
                 except (aiohttp.ClientError, TimeoutError, OSError):
                     unanswered = True
                 else:
                     in_conflict = answer.status == 409 and unanswered
-                    if answer.status < 300 or (in_conflict and is_done is None):
-                        return dict(answer.document()) if answer.status < 300 else {}
+                    if answer.status < 300:
+                        return dict(answer.document())
+                    if in_conflict and is_done is None:
+                        return {}
                     if answer.status not in retried and not in_conflict:
                         raise self._refusal(method, path, answer)
                     unanswered |= answer.is_indefinite

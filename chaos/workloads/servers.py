@@ -37,11 +37,17 @@ from zonegw.servers.work import Outcome
 # The retention period: longer than a fault, but short enough to expire during a run.
 KEEP_S = 8
 # The retention periods that a server's rule may have; None: the rule is deleted.
-_WITHOUT_DELAY, _WITH_DELAY, _CHANGING = _RULES = (0,), (KEEP_S,), (KEEP_S, 0, None)
+_WITHOUT_DELAY = (0,)
+_WITH_DELAY = (KEEP_S,)
+_CHANGING = (KEEP_S, 0, None)
+_RULES = (_WITHOUT_DELAY, _WITH_DELAY, _CHANGING)
 # What a server does before its zone is lost. _UNCOPIED rotates while no data can be copied. _CUT_OFF rotates while its
 # zone is also partitioned from the registry. _SHORT_LIVED stays safe; only this kind is ever given up (all its backups
 # are deleted) and replaced by a new server.
-_UNCOPIED, _CUT_OFF, _SHORT_LIVED = _ENDS = "uncopied", "cut-off", "short-lived"
+_UNCOPIED = "uncopied"
+_CUT_OFF = "cut-off"
+_SHORT_LIVED = "short-lived"
+_ENDS = (_UNCOPIED, _CUT_OFF, _SHORT_LIVED)
 _ROTATIONS_CUT_OFF = 3
 # Some backups are rotated before their copy is made, and several during one fault.
 _PAUSE_MAX_S = 1.5
@@ -316,10 +322,12 @@ class Servers(Workload):
         query = {"zone": wanted.zone}
         admin = {"X-Auth-Token": cluster.wiring.admin_token(target)}
         async with ImagesApi(cluster.zones[here]) as api:
-            while query:
+            while True:
                 page = (await api.expect(200, "GET", "/zonegw/v1/backups", params=query, headers=admin)).document()
                 rows += msgspec.convert(page["backups"], list[Backup])
-                query = page["next"] and query | {"after": page["next"]}
+                if not page["next"]:
+                    break
+                query = query | {"after": page["next"]}
         items = (
             plan.choose(series, wanted, here.__eq__, Outcome(series.server, "", "")) for series in by_server(rows, ())
         )
@@ -336,7 +344,8 @@ class Servers(Workload):
         try:
             await _until(lambda: all(server.is_safe for server in servers))
         except TimeoutError:
-            raise ClusterError(f"servers are not safe: {[one.id for one in servers if not one.is_safe]}") from None
+            unsafe = [server.id for server in servers if not server.is_safe]
+            raise ClusterError(f"servers are not safe: {unsafe}") from None
 
     @contextlib.asynccontextmanager
     async def _sampled(self, site: Site) -> AsyncIterator[None]:
@@ -359,7 +368,8 @@ class Servers(Workload):
 
     async def _report(self, registry: RegistryClient) -> Values:
         servers = (await registry.client.servers(limit=1000))["servers"]
-        self._seen.copies = copies = {one["server"]: one["copy"]["uuid"] for one in servers if one["copy"]}
+        copies = {one["server"]: one["copy"]["uuid"] for one in servers if one["copy"]}
+        self._seen.copies = copies
         self._seen.ever_newest |= {one["newest"]["uuid"] for one in servers if one["newest"]}
         safe = [one["server"] for one in servers if one["state"] == "safe"]
         for server in safe:

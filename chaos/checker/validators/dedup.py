@@ -21,7 +21,8 @@ def check_dedup(operations: Sequence[Operation], histories: Mapping[str, ImageHi
     """Check the final phases of the dedup workload. Returns no checks for a run without that workload."""
     checks = [_restored(one, histories) for one in operations if one.kind == ALONE]
     for wait in (one for one in operations if one.kind == SETTLED and one.acknowledged):
-        checks.append(check := Check(wait.asked["promise"], "data"))
+        check = Check(wait.asked["promise"], "data")
+        checks.append(check)
         check.verify(not wait.answered["exceptions"], "; ".join(wait.answered["exceptions"]), wait.number)
     return checks
 
@@ -30,7 +31,8 @@ def _restored(alone: Operation, histories: Mapping[str, ImageHistory]) -> Check:
     check = Check("each zone serves every acknowledged backup by itself", "data")
     for history in histories.values():
         if history.acknowledged("upload") and all(one.number > alone.number for one in history.possible("delete")):
-            served = {one.value("gateway") for one in history.acknowledged("download") if one.number > alone.number}
+            downloads = [download for download in history.acknowledged("download") if download.number > alone.number]
+            served = {download.value("gateway") for download in downloads}
             for gateway in alone.asked["gateways"]:
                 check.verify(gateway in served, f"{gateway} did not serve image {history.uuid}")
     return check

@@ -43,12 +43,13 @@ def check_night(operations: Sequence[Operation], night: NightEvidence) -> list[C
     served = Check("no request fails unless its own gateway is killed", "P9")
     faults = _faults(operations)
     uploads = _uploads(operations, night)
-    for one in (one for one in operations if one.kind in _REQUESTS):
-        if one.acknowledged:
+    for request in (operation for operation in operations if operation.kind in _REQUESTS):
+        if request.acknowledged:
             served.verified += 1
-        elif not _is_excused(one, faults, night):
-            at = night["sent_to"].get(one.asked["uuid"], one.value("gateway"))
-            served.reject(f"{one.kind} of {one.asked['uuid']} by {one.process} at {at}: {_code(one)}", one.number)
+        elif not _is_excused(request, faults, night):
+            gateway = night["sent_to"].get(request.asked["uuid"], request.value("gateway"))
+            sentence = f"{request.kind} of {request.asked['uuid']} by {request.process} at {gateway}: {_code(request)}"
+            served.reject(sentence, request.number)
 
     met = Check("each fault meets uploads", "P9")
     for fault in faults:

@@ -26,6 +26,7 @@ def check_digests(digests_of: Mapping[str, Mapping[str, str]], expected: Iterabl
             listed = ", ".join(f"{name} {digest[:12]}" for name, digest in sorted(digests.items()))
             check.verify(len(set(digests.values())) == 1, f"digests differ at index {index}: {listed}")
     names = set(expected)
-    if missing := sorted(names - compared) if len(names) > 1 else []:
+    missing = sorted(names - compared)
+    if missing and len(names) > 1:
         check.unknown.append(f"no digest to compare of {', '.join(missing)}")
     return check

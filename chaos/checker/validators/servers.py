@@ -39,9 +39,10 @@ class _Backups:
 
     def __init__(self, operations: Sequence[Operation]) -> None:
         self.by_kind: dict[str, list[Operation]] = defaultdict(list)
-        for one in operations:
-            if one.acknowledged if one.kind in (REPORT, DISKS) else one.possible:
-                self.by_kind[one.kind].append(one)
+        for operation in operations:
+            is_relevant = operation.acknowledged if operation.kind in (REPORT, DISKS) else operation.possible
+            if is_relevant:
+                self.by_kind[operation.kind].append(operation)
         self.created = {one.asked["uuid"]: one for one in self.by_kind["create"] if "server" in one.asked}
         self.deleted = {one.asked["uuid"]: one for one in reversed(self.by_kind["delete"])}
         self.given_up = {one.asked["server"]: one for one in self.by_kind[GIVE_UP]}
@@ -87,10 +88,14 @@ def _restored(run: _Backups) -> Check:
         named = max(run.named[server], key=run.rank)
         was_safe = f"server {server} was safe with {named}"
         first = reads.get((server, BY_UUID))
-        for way in WAYS if first and first.asked["backup"] in run.deleted else (BY_UUID,):
-            if (read := reads.get((server, way))) is None:
+        ways = WAYS if first and first.asked["backup"] in run.deleted else (BY_UUID,)
+        for way in ways:
+            read = reads.get((server, way))
+            if read is None:
                 check.reject(f"{was_safe}, but no backup was read {way}", run.named[server][named].number)
-            elif run.rank(backup := read.asked["backup"]) < run.rank(named):
+                continue
+            backup = read.asked["backup"]
+            if run.rank(backup) < run.rank(named):
                 check.reject(f"{was_safe}, but came back with the older {backup}", read.number)
             else:
                 is_right = run.created[backup].asked["server"] == server and read.answered["sha512"] == stored[backup]
@@ -144,7 +149,10 @@ def _delayed(run: _Backups) -> Check:
     """
     check = Check("a deleted backup stays for its rule's delay", "P12")
     for backup, report in (pair for reports in run.named.values() for pair in reports.items()):
-        if backup not in run.deleted or not (keep_s := run.least_keep_s(backup, report.completed)):
+        if backup not in run.deleted:
+            continue
+        keep_s = run.least_keep_s(backup, report.completed)
+        if not keep_s:
             continue
         delete = run.deleted[backup]
         due = (one for one in run.by_kind[DISKS] if report.precedes(one) and one.completed < delete.invoked + keep_s)

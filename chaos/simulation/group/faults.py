@@ -121,7 +121,8 @@ def late_requests(schedule: GroupSchedule) -> bool:
 def hand_over(schedule: GroupSchedule) -> bool:
     """Start a leadership transfer, to a random peer or to one that the leader chooses."""
     leader = next((peer for peer in schedule.peers if peer.leads), None)
-    if leader is None or (roles := leader.roles) is None:
+    roles = None if leader is None else leader.roles
+    if leader is None or roles is None:
         return False
     to = schedule.random.choice((None, None, schedule.random.choice(schedule.members()).name))
 

@@ -77,7 +77,8 @@ class History:
     def begin(self, kind: Kind, uuid: str) -> Write:
         self._count += 1
         image = self._images.setdefault(uuid, _Image())
-        write = image.writes[f"w{self._count}"] = Write(f"w{self._count}", kind, uuid, image.known)
+        write = Write(f"w{self._count}", kind, uuid, image.known)
+        image.writes[write.name] = write
         return write
 
     def acknowledge(self, gateway: str, write: Write, shown: Shown) -> None:
@@ -155,13 +156,16 @@ class History:
             if change["kind"] == "image" and change["uuid"] in versions:  # the others are those of `uploads`
                 self._claim("the registry", change["uuid"], change["number"])
                 versions[change["uuid"]].append(change.get("image"))
-        for uuid, found in versions.items() if self.is_exact else ():
+        if not self.is_exact:
+            return
+        for uuid, found in versions.items():
             known = self.known(uuid)
             self._check_versions(uuid, filter(None, found))
             if found:
                 last = next(filter(None, reversed(found)))
                 self._check_present("the registry", uuid, Known(known.writes, known.is_gone and bool(found[-1])), last)
-            if (found[-1] is None) if found else known.writes:
+            is_missing = found[-1] is None if found else bool(known.writes)
+            if is_missing:
                 self._check_deleted("the registry", uuid)
 
     def _check_versions(self, uuid: str, versions: Iterable[Mapping[str, Any]]) -> None:

@@ -142,7 +142,9 @@ class GroupPeer(Caller):
         self.api_url = "" if is_witness else f"https://{name}:2"
         self.directory = world.directory / name
         self.config = self._config_in(self.directory)
-        self._limits, self._applied, self._subject = limits, applied, self.certificate["subject"]
+        self._limits = limits
+        self._applied = applied
+        self._subject = self.certificate["subject"]
         self.replica: Replica | None = None
         self.roles: Roles | None = None
         self._machine: Machine | None = None
@@ -299,7 +301,9 @@ class GroupPeer(Caller):
         PeerDirectory(self.directory / "group").create(record, {})
         record.make_store(replica_directory(self.config.data_dir))
         self.certificate = {"subject": (*self._subject, (("serialNumber", str(record.incarnation)),))}
-        self.is_member, self.lacks_data, self.incarnation = True, False, record.incarnation
+        self.is_member = True
+        self.lacks_data = False
+        self.incarnation = record.incarnation
 
     def wipe(self) -> None:
         """Kill the peer, delete its data directory, and run `zonegw rejoin`."""

@@ -25,8 +25,9 @@ def _digest(rows: Iterable[tuple[bytes, bytes]]) -> int:
 
 
 def _check_counts(name: str, head: state.Head, counts: Mapping[int, int]) -> None:
-    if head.counts != (found := [counts[code] for code in _CODES]):
-        raise Violation(f"{name} counts {head.counts} rows at index {head.applied}, and has {found}")
+    actual = [counts[code] for code in _CODES]
+    if head.counts != actual:
+        raise Violation(f"{name} counts {head.counts} rows at index {head.applied}, and has {actual}")
 
 
 class RowChecker:
@@ -55,10 +56,15 @@ class RowChecker:
     def _change(self, key: bytes, value: bytes | None) -> int:
         """Set a row of the model, or delete it for None. Return the amount by which the model's digest changes."""
         before = self._rows.pop(key, None)
+        difference = 0
+        if before is not None:
+            self._counts[key[0]] -= 1
+            difference -= hash((key, before))
         if value is not None:
             self._rows[key] = value
-        self._counts[key[0]] += (value is not None) - (before is not None)
-        return (0 if value is None else hash((key, value))) - (0 if before is None else hash((key, before)))
+            self._counts[key[0]] += 1
+            difference += hash((key, value))
+        return difference
 
     def compare(self, name: str, view: View) -> None:
         """Check all rows of a peer against the model at its applied index. A peer without state yet must have no

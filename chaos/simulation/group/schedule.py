@@ -94,7 +94,8 @@ class Mix:
         usual = [kind for kind in FAULTS if kind != "recover"]
         drawn = chance.sample(usual, chance.randint(KINDS_MIN, KINDS_MAX))
         drawn += [kind for kind in drawn if kind in DEPOSING]
-        drawn += ["recover"] * 2 if chance.random() < RECOVER_RATE else []
+        if chance.random() < RECOVER_RATE:
+            drawn += ["recover"] * 2
         limits = Limits(
             map_size_bytes=1 << 28,
             db_soft_limit_bytes=GATEWAY_LIMITS.store_map_size_bytes,
@@ -170,7 +171,9 @@ class GroupSchedule:
             outcome.violation = str(violation)
             outcome.trace = self.world.trace_lines()
         outcome.events = self.world.events_hash()
-        outcome.steps, outcome.acknowledged, outcome.reads = self.world.steps, history.acknowledged, history.reads
+        outcome.steps = self.world.steps
+        outcome.acknowledged = history.acknowledged
+        outcome.reads = history.reads
         return outcome
 
     # -- phases ---------------------------------------------------------------------------------------------------
@@ -327,7 +330,10 @@ class GroupSchedule:
         draw = self.random.random() if self._is_faulty and isinstance(call, StepCall) else 1.0
         if draw < STEP_LOST_RATE + STEP_LATE_RATE:
             self.later(self.duration_s(), call.arrive_again)
-        return call.lose() if draw < STEP_LOST_RATE else call.move()
+        if draw < STEP_LOST_RATE:
+            call.lose()
+        else:
+            call.move()
 
     def _request(self) -> None:
         if self._is_faulty:
@@ -407,7 +413,8 @@ class GroupSchedule:
         name = peer.name
         raft = peer.running.raft
         if raft.is_leader:
-            self.outcome.counts["elections"] += bool(raft.others) and raft.term not in self._leaders
+            if raft.others and raft.term not in self._leaders:
+                self.outcome.counts["elections"] += 1
             if self._leaders.setdefault(raft.term, name) != name:
                 raise Violation(f"two leaders in term {raft.term}: {self._leaders[raft.term]} and {name}")
         if not peer.leads:
@@ -441,9 +448,9 @@ class GroupSchedule:
         if len({index for raft in rafts for index in (raft.applied, raft.journal.last_index)}) != 1:
             return False
         rows = role.store.committed()
-        if rows.count("uploads") or any(
-            peer.roles.current.blobs.ingest.transfers.arrivals for peer in members if peer.roles
-        ):
+        if rows.count("uploads"):
+            return False
+        if any(peer.roles.current.blobs.ingest.transfers.arrivals for peer in members if peer.roles):
             return False
         is_sent = role.db.queue.depth(rows) == role.db.queue.depth(role.store.read()) == 0
         return is_sent and role.db.catalogue.position(rows) == (1, queries.revision(self.registry.state()))
@@ -470,7 +477,9 @@ class GroupSchedule:
         if history.is_exact:
             self._check_session(view)
         history.check_registry(view)
-        for peer in self.members() if history.is_exact else ():
+        if not history.is_exact:
+            return
+        for peer in self.members():
             if peer.roles is not None:
                 self._check_catalogue(peer.name, peer.roles.current, view)
 
@@ -488,7 +497,9 @@ class GroupSchedule:
     def _check_catalogue(self, name: str, role: Role, view: View) -> None:
         for uuid in self.clients.history.uuids:
             registered = queries.get_image(view, {"uuid": uuid})
-            images = shown_by(role, uuid), None if registered is None or "deleted" in registered else registered
+            if registered is not None and "deleted" in registered:
+                registered = None
+            images = shown_by(role, uuid), registered
             here, there = ([image.get(key) for key in _COMPARED] if image else None for image in images)
             if here != there:
                 raise Violation(f"{name} shows image {uuid} as {here} at the end, and the registry has {there}")

@@ -80,7 +80,8 @@ async def attempt(peer: GroupPeer, step: Step[Any]) -> leader.Verdict:
     server = cast("GroupPeer | None", peer.world.processes.get(peer.running.raft.leader or ""))
     if server is None or server is peer or server.roles is None:
         raise NoQuorum("no leader")
-    peer.world.calls.append(call := StepCall(peer, server, step))
+    call = StepCall(peer, server, step)
+    peer.world.calls.append(call)
     try:
         async with asyncio.timeout(ATTEMPT_S):
             return cast("leader.Verdict", await call.answered)
@@ -131,7 +132,8 @@ class Uploads:
 
     def begin(self) -> None:
         chance = self._world.random
-        if not (gateways := [peer for peer in self._peers if peer.roles is not None]):
+        gateways = [peer for peer in self._peers if peer.roles is not None]
+        if not gateways:
             return
         gateway = chance.choice(gateways)
         if self._queued is not None:
@@ -142,7 +144,8 @@ class Uploads:
             for peer in gateways:
                 if peer.leads:
                     peer.spawn(self._create(peer, str(new_uuid())))
-        self._sent.append(sent := _Sent(gateway, upload, b"u%d" % len(self._sent)))
+        sent = _Sent(gateway, upload, b"u%d" % len(self._sent))
+        self._sent.append(sent)
         self._world.note(f"{sent.data.decode()} begins at {gateway.name}: upload to {upload.uuid}")
         gateway.spawn(self._upload(sent, chance.choice(DURATIONS_S)))
 

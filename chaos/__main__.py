@@ -70,7 +70,7 @@ def main(arguments: Sequence[str]) -> int:
         with namespaces.private_network() if plan.shape.link else contextlib.nullcontext():
             ran = asyncio.run(_with_progress(plan, load))
     except (ClusterError, TimeoutError, asyncio.CancelledError) as error:
-        print(f"the run was not completed: {type(error).__name__} {error}")
+        print(f"the chaos run could not be completed: {type(error).__name__} {error}")
         print(f"verdict: none; to repeat: {command_of(plan, load)}")
         return NOT_MADE
     return _print_results(ran, command_of(plan, load))
@@ -79,24 +79,50 @@ def main(arguments: Sequence[str]) -> int:
 def _plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
     """Parse the command line. Return the plan, and the load of the night workload (None for other workloads)."""
     parser = argparse.ArgumentParser(prog="python -m chaos", description=__doc__)
-    parser.add_argument("--time", type=float, default=DEFAULT_TIME_S, metavar="S", help="seconds of faults")
+    parser.add_argument(
+        "--time", type=float, default=DEFAULT_TIME_S, metavar="S", help="how long to inject faults, in seconds"
+    )
     parser.add_argument("--seed", type=int, default=None, help="seed of faults and clients (default: random)")
-    parser.add_argument("--faults", default="", help=f"of {', '.join(FAULTS)}")
-    parser.add_argument("--workload", default="", help=f"of {', '.join(WORKLOADS)}; or {night.NAME}; or {Dedup.name}")
-    parser.add_argument("--peers", type=int, choices=(3, 5), default=3, help="voters of the registry")
-    parser.add_argument("--observers", type=int, choices=(0, 1, 2), default=1)
-    parser.add_argument("--zones", default="ams,fra", help="a gateway in each")
+    parser.add_argument("--faults", default="", help=f"comma-separated faults to inject, from: {', '.join(FAULTS)}")
+    parser.add_argument(
+        "--workload",
+        default="",
+        help=f"comma-separated workloads to run, from: {', '.join(WORKLOADS)}; or {night.NAME} or {Dedup.name} alone",
+    )
+    parser.add_argument("--peers", type=int, choices=(3, 5), default=3, help="number of the registry's voters")
+    parser.add_argument(
+        "--observers", type=int, choices=(0, 1, 2), default=1, help="number of the registry's observers"
+    )
+    parser.add_argument("--zones", default="ams,fra", help="comma-separated names of the cluster's zones")
     parser.add_argument("--groups", default="", metavar="ZONES", help="zones with three gateways behind a balancer")
     parser.add_argument("--cut-off", metavar="ZONE", help="a zone that is isolated for as long as faults last")
-    parser.add_argument("--link", choices=PROFILES, help="the packet-level link of the last zone")
+    parser.add_argument("--link", choices=PROFILES, help="emulate this wide-area link for the last zone (needs root)")
     parser.add_argument("--each-once", action="store_true", help="continue until every fault was injected")
     parser.add_argument("--directory", type=Path, default=RUN_DIR / "chaos", help="directory for the results")
     busy = parser.add_argument_group("with --workload night")
     usual = night.Load()
-    busy.add_argument("--uploads", type=count, default=usual.uploads, metavar="N", help="at once (%(default)s)")
-    busy.add_argument("--downloads", type=count, default=usual.downloads, metavar="N", help="at once (%(default)s)")
-    busy.add_argument("--image-mib", type=count, default=usual.image_mib, metavar="N", help="each (%(default)s)")
-    busy.add_argument("--shared-store", action="store_true", help="one data store; counts the bytes between gateways")
+    busy.add_argument(
+        "--uploads", type=count, default=usual.uploads, metavar="N", help="concurrent uploads (default: %(default)s)"
+    )
+    busy.add_argument(
+        "--downloads",
+        type=count,
+        default=usual.downloads,
+        metavar="N",
+        help="concurrent downloads (default: %(default)s)",
+    )
+    busy.add_argument(
+        "--image-mib",
+        type=count,
+        default=usual.image_mib,
+        metavar="N",
+        help="size of each image in MiB (default: %(default)s)",
+    )
+    busy.add_argument(
+        "--shared-store",
+        action="store_true",
+        help="let the group's gateways share one data store, and count the bytes that they exchange",
+    )
     given = parser.parse_args(arguments)
     is_night, is_dedup = (name in _names(given.workload) for name in (night.NAME, Dedup.name))
     zones = _names(given.zones)
@@ -138,9 +164,11 @@ def _of_night(plan: Plan, parser: argparse.ArgumentParser, given: argparse.Names
         parser.error("the workload night runs alone: leave the others out")
     for name in ("time", "peers", "observers", "zones", "groups", "cut_off", "link", "each_once"):
         if getattr(given, name) != parser.get_default(name):
-            parser.error(f"the night has its own cluster and length, and takes no --{name.replace('_', '-')}")
+            parser.error(f"the workload night has its own cluster and length, and takes no --{name.replace('_', '-')}")
     if given.faults and not {*plan.faults} <= {*night.FAULTS}:
-        parser.error(f"the faults of the night are {', '.join(fault.name for fault in night.FAULTS)}")
+        parser.error(
+            f"the workload night supports only these faults: {', '.join(fault.name for fault in night.FAULTS)}"
+        )
     return replace(plan, shape=SHAPE, faults=[fault for fault in night.FAULTS if fault in plan.faults])
 
 
@@ -169,7 +197,8 @@ def _print_results(ran: Ran, command: str) -> int:
     acknowledged = sum(operation.acknowledged for operation in ran.operations)
     print(f"{len(ran.operations)} operations, {acknowledged} acknowledged; {len(ran.faults)} faults; {ran.proxy}")
     for reason in dict.fromkeys(ran.left_out.values()):
-        print(f"left out, since {reason}: {', '.join(name for name, why in ran.left_out.items() if why == reason)}")
+        names = [name for name, why in ran.left_out.items() if why == reason]
+        print(f"faults left out because {reason}: {', '.join(names)}")
     Console().print(table(ran.checks))
     for check in ran.checks:
         for sentence in [*(violation.sentence for violation in check.shown), *check.unknown]:

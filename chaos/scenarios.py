@@ -138,8 +138,8 @@ async def _run(plan: Plan, cluster: ClusterUnderTest, now: Now) -> Ran:
         await noting("the backlog", _catch_up(zone, backups, catch_ups), troubles)
     troubles += await asyncio.to_thread(cluster.settle, config.DRAIN_MAX_S)
     for workload in workloads:
-        now(f"the end of {workload.name}", plan.time_s)
-        await noting(f"the end of {workload.name}", workload.finish(site), troubles)
+        now(f"finishing the workload {workload.name}", plan.time_s)
+        await noting(f"finishing the workload {workload.name}", workload.finish(site), troubles)
     if not troubles:  # the end of a workload may have written
         troubles += await asyncio.to_thread(cluster.settle, config.DRAIN_MAX_S)
     now("reading the final state", plan.time_s)
@@ -149,8 +149,8 @@ async def _run(plan: Plan, cluster: ClusterUnderTest, now: Now) -> Ran:
         evidence.catch_ups = catch_ups
         site.history.ok(site.history.invoke("suite", FINAL_STATE))
         for workload in workloads:
-            now(f"the last part of {workload.name}", plan.time_s)
-            await noting(f"the last part of {workload.name}", workload.destroy(site), evidence.troubles)
+            now(f"the destructive phase of {workload.name}", plan.time_s)
+            await noting(f"the destructive phase of {workload.name}", workload.destroy(site), evidence.troubles)
     evidence.save(plan.directory)
     now("checking", plan.time_s)
     operations = history.read(site.history.path)
@@ -227,9 +227,9 @@ def fitting_faults(plan: Plan, cluster: ClusterUnderTest) -> tuple[list[type[Fau
     running = {workload.name for workload in plan.workloads}
     for kind in plan.faults:
         spoilt = sorted(running.intersection(kind.spoils))
-        reason = f"it would spoil {', '.join(spoilt)}" if spoilt else kind().available(cluster)
+        reason = f"it would invalidate the workloads {', '.join(spoilt)}" if spoilt else kind().available(cluster)
         if plan.shape.cut_off and not kind.within_zone:
-            reason = f"{plan.shape.cut_off} stays cut off"
+            reason = f"{plan.shape.cut_off} stays partitioned"
         if reason is None:
             fitting.append(kind)
         else:

@@ -155,7 +155,7 @@ def _ids_in_order(once: Sequence[Operation], attempts: Sequence[Operation]) -> C
 
 def _recovered(evidence: Evidence) -> Check:
     check = Check("all processes recovered after healing", "P9")
-    check.verify(not evidence.troubles, "not all came back")
+    check.verify(not evidence.troubles, "the cluster did not fully recover, or a part of the run failed")
     for trouble in evidence.troubles:
         check.reject(trouble)
     return check

@@ -137,7 +137,7 @@ def parse(lines: Iterable[bytes]) -> list[Operation]:
     done: set[int] = set()
     for number, line in enumerate(lines, 1):
         if number > config.HISTORY_EVENTS_MAX or len(line) > config.HISTORY_LINE_BYTES_MAX:
-            raise BadHistory(f"line {number}: more events, or a longer line, than chaos.config allows")
+            raise BadHistory(f"line {number}: the history has more events, or a longer line, than chaos.config allows")
         try:
             _take(json.loads(line), operations, done)
         except (ValueError, KeyError, TypeError, AttributeError, BadHistory) as error:
@@ -155,7 +155,7 @@ def _take(event: dict[str, Any], operations: dict[int, Operation], done: set[int
         operations[number] = Operation(number, str(event["process"]), event["kind"], float(event["time"]), values)
         return
     if kind not in COMPLETIONS:
-        raise BadHistory(f"type {kind!r} is not one of {(INVOKE, *COMPLETIONS)}")
+        raise BadHistory(f"event type {kind!r} is not one of {(INVOKE, *COMPLETIONS)}")
     if number not in operations or number in done:
         raise BadHistory(f"operation {number} is completed without an invocation, or twice")
     done.add(number)

@@ -51,11 +51,14 @@ class Finding:
         if self.result == LINEARIZABLE:
             return f"{self.key}: an order explains all {self.checked} operations"
         if self.result == UNKNOWN:
-            return f"{self.key}: not decided after {config.CONFIGURATIONS_MAX} configurations; use fewer clients"
+            return (
+                f"{self.key}: linearizability was not decided after {config.CONFIGURATIONS_MAX} configurations; "
+                "use fewer clients"
+            )
         last = self.operations[-1]
         possible = " or ".join(str(state) for state in self.states[: config.STATES_SHOWN_MAX])
         return (
-            f"{self.key}: {last.kind} (operation {last.number} of {last.process}) was answered {last.answered}, "
+            f"{self.key}: {last.kind} (operation {last.number} of {last.process}) returned {last.answered}, "
             f"but only {possible} was possible before it"
         )
 

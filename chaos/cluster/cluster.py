@@ -491,7 +491,7 @@ class Cluster:
                 write_private(self.state_file, json.dumps(state, indent=2))
         if not ready:
             ending = self.processes[PROXY].ending() if PROXY in self.processes else ""
-            raise ClusterError(f"the proxy at {control} does not answer. {ending}")
+            raise ClusterError(f"the proxy at {control} does not respond. {ending}")
 
     def _proxy_answers(self) -> bool:
         try:

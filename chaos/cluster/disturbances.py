@@ -45,7 +45,7 @@ class Disturbances:
         command = [compiler, "-shared", "-fPIC", "-O1", "-o", str(self._library), str(SOURCE), "-ldl"]
         command += [f'-DNAME_IN_DNS="{NAME_IN_DNS}"', f'-DNAME_IN_HOSTS_FILE="{NAME_IN_HOSTS_FILE}"']
         done = subprocess.run(command, capture_output=True, text=True, timeout=config.COMPILE_TIMEOUT_S, check=False)
-        return None if done.returncode == 0 else f"the library can't be compiled: {done.stderr.strip()}"
+        return None if done.returncode == 0 else f"disturbance.c can't be compiled: {done.stderr.strip()}"
 
     def environment(self, name: str) -> Mapping[str, str]:
         """Return the environment variables that make the process `name` preload the library; none if it is missing."""

@@ -92,13 +92,13 @@ class Links:
 
     def version(self) -> str:
         """Return the version of the proxy. The first successful call shows that it is ready."""
-        return self._call("asking for the version", lambda: str(self._request("GET", "/version").text))
+        return self._call("requesting the version", lambda: str(self._request("GET", "/version").text))
 
     def create(self, name: str, upstream: str, host: str = ports.HOST) -> str:
         """Create a link to HOST:PORT and return the address on `host` to connect to instead."""
         ports.split(upstream)
         proxy = self._call(
-            f"making link {name}", lambda: self._client.create(upstream, self._prefix + name, f"{host}:0")
+            f"creating link {name}", lambda: self._client.create(upstream, self._prefix + name, f"{host}:0")
         )
         self._addresses[name] = str(proxy.listen)
         return self._addresses[name]
@@ -131,14 +131,14 @@ class Links:
 
     def broken(self) -> list[str]:
         """Return the links that are cut, delayed or throttled."""
-        links = self._call("asking for all links", lambda: self._request("GET", "/proxies").json())
+        links = self._call("listing the links", lambda: self._request("GET", "/proxies").json())
         shown = {name: links.get(self._prefix + name) for name in self._addresses}
         return [name for name, link in shown.items() if link is None or not link["enabled"] or link["toxics"]]
 
     def latency(self, names: Names, ms: int) -> None:
         """Delay what is sent by `ms` in each direction, until `heal` or another delay."""
         if not 0 <= ms <= config.LATENCY_MS_MAX:
-            raise ValueError(f"a delay is 0 to {config.LATENCY_MS_MAX} ms, not {ms}")
+            raise ValueError(f"a link's delay must be 0 to {config.LATENCY_MS_MAX} ms, not {ms}")
         attributes = {"latency": ms, "jitter": 0} if ms else None
         self._change("delaying", names, partial(self._shape, prefix="delay", kind="latency", attributes=attributes))
 
@@ -147,7 +147,7 @@ class Links:
         least = config.BANDWIDTH_KIB_PER_S_MIN
         most = config.BANDWIDTH_KIB_PER_S_MAX
         if kib_per_s is not None and not least <= kib_per_s <= most:
-            raise ValueError(f"a bandwidth is {least} to {most} KiB/s, not {kib_per_s}")
+            raise ValueError(f"a link's bandwidth must be {least} to {most} KiB/s, not {kib_per_s}")
         attributes = None if kib_per_s is None else {"rate": kib_per_s}
         self._change("throttling", names, partial(self._shape, prefix="rate", kind="bandwidth", attributes=attributes))
 
@@ -220,9 +220,11 @@ class Links:
         try:
             return _CALLER.submit(addressed).result(timeout_s)
         except FutureTimeout as error:
-            raise LinkError(f"{what}: no answer of the proxy in {timeout_s} s") from error
+            raise LinkError(f"{what}: the proxy did not respond within {timeout_s} s") from error
         except (requests.RequestException, ProxyExists, NotFound, InvalidToxic, KeyError, ValueError) as error:
-            raise LinkError(f"{what}: the proxy at {self._host}:{self._port} said: {error!r}") from error
+            raise LinkError(
+                f"{what}: the request to the proxy at {self._host}:{self._port} failed: {error!r}"
+            ) from error
 
     def _request(self, method: str, path: str) -> requests.Response:
         answer = requests.request(method, f"http://{self._host}:{self._port}{path}", timeout=config.CONTROL_TIMEOUT_S)

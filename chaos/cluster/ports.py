@@ -39,7 +39,7 @@ def split(address: str) -> tuple[str, int]:
     """Split HOST:PORT into host and port. Raises ValueError for a malformed address."""
     host, colon, port = address.rpartition(":")
     if not (colon and host and port.isdecimal() and int(port) < 65536):
-        raise ValueError(f"{address!r} is no address; write HOST:PORT, for example 127.0.0.1:8474")
+        raise ValueError(f"{address!r} is not a valid address; write HOST:PORT, for example 127.0.0.1:8474")
     return host.strip("[]"), int(port)
 
 

@@ -280,7 +280,7 @@ class Process:
             self._popen.wait(wait_s)
         except subprocess.TimeoutExpired as error:
             raise ProcessError(
-                f"{self.name} (process {self._pid}) did not end within {wait_s} s of {number}"
+                f"{self.name} (process {self._pid}) did not end within {wait_s} s of signal {number}"
             ) from error
 
     def ending(self) -> str:

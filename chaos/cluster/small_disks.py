@@ -89,7 +89,9 @@ class SmallDisks:
     def frozen(self, place: Path) -> Iterator[None]:
         """Block all writes to the small disk at `place` during the block. Raises ProcessError."""
         if place not in self._images:
-            raise ProcessError(f"{place} is no small disk, and freezing it would stop a file system of the host")
+            raise ProcessError(
+                f"{place} is not a small disk of this run, and freezing it would stop a file system of the host"
+            )
         _run("fsfreeze", "--freeze", str(place))
         try:
             yield
@@ -162,7 +164,7 @@ def _state_of(image: Path) -> Path:
         return image.stat().st_mtime_ns == written_at
 
     if not wait_until(is_copied, config.COMMAND_TIMEOUT_S):
-        raise ProcessError(f"{image} is still being written")
+        raise ProcessError(f"the disk image {image} can't be copied, because it is still being written")
     return state
 
 

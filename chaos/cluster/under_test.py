@@ -222,7 +222,8 @@ class ClusterUnderTest(Cluster):
         for gateway in self.gateway_processes:
             status = self.gateway_status(gateway) or {}
             troubles.append(
-                f"{gateway} has {status.get('queue_depth')} pending writes at {status.get('feed_position')}"
+                f"{gateway} has {status.get('queue_depth')} pending writes "
+                f"and is at changefeed position {status.get('feed_position')}"
             )
         return troubles
 

@@ -150,7 +150,7 @@ class Wiring:
     def write(self, links: Links | None) -> None:
         """Create the registry's files once, and write the configurations with the present addresses every time."""
         if any(not 1 <= size <= GROUP_SIZE_MAX for size in self.groups.values()):
-            raise WiringError(f"a group has 1 to {GROUP_SIZE_MAX} gateways, not {dict(self.groups)}")
+            raise WiringError(f"a group must have 1 to {GROUP_SIZE_MAX} gateways, not {dict(self.groups)}")
         if any((self.gateway_dir(peer) / "group").exists() for peer in self.group_peers):
             raise WiringError(f"the log of a group in {self.base} has the addresses of an earlier run: remove it")
         if not (self.base / "initialised").exists():

@@ -130,12 +130,12 @@ class Dedup(Workload):
                     await _back_up(client, new_uuid(chance), server, _BOOT_SECTOR + system)
                     await _settled(
                         site,
-                        f"a backup of {home} is in both zones before its damage in {zone}",
+                        f"a backup of {home} is in both zones before it is corrupted in {zone}",
                         lambda: _not_replicated(cluster),
                     )
                     bad = damage.flipped(system[_PROBE])
                     if not await damage.replace(cluster, zone, system[_PROBE], bad):
-                        raise ClusterError(f"no pack of zone {zone} has the chunk that is to be damaged")
+                        raise ClusterError(f"no pack of zone {zone} has the chunk that is to be corrupted")
                     spoilt.append((zone, bad))
                     await _back_up(client, new_uuid(chance), server, _BOOT_SECTOR + _block(chance) + system)
         for gateway in cluster.single_gateways:
@@ -148,7 +148,7 @@ class Dedup(Workload):
             packs = [f"pack {name}" for zone, bad in spoilt for name in await damage.replace(cluster, zone, bad, bad)]
             return packs + await _not_replicated(cluster)
 
-        await _settled(site, "damage to packs that were verified lately is found and repaired", left)
+        await _settled(site, "corruption of recently verified packs is found and repaired", left)
 
 
 def _block(chance: random.Random) -> bytes:

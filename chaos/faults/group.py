@@ -167,7 +167,7 @@ class RollingRestart(OfGroup):
         for peer in self._order:
             cluster.stop_process(peer)
             if cluster.processes[peer].exit_status != 0:
-                raise ProcessError(f"SIGTERM was not enough: {cluster.processes[peer].ending()}")
+                raise ProcessError(f"the gateway did not exit cleanly on SIGTERM: {cluster.processes[peer].ending()}")
             cluster.restart(peer)
             self._group.wait_whole()
 

@@ -45,7 +45,7 @@ class RolledBackZone(Fault):
         cluster.restart(self._victim)
         # The copy ages only while the gateway serves, and its start can take as long as a fault lasts.
         if not wait_until(lambda: cluster.gateway_status(self._victim) is not None, config.RECOVERY_MAX_S):
-            raise ProcessError(f"{self._victim} does not answer {config.RECOVERY_MAX_S:.0f} s after its start")
+            raise ProcessError(f"{self._victim} does not respond {config.RECOVERY_MAX_S:.0f} s after its start")
 
     def heal(self, cluster: ClusterUnderTest) -> None:
         store = cluster.store_of(self._victim)

@@ -173,7 +173,8 @@ class FaultSequence:
         cluster = self._site.cluster
         away = cluster.away()
         after = f"{config.RECOVERY_MAX_S:.0f} s after {', '.join(step.faults)}"
-        self.troubles.append(f"{after} these are not ready: {', '.join(away) or 'all, but never at the same time'}")
+        names = ", ".join(away) or "none now, but they were never all ready at once"
+        self.troubles.append(f"{after}, these processes are not ready: {names}")
         self.troubles += cluster.mend()
 
 

@@ -88,7 +88,7 @@ class CorruptedFile(StoreFault):
         cluster.wait_ready([self._victim])
         cluster.scrub()
         if not wait_until(lambda: not process.running, config.RECOVERY_MAX_S):
-            raise ProcessError(f"{self._victim} still runs with a damaged row that a scrub should have found")
+            raise ProcessError(f"{self._victim} still runs with a corrupt row that a scrub should have found")
         cluster.rejoin(self._victim, "--replace")
         cluster.restart(self._victim)
 

@@ -11,8 +11,8 @@ from chaos.fuzz.parts import PARTS, check
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m chaos.fuzz", description=__doc__)
     parser.add_argument("part", choices=PARTS)
-    parser.add_argument("--count", type=int, default=10_000, help="number of inputs; default %(default)s")
-    parser.add_argument("--seed", type=int, help="by default a fresh one")
+    parser.add_argument("--count", type=int, default=10_000, help="number of inputs to generate; default %(default)s")
+    parser.add_argument("--seed", type=int, help="seed of the generated inputs (default: random)")
     options = parser.parse_args()
     seed = secrets.randbits(32) if options.seed is None else options.seed
     findings = check(options.part, seed, options.count)

@@ -58,7 +58,9 @@ def check(chance: random.Random, count: int, findings: Findings) -> None:
                 findings.report(f"backup {kind}", f"backup: {kind} {error}; byte {place}: {shown!r}")
                 continue
             if found != right and not forged:
-                findings.report("backup accepted", f"backup: a changed one was accepted as {found[0]}, {found[1]} rows")
+                findings.report(
+                    "backup accepted", f"backup: a corrupt file was accepted as {found[0]}, {found[1]} rows"
+                )
 
 
 def _backup(directory: Path, chance: random.Random) -> Path:

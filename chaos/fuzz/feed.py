@@ -49,7 +49,9 @@ async def _check(directory: Path, chance: Random, count: int, findings: Findings
     try:
         await asyncio.wait({consumer, sent}, timeout=_HANGS_S + count, return_when=asyncio.FIRST_COMPLETED)
         if consumer.done():
-            findings.report("feed ended", f"feed: {consumer.exception()!r} after {gateway.last}")
+            findings.report(
+                "feed ended", f"feed: the consumer ended with {consumer.exception()!r} after {gateway.last}"
+            )
         elif not sent.done():
             findings.report("feed hangs", f"feed: no progress after {gateway.last}")
     finally:
@@ -102,7 +104,7 @@ class _Gateway:
     async def _changes(self, after: str) -> AsyncGenerator[Any, None]:
         if self.last:
             self._findings.report(
-                "feed again", f"feed: it was left, {self.role.sync.feed.last_error}, after {self.last}"
+                "feed again", f"feed: the gateway reconnected ({self.role.sync.feed.last_error}) after {self.last}"
             )
         revision = int(after.partition(".")[2])
         records = self._records()
@@ -119,7 +121,7 @@ class _Gateway:
             yield message
             self._look(message)
             if not changed and self._set_aside() > was_set_aside:
-                self._findings.report("feed set aside", f"feed: a right change was set aside: {self.last}")
+                self._findings.report("feed set aside", f"feed: a valid change was quarantined: {self.last}")
         self._findings.statuses["feed set aside"] += self._set_aside()
         self.sent.set()
         await asyncio.Event().wait()

@@ -45,10 +45,16 @@ async def _check(chance: Random, count: int, findings: Findings) -> None:
             sender.send(target, frame)
             cluster.tick(target)
             if cluster.dead:
-                findings.report("frames ended", f"frames: {cluster.dead} after {frame[:_SHOWN_BYTES_MAX].hex()}")
+                findings.report(
+                    "frames ended",
+                    f"frames: voters crashed: {cluster.dead} after the frame {frame[:_SHOWN_BYTES_MAX].hex()}",
+                )
                 return
             if cluster.nodes[target].journal.entry(last.log_index) != last:
-                findings.report("frames log", f"frames: {target} lost {last} by {frame[:_SHOWN_BYTES_MAX].hex()}")
+                findings.report(
+                    "frames log",
+                    f"frames: {target} lost the log entry {last} after the frame {frame[:_SHOWN_BYTES_MAX].hex()}",
+                )
             if number % _WRITE_EVERY == 0 or number == count:
                 _write(cluster, str(number))
                 if not cluster.nodes["A"].is_leader:

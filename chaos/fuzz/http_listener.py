@@ -73,11 +73,11 @@ class HttpListener:
             except (aiohttp.ServerDisconnectedError, ConnectionResetError, aiohttp.ClientOSError) as error:
                 # A reused connection may close just when the request is sent; a new connection must not.
                 if last:
-                    self._problem(request, caller, f"no answer: {type(error).__name__} {error}")
+                    self._problem(request, caller, f"no response: {type(error).__name__} {error}")
             except (aiohttp.ClientError, TimeoutError, ValueError) as error:
                 # A server that can't read a request line doesn't know that it was HEAD, and sends a body.
                 if request.method != "HEAD":
-                    self._problem(request, caller, f"no answer: {type(error).__name__} {error}")
+                    self._problem(request, caller, f"no response: {type(error).__name__} {error}")
                 return
 
     async def _ask(self, request: Request, caller: str, identity: str) -> None:

@@ -47,7 +47,9 @@ def _check(cluster: Cluster, values: Values, count: int, findings: Findings) -> 
             continue
         if cluster.dead or cluster.values("C") != cluster.values("A"):
             shown = msgpack.packb(changed)[:_SHOWN_BYTES_MAX].hex()
-            findings.report("snapshots", f"snapshots: C has a wrong state or ended: {cluster.dead} after {shown}")
+            findings.report(
+                "snapshots", f"snapshots: voter C has a wrong state or crashed: {cluster.dead} after {shown}"
+            )
             return
         chunks = _newer_snapshot(cluster)
         before = cluster.values("C")

@@ -183,7 +183,7 @@ class _Night:
             await asyncio.to_thread(fault.heal, cluster)
         await asyncio.to_thread(cluster.groups[ZONE].wait_whole)
         if (await asyncio.to_thread(cluster.terms))["group"] == before["group"]:
-            raise ClusterError("the group has kept its leader")
+            raise ClusterError("the fault caused no election: the group has kept its leader")
 
     async def _downloads(self, local: list[Upload]) -> None:
         """Run the phase of concurrent downloads. Half of them request images of the other zone, which no cache has

@@ -54,7 +54,7 @@ def notes(record: Path) -> Iterator[Note]:
         while len(header := file.read(_HEADER.size)) == _HEADER.size:
             kind, sequence, offset, length = _HEADER.unpack(header)
             if kind == b"W" and length > config.RECORDED_WRITE_BYTES_MAX:
-                raise BadRecord(f"{record}: a write of {length} bytes; the record is damaged")
+                raise BadRecord(f"{record}: a write of {length} bytes is too large; the record is corrupt")
             data = file.read(length) if kind == b"W" else b""
             if kind == b"W" and len(data) < length:
                 return
@@ -87,7 +87,7 @@ class Disk:
             case "M":
                 raise BadRecord("the file was mapped for writing (MDB_WRITEMAP); such writes can't be recorded")
             case _:
-                raise BadRecord(f"unknown note {note.kind!r}; the record is damaged")
+                raise BadRecord(f"unknown kind of event {note.kind!r}; the record of writes is corrupt")
 
     @property
     def pending_writes(self) -> int:
@@ -135,7 +135,7 @@ class Disk:
         """Apply a synchronous write: the pages that it touches become durable, including earlier writes to them."""
         upto = next((rank for rank, write in enumerate(self._pending) if write.sequence == note.sequence), None)
         if upto is None:
-            raise BadRecord(f"write {note.sequence} became durable without having happened; the record is damaged")
+            raise BadRecord(f"write {note.sequence} became durable without having happened; the record is corrupt")
         stored = set(_blocks(self._pending[upto], PAGE_BYTES))
         rest = []
         for rank, write in enumerate(self._pending):

@@ -167,4 +167,4 @@ def window(operations: Sequence[Operation]) -> str:
         width = scale(max(ended(operation), operation.invoked)) - scale(operation.invoked)
         parts.append(_text(LEFT - 6, y + 11, f"{operation.number} {operation.kind}", "name"))
         parts.append(_rect(x, y + 2, max(width, 2.0), ROW - 4, operation.outcome, operation.process))
-    return _svg(height + 4, "the operations around it", parts)
+    return _svg(height + 4, "the operations around the violation", parts)

@@ -121,7 +121,7 @@ def _violation(violation: Violation, by_number: dict[int, Operation]) -> str:
         return f'<p class="broken">{escape(violation.sentence)}</p>'
     first = min(operation.invoked for operation in around)
     rows = (_operation(operation, first) for operation in around)
-    heads = ("operation", "client", "asked", "outcome", "answered", "from", "to")
+    heads = ("operation", "client", "request", "outcome", "response", "from", "to")
     return f'<p class="broken">{escape(violation.sentence)}</p>{charts.window(around)}{_table(heads, rows)}'
 
 
@@ -168,13 +168,13 @@ def _faults(faults: Sequence[FaultFigures]) -> str:
     heads = (
         "at",
         "fault",
-        "of",
+        "target",
         "lasted",
         "done",
         "refused",
         "unknown",
         *(f"pause {name}" for name in targets),
-        "next answer after healing",
+        "next success after healing",
     )
     return _table(heads, rows)
 
@@ -185,7 +185,7 @@ def _charts(operations: Sequence[Operation], faults: Sequence[FaultFigures]) -> 
     return (
         "<h3>Requests per second</h3>"
         + charts.throughput(found, over, faults)
-        + "<h3>Latency of what was done: median and 99 %</h3>"
+        + "<h3>Latency of successful requests: median and 99th percentile</h3>"
         + charts.latency(found, over, faults)
         + "<h3>Clients</h3>"
         + charts.timeline(figures.by_client(operations, over), over, faults)

@@ -64,7 +64,7 @@ def _options(arguments: list[str]) -> argparse.Namespace:
     if options.groups and (options.peers, options.observers) != (None, None):
         parser.error("--peers and --observers are for the registry: the seed draws the peers of a zone group")
     if options.declared and (options.groups or options.observers is not None):
-        parser.error("--declared is for the voters of the registry alone")
+        parser.error("--declared simulates only the registry's voters; leave out --groups and --observers")
     if options.groups:
         kinds = set(GROUP_FAULTS)
     elif options.declared:
@@ -78,18 +78,26 @@ def _options(arguments: list[str]) -> argparse.Namespace:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        prog="python -m chaos.simulation", description="Schedules of faults on simulated clusters of the real code."
+        prog="python -m chaos.simulation",
+        description="Run seeded schedules of faults on simulated clusters of the real code.",
     )
-    parser.add_argument("--seeds", type=_count, default=50, help="how many schedules (default %(default)s)")
+    parser.add_argument("--seeds", type=_count, default=50, help="number of seeds to simulate (default %(default)s)")
     parser.add_argument("--base", type=int, default=0, help="the first seed (default %(default)s)")
-    parser.add_argument("--groups", action="store_true", help="schedules of a zone's group of gateways")
-    parser.add_argument("--declared", action="store_true", help="voters that begin on empty disks, from a list")
-    parser.add_argument("--peers", type=int, choices=BOTH, help="voters; default: by seed, one after the other")
-    parser.add_argument("--observers", type=int, help="how many observers beside them; default: drawn by the seed")
-    parser.add_argument("--faults", nargs="*", default=[], metavar="KIND", help="only these")
-    parser.add_argument("--without", choices=sorted(RULES), metavar="RULE", help="switch off a rule until a seed fails")
+    parser.add_argument("--groups", action="store_true", help="simulate a zone's group of gateways")
+    parser.add_argument(
+        "--declared", action="store_true", help="simulate voters that bootstrap on empty disks from static membership"
+    )
+    parser.add_argument("--peers", type=int, choices=BOTH, help="number of voters (default: alternates with the seed)")
+    parser.add_argument("--observers", type=int, help="number of observers (default: drawn from the seed)")
+    parser.add_argument("--faults", nargs="*", default=[], metavar="KIND", help="draw the faults from these kinds")
+    parser.add_argument(
+        "--without",
+        choices=sorted(RULES),
+        metavar="RULE",
+        help="disable a safety rule of the product, and pass as soon as a seed finds a violation",
+    )
     parser.add_argument("--trace", action="store_true", help="print a hash of each seed's events, to compare runs")
-    parser.add_argument("--jobs", type=_count, help="processes at a time (default: one per core)")
+    parser.add_argument("--jobs", type=_count, help="number of worker processes (default: one per core)")
     return parser
 
 
@@ -124,8 +132,8 @@ def _print_table(totals: Totals, seconds: float) -> None:
     rows = [
         ("events", totals.steps),
         ("writes acknowledged under faults", totals.under_faults),
-        ("and after them", totals.acknowledged - totals.under_faults),
-        ("answered reads", totals.reads),
+        ("writes acknowledged after healing", totals.acknowledged - totals.under_faults),
+        ("reads served", totals.reads),
         ("snapshots installed", totals.installs),
         *sorted(totals.counts.items()),
     ]
@@ -182,7 +190,7 @@ def _verdict_without(rule: str, totals: Totals) -> int:
     if totals.failed:
         print(f"sim: without {rule}, {totals.schedules} schedules were needed to find a violation: PASS")
         return 0
-    print(f"sim: without {rule}, {totals.schedules} schedules found nothing: FAIL")
+    print(f"sim: without {rule}, {totals.schedules} schedules found no violation: FAIL")
     return 1
 
 

@@ -184,7 +184,7 @@ class Checker:
         self._close(operation, revision, result)
         before = self._floor_at(operation.asked)
         if revision < before or (operation.kind == "create" and revision == before):
-            raise Violation(f"{operation.client}: {operation.kind} got revision {revision} after {before} was answered")
+            raise Violation(f"{operation.client}: {operation.kind} got revision {revision} after {before} was returned")
         self.acknowledged += 1
         self._raise_floor(revision)
         if not self._written or revision > self._written[-1][1]:
@@ -218,7 +218,7 @@ class Checker:
         if level == "linearizable":
             before = self._floor_at(operation.asked)
             if revision < before:
-                raise Violation(f"{operation.client} read revision {revision} after {before} had been answered")
+                raise Violation(f"{operation.client} read revision {revision} after {before} had been returned")
             self._raise_floor(revision)
         if age_s is not None:
             self._check_age(operation, at_s, age_s, "reported as")
@@ -315,12 +315,14 @@ class Checker:
         if image is None:
             raise Violation(f"lost: the {operation.kind} of image {uuid} was acknowledged to {operation.client}")
         if image["number"] != result["number"]:
-            raise Violation(f"image {uuid} was acknowledged as {result['number']}, and is {image['number']}")
+            raise Violation(f"image {uuid} was acknowledged as number {result['number']}, but is {image['number']}")
         if image["version"] < result["version"]:
-            raise Violation(f"image {uuid} was acknowledged in version {result['version']}, is in {image['version']}")
+            raise Violation(
+                f"image {uuid} was acknowledged in version {result['version']}, but has version {image['version']}"
+            )
         if "deleted" not in image:
             if operation.kind == "delete":
-                raise Violation(f"image {uuid} is there, though its deletion was acknowledged")
+                raise Violation(f"image {uuid} still exists, although its deletion was acknowledged")
             if operation.kind in ("create", "update") and image["version"] == result["version"]:
                 self._check_value(operation, image)
         if owners.setdefault(image["number"], uuid) != uuid:

@@ -62,8 +62,8 @@ class Caller(Process):
                 self._preferred = None
             await asyncio.sleep(self.world.random.uniform(0, PAUSE_S))
         if unknown:
-            raise errors.OutcomeUnknown("no answer in time")
-        raise errors.NoQuorum("no leader in time")
+            raise errors.OutcomeUnknown("the registry did not respond before the deadline")
+        raise errors.NoQuorum("no leader accepted the request before the deadline")
 
     def _choose(self, peer: str | None) -> RegistryProcess:
         name = peer or self._preferred

@@ -151,10 +151,10 @@ class DeclaredSchedule(Schedule):
                 identity = peer.running.store.identity if peer.peer else read_identity(peer.directory)
                 if not self._stores:
                     self.world.forget_cluster()
-                    self.outcome.counts["clusters founded"] += 1
+                    self.outcome.counts["clusters bootstrapped"] += 1
                 self._stores[peer.name] = identity.cluster_id
                 if len(set(self._stores.values())) > 1:
-                    raise Violation(f"there are two clusters: {self._stores}")
+                    raise Violation(f"the voters have bootstrapped two clusters: {self._stores}")
             if (raft := peer.raft) is not None:
                 identity = raft.store.identity
                 first = self._first_stores.setdefault((identity.cluster_id, peer.name), identity.store_id)

@@ -238,8 +238,10 @@ class GatewayProcess(Caller):
                     )
                 continue
             if number is not None and image["number"] != number and made not in self.forgotten:
-                raise Violation(f"image {made} was acknowledged by {self.name} as {number}, and is {image['number']}")
+                raise Violation(
+                    f"image {made} was acknowledged by {self.name} as number {number}, but is {image['number']}"
+                )
             if made in self.deleted and not image.get("deleted") and made not in parked_deletes | self.forgotten:
-                raise Violation(f"image {made} is there, though {self.name} acknowledged its deletion")
+                raise Violation(f"image {made} still exists, although {self.name} acknowledged its deletion")
             if owners.setdefault(image["number"], made) != made:
                 raise Violation(f"number {image['number']} belongs to {owners[image['number']]} and to {made}")

@@ -73,7 +73,7 @@ class Model:
         if before is not None:
             is_next_version = now.version == before.version + 1 and now.number == before.number
             if not is_next_version or now.revision <= before.revision:
-                raise Defect(f"image {ok['uuid']} was {before}, and {command['op']} made it {now}")
+                raise Defect(f"image {ok['uuid']} was {before}, and {command['op']} wrongly made it {now}")
         states.append(now)
 
     def check_read(self, uuid: str, revision: int, image: Any) -> None:
@@ -82,7 +82,7 @@ class Model:
         known = next((state for state in reversed(states) if state.revision <= revision), None)
         seen = None if image is None else (image["version"], image["number"], image.get("name"))
         if seen != (None if known is None else known[2:]):
-            raise Defect(f"image {uuid} was read as {seen} at revision {revision}, and was {known}")
+            raise Defect(f"image {uuid} was read as {seen} at revision {revision}, but the log gives {known}")
 
     def copy(self) -> Model:
         copied = Model()

@@ -384,7 +384,7 @@ class Schedule:
                 raise Violation(f"{name} found different states: {raft.damage.errors()}")
             if raft.is_leader:
                 if peer.observer:
-                    raise Violation(f"{name} leads, and is an observer")
+                    raise Violation(f"{name} is the leader, although it is an observer")
                 self.world.leading.add(name)
                 self.world.checker.leads(name, raft.term)
             if name in self._joining and raft.applied >= self._joining[name]:
@@ -402,9 +402,9 @@ class Schedule:
 
     def _check_recovering(self, peer: RegistryProcess) -> None:
         if peer.name not in self._replaced:
-            raise Violation(f"{peer.name} recovers although it never lost anything")
+            raise Violation(f"{peer.name} is recovering although it never lost its data")
         if peer.running.raft.is_leader:
-            raise Violation(f"{peer.name} leads while it recovers")
+            raise Violation(f"{peer.name} is the leader while it is still recovering")
         self._recovering.add(peer.name)
 
     # -- the end --------------------------------------------------------------------------------------------------
@@ -442,7 +442,7 @@ class Schedule:
             if done():
                 return
             self._fair_round()
-        self._stuck(f"{what} without any fault")
+        self._stuck(f"{what} although no fault was active")
 
     def _stuck(self, what: str) -> NoReturn:
         self.outcome.stuck = True

@@ -285,4 +285,4 @@ class World:
         peer.crash()
         self.note(f"{peer.name} ended itself: {reason}")
         if not explained:
-            raise Violation(f"{peer.name} ended itself: {reason}")
+            raise Violation(f"{peer.name} exited without an injected disk failure: {reason}")

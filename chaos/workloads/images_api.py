@@ -76,7 +76,7 @@ class ImagesApi:
     async def ask(self, method: str, path: str, **options: Any) -> Answer:
         """Send one request without retries, and return the response, whatever its status."""
         if self._http is None:
-            raise RuntimeError("use as `async with`")
+            raise RuntimeError("the ImagesApi client is not open; use it in `async with`")
         async with self._http.request(method, self.url + path, **options) as answer:
             return Answer(answer.status, answer.headers, await answer.read())
 

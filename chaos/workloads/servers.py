@@ -345,7 +345,7 @@ class Servers(Workload):
             await _until(lambda: all(server.is_safe for server in servers))
         except TimeoutError:
             unsafe = [server.id for server in servers if not server.is_safe]
-            raise ClusterError(f"servers are not safe: {unsafe}") from None
+            raise ClusterError(f"the registry did not report these servers as safe in time: {unsafe}") from None
 
     @contextlib.asynccontextmanager
     async def _sampled(self, site: Site) -> AsyncIterator[None]:
@@ -394,7 +394,7 @@ async def _all(work: Iterable[Coroutine[Any, Any, None]]) -> None:
     """Run the coroutines concurrently until all have ended, and then raise their errors as an ExceptionGroup."""
     ends = await asyncio.gather(*work, return_exceptions=True)
     if failures := [end for end in ends if isinstance(end, Exception)]:
-        raise ExceptionGroup("servers have failed", failures)
+        raise ExceptionGroup("clients of the servers workload have failed", failures)
 
 
 async def _until(holds: Callable[[], bool]) -> None:

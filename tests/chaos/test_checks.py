@@ -104,7 +104,7 @@ ALL = [change(1, "reg"), change(2, "reg", 2), change(3, "img"), change(4, "hot")
 OWN, BACK, CUT, STALE, FEED, PRIVATE = (
     "clients read their own writes",
     "reads at a gateway are monotonic",
-    "isolated zones answer requests",
+    "isolated zones serve requests",
     "reported staleness is correct",
     "the changefeed is complete and in order",
     "other tenants see only shared images",

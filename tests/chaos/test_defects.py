@@ -99,7 +99,7 @@ HUNTS = {
     "last-copies-not-kept": Hunt(
         ("servers",),
         (),
-        ("the other zone always has a safe server's backup", "safe servers come back after the loss of their zone"),
+        ("the other zone always has a safe server's backup", "safe servers are restored after the loss of their zone"),
     ),
 }
 

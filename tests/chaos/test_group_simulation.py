@@ -52,7 +52,7 @@ def test_the_verdict_counts_what_happened_and_a_violation_names_its_command(
         ("group-reads-catch-up", (), "acknowledged or shown"),
         ("group-refusals-are-confirmed", ("pause", "partition"), "acknowledged or shown"),
         ("group-leaders-apply-their-log", ("kill", "partition"), "rows at index|lost a session"),
-        ("uploads-leave-receipts", (), "was refused; its image has"),
+        ("uploads-leave-receipts", (), "was refused, but its image has"),
         ("recovered-groups-give-up-numbers", ("recover", "kill", "partition"), "it was shown for"),
     ],
 )

@@ -320,7 +320,7 @@ def test_a_dead_proxy_is_an_error_and_a_frozen_one_too_within_bounds(
     made.create("a-b", upstream.address)
     monkeypatch.setattr(config, "TOXIC_REMOVAL_TIMEOUT_S", NOT_NOW_S)
     process.send(signal.SIGSTOP)
-    with pytest.raises(LinkError, match="no answer"):
+    with pytest.raises(LinkError, match="did not respond"):
         made.cut("a-b")
     process.kill()
     monkeypatch.undo()

@@ -16,7 +16,7 @@ from chaos.night.cluster import SHAPE, peak_memory
 from chaos.scenarios import Plan
 from tests.harness.seeds import SEED
 
-SERVED, MET = "no request fails unless its own gateway is killed", "each fault meets uploads"
+SERVED, MET = "no request fails unless its own gateway is killed", "each fault is injected during uploads"
 CALM, MEMORY = "load alone causes no election", "a gateway needs at most 1 GiB of memory"
 DIRECT = "uploads to a shared store pass no second gateway"
 NIGHT = {

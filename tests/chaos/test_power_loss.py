@@ -188,8 +188,8 @@ def test_of_a_write_that_failed_half_way_only_that_half_can_be_found() -> None:
 
 
 def test_a_damaged_record_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(BadRecord, match="damaged"):
+    with pytest.raises(BadRecord, match="corrupt"):
         Disk().take(Note("D", 7, 0, 4))
     (tmp_path / "record").write_bytes(b"?" * 32)
-    with pytest.raises(BadRecord, match="damaged"):
+    with pytest.raises(BadRecord, match="corrupt"):
         disk_of(tmp_path / "record")

@@ -142,7 +142,7 @@ def test_a_rule_that_no_schedule_misses_fails_the_run(tmp_path: Path) -> None:
     done = simulate(tmp_path, "--seeds", 1, "--base", 40, "--peers", 3, "--without", "chunks-commit-nothing",
                     "--faults", "lost-request", "flap", "clock-jump")  # fmt: skip
     assert done.returncode == FAILED_STATUS
-    assert done.stdout.splitlines()[-1].endswith("found nothing: FAIL")
+    assert done.stdout.splitlines()[-1].endswith("found no violation: FAIL")
 
 
 @pytest.mark.parametrize("arguments", [["--seeds", "0"], ["--peers", "4"], ["--faults", "plague"], ["--without", "x"]])

@@ -174,7 +174,7 @@ def test_an_image_is_read_as_it_was_at_the_revision_of_the_answer(checker: Check
         (gone["revision"], second["image"]),
         (gone["revision"], None),
     ):
-        with pytest.raises(Violation, match=f"at revision {revision}, and was"):
+        with pytest.raises(Violation, match=f"at revision {revision}, but the log gives"):
             read_image(checker, revision, image)
 
 

@@ -81,7 +81,7 @@ def test_a_fault_that_would_spoil_a_workload_is_left_out_with_the_reason(tmp_pat
     plan = Plan(tmp_path, 1, 1.0, [Spoiling, *faults(["kill"])], workloads(["register", "set"]))
     fitting, left_out = fitting_faults(plan, ClusterUnderTest(tmp_path / "cluster"))
     assert fitting == faults(["kill"])
-    assert left_out == {"spoiling": "it would spoil register"}
+    assert left_out == {"spoiling": "it would invalidate the workloads register"}
 
 
 @pytest.mark.needs("small disks")

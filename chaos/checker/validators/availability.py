@@ -19,7 +19,7 @@ PROBE = "probe"
 
 def check_availability(operations: Sequence[Operation]) -> Check:
     """Reject each expectation during which no probe of its service succeeded for longer than allowed."""
-    check = Check("healthy parts serve beside impaired ones", "P9")
+    check = Check("healthy parts serve while others are impaired", "P9")
     probes = [operation for operation in operations if operation.kind == PROBE]
     for operation in operations:
         if operation.kind == EXPECTATION:
@@ -45,5 +45,5 @@ def _check_expectation(check: Check, expectation: Operation, all_probes: Sequenc
     probes = [probe for probe in all_probes if probe.asked["service"] == service and began <= probe.invoked < ended]
     pause_s = longest_pause_s(began, [probe.completed for probe in probes if probe.acknowledged], ended)
     outcomes = Counter(probe.outcome for probe in probes)
-    sentence = f"{subject}: none for {pause_s:.1f} s, and the limit is {allowed_s:g} s; probes: {dict(outcomes)}"
+    sentence = f"{subject}: no success for {pause_s:.1f} s, and the limit is {allowed_s:g} s; probes: {dict(outcomes)}"
     check.verify(pause_s <= allowed_s, sentence, expectation.number)

@@ -24,7 +24,7 @@ def check_updates(result: Result, history: ImageHistory, row: Image | None) -> N
                 result.reject(
                     "out_of_order",
                     f"image {history.uuid}: version {before.answered['version']} was acknowledged before version "
-                    f"{after.answered['version']} was asked for",
+                    f"{after.answered['version']} was requested",
                 )
     if row is None:
         return
@@ -62,7 +62,7 @@ def check_data(result: Result, history: ImageHistory, row: Image | None) -> None
             result.checksums_verified += bool(stored)
         else:
             result.reject(
-                "checksums_wrong", f"image {history.uuid}: operation {download.number} read other data than was stored"
+                "checksums_wrong", f"image {history.uuid}: operation {download.number} read data that match no upload"
             )
     if row is None or not history.acknowledged("upload"):
         return
@@ -71,6 +71,6 @@ def check_data(result: Result, history: ImageHistory, row: Image | None) -> None
             "lost", f"lost data: the upload of image {history.uuid} was acknowledged, but it is {row.get('status')}"
         )
     elif row.get("os_hash_value") not in stored:
-        result.reject("checksums_wrong", f"image {history.uuid}: the registry has another sha512 than was stored")
+        result.reject("checksums_wrong", f"image {history.uuid}: the sha512 in the registry matches no upload")
     else:
         result.checksums_verified += 1

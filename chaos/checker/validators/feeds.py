@@ -65,7 +65,9 @@ def _check_complete(check: Check, stretch: Operation, passed: Iterable[ImageChan
     for revision in expected.keys() - got.keys():
         check.reject(f"{consumer} did not get revision {revision}", stretch.number)
     for revision in got.keys() - expected.keys():
-        check.reject(f"{consumer} got revision {revision}, which is unknown or not wanted", stretch.number)
+        check.reject(
+            f"{consumer} got revision {revision}, which is unknown or does not match its filter", stretch.number
+        )
     for revision in expected.keys() & got.keys():
         check.verify(
             expected[revision] == got[revision],

@@ -100,13 +100,15 @@ def check_files(check: Check, zone: str, files: Files, registry: Sequence[Image]
     }
     for key, (uuid, sha512) in wanted.items():
         holders = [peer for peer, held in files.items() if held.get(key) == sha512]
-        check.verify(len(holders) >= config.GROUP_COPIES, f"data {key} of image {uuid} are only at {holders}")
+        check.verify(
+            len(holders) >= config.GROUP_COPIES, f"data {key} of image {uuid} have too few copies: only at {holders}"
+        )
     for peer, held in files.items():
         for key, sha512 in held.items():
             if key not in wanted:
                 check.reject(f"{peer} keeps file {key} (sha512 {sha512:.16}...), which belongs to no image")
             elif sha512 != wanted[key][1]:
-                check.reject(f"{peer} has a damaged copy of data {key} of image {wanted[key][0]}")
+                check.reject(f"{peer} has a corrupt copy of data {key} of image {wanted[key][0]}")
 
 
 def _check_parked(check: Check, group: GroupEvidence, histories: Mapping[str, ImageHistory]) -> None:
@@ -132,5 +134,5 @@ def _check_visible(check: Check, gateway: str, history: ImageHistory) -> None:
         if read.acknowledged:
             check.verified += 1
         elif read.answered.get("code") in (204, 404) and all(read.precedes(one) for one in history.possible("delete")):
-            sentence = f"image {history.uuid}: {gateway} answered {read.answered['code']} after the upload"
+            sentence = f"image {history.uuid}: {gateway} responded with {read.answered['code']} after the upload"
             check.reject(sentence, before[0].number, read.number)

@@ -48,24 +48,29 @@ def check_night(operations: Sequence[Operation], night: NightEvidence) -> list[C
             served.verified += 1
         elif not _is_excused(request, faults, night):
             gateway = night["sent_to"].get(request.asked["uuid"], request.value("gateway"))
-            sentence = f"{request.kind} of {request.asked['uuid']} by {request.process} at {gateway}: {_code(request)}"
+            sentence = (
+                f"{request.kind} of {request.asked['uuid']} by {request.process} at {gateway} failed: {_code(request)}"
+            )
             served.reject(sentence, request.number)
 
-    met = Check("each fault meets uploads", "P9")
+    met = Check("each fault is injected during uploads", "P9")
     for fault in faults:
         if any(one.invoked < fault.invoked < _end(one) for one in uploads):
             met.verified += 1
         else:
-            met.unknown.append(f"no upload was under way at {fault.asked['name']}")
+            met.unknown.append(f"no upload was running when the fault {fault.asked['name']} was injected")
 
     calm = Check("load alone causes no election", "P9")
     for phase, count in night["elections"].items():
-        calm.verify(count == 0, f"elections of the {phase}: {count}")
+        calm.verify(count == 0, f"elections without a fault during the {phase}: {count}")
 
     memory = Check("a gateway needs at most 1 GiB of memory", "P9")
     for name, peak in night["peak_bytes"].items():
         if peak:
-            memory.verify(peak <= MEMORY_MAX_BYTES, f"{name} needed {peak / 2**20:.0f} MiB")
+            memory.verify(
+                peak <= MEMORY_MAX_BYTES,
+                f"{name} needed {peak / 2**20:.0f} MiB of memory, more than the limit of 1 GiB",
+            )
         else:
             memory.unknown.append(f"the memory of {name} was not measured, which needs Linux")
 
@@ -73,7 +78,10 @@ def check_night(operations: Sequence[Operation], night: NightEvidence) -> list[C
     if (between := night["bytes_between_gateways"]) is not None:
         # Zero bytes mean that the wrong links were measured, because followers must talk to the leader.
         limit = MESSAGES_MAX_BYTES * len(uploads)
-        direct.verify(0 < between <= limit, f"gateways exchanged {between:,} bytes; messages explain 1 to {limit:,}")
+        direct.verify(
+            0 < between <= limit,
+            f"gateways exchanged {between:,} bytes; without image data, 1 to {limit:,} are expected",
+        )
     return [served, met, calm, memory, direct]
 
 
@@ -123,4 +131,4 @@ def _end(request: Operation) -> float:
 
 
 def _code(request: Operation) -> str:
-    return str(request.answered.get("code", "no answer"))
+    return str(request.answered.get("code", "no response"))

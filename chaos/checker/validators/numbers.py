@@ -28,7 +28,7 @@ def check_uniqueness(result: Result, operations: Sequence[Operation], registry: 
     for what, uuids in (("in the registry", map(uuid_of, registry)), ("acknowledged as created", creates)):
         for uuid, times in Counter(uuids).items():
             if times > 1:
-                result.reject("duplicate_uuids", f"image {uuid} is {times} times {what}")
+                result.reject("duplicate_uuids", f"image {uuid} is {what} {times} times")
 
 
 def _add_allocated(result: Result, owners: dict[int, set[str]], operations: Iterable[Operation]) -> None:

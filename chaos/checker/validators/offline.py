@@ -19,7 +19,7 @@ PROMISED = ("create", "upload", "update", "delete", "get", "download", "list", "
 
 def check_cut_off(operations: Iterable[Operation]) -> Check:
     """Check that partitioned zones served the requests in PROMISED in time, except while their gateway was down."""
-    check = Check("isolated zones answer requests", "P6")
+    check = Check("isolated zones serve requests", "P6")
     all_operations = list(operations)
     faults = [operation for operation in all_operations if operation.kind == FAULT]
     cuts = [fault for fault in faults if fault.asked.get("cut")]
@@ -56,11 +56,13 @@ def _ended(operation: Operation) -> float:
 
 
 def _check_answer(check: Check, operation: Operation) -> None:
-    request = f"{operation.kind} (operation {operation.number}) in {operation.value('zone')}, which was cut off"
+    request = f"{operation.kind} (operation {operation.number}) in {operation.value('zone')}, which was partitioned"
     took = _ended(operation) - operation.invoked
     if not operation.acknowledged:
-        refused = operation.answered.get("code", "no answer")
+        refused = operation.answered.get("code", "no response")
         # A refusal that the client has caused, such as for an existing UUID, shows that the gateway works.
         check.verify(refused in config.ANSWERS_OF_HEALTH, f"{request}: {refused}", operation.number)
     else:
-        check.verify(took <= config.CUT_OFF_ANSWER_MAX_S, f"{request}: answered after {took:.1f} s", operation.number)
+        check.verify(
+            took <= config.CUT_OFF_ANSWER_MAX_S, f"{request}: the response took {took:.1f} s", operation.number
+        )

@@ -28,5 +28,5 @@ def check_digests(digests_of: Mapping[str, Mapping[str, str]], expected: Iterabl
     names = set(expected)
     missing = sorted(names - compared)
     if missing and len(names) > 1:
-        check.unknown.append(f"no digest to compare of {', '.join(missing)}")
+        check.unknown.append(f"no state digest could be compared for {', '.join(missing)}")
     return check

@@ -30,7 +30,7 @@ def check_retries(operations: Iterable[Operation]) -> Check:
             again = _result(other)
             check.verify(
                 first_result == again,
-                f"key {key}: operation {first.number} was answered {first_result}, its retry {again}",
+                f"key {key}: operation {first.number} returned {first_result}, but its retry returned {again}",
                 first.number,
                 other.number,
             )

@@ -81,7 +81,7 @@ def check_servers(operations: Sequence[Operation]) -> list[Check]:
 
 
 def _restored(run: _Backups) -> Check:
-    check = Check("safe servers come back after the loss of their zone", "P12")
+    check = Check("safe servers are restored after the loss of their zone", "P12")
     stored = {one.asked["uuid"]: one.asked["sha512"] for one in run.by_kind["upload"]}
     reads = {(one.asked["server"], one.asked["way"]): one for one in run.by_kind[RESTORE] if one.acknowledged}
     for server in sorted(run.named.keys() - run.given_up.keys()):
@@ -96,10 +96,10 @@ def _restored(run: _Backups) -> Check:
                 continue
             backup = read.asked["backup"]
             if run.rank(backup) < run.rank(named):
-                check.reject(f"{was_safe}, but came back with the older {backup}", read.number)
+                check.reject(f"{was_safe}, but was restored from the older {backup}", read.number)
             else:
                 is_right = run.created[backup].asked["server"] == server and read.answered["sha512"] == stored[backup]
-                check.verify(is_right, f"{was_safe}, but other bytes than its own were read {way}", read.number)
+                check.verify(is_right, f"{was_safe}, but wrong data were read {way}", read.number)
     return check
 
 
@@ -147,7 +147,7 @@ def _delayed(run: _Backups) -> Check:
 
     Changes to the rule or the image after a report has named the backup must not shorten that period.
     """
-    check = Check("a deleted backup stays for its rule's delay", "P12")
+    check = Check("a deleted backup stays for its rule's retention period", "P12")
     for backup, report in (pair for reports in run.named.values() for pair in reports.items()):
         if backup not in run.deleted:
             continue
@@ -158,7 +158,7 @@ def _delayed(run: _Backups) -> Check:
         due = (one for one in run.by_kind[DISKS] if report.precedes(one) and one.completed < delete.invoked + keep_s)
         if without := next((disks for disks in due if backup not in disks.answered["backups"]), None):
             after = f"{without.completed - delete.invoked:.1f} s after its delete"
-            check.reject(f"backup {backup} has a delay of {keep_s:g} s, but was gone {after}", delete.number)
+            check.reject(f"backup {backup} has a retention period of {keep_s:g} s, but was gone {after}", delete.number)
         else:
             check.verified += 1
     return check
@@ -169,7 +169,11 @@ def _removed(run: _Backups) -> Check:
     for disks in run.by_kind[DISKS][-1:]:
         for server in run.given_up.keys() & run.named.keys():
             left = sorted(run.named[server].keys() & disks.answered["backups"])
-            check.verify(not left, f"server {server} was given up, but the target still has {left}", disks.number)
+            check.verify(
+                not left,
+                f"server {server} had all its backups deleted, but the target zone still has {left}",
+                disks.number,
+            )
     return check
 
 
@@ -179,7 +183,7 @@ def _met(run: _Backups) -> Check:
 
     Without such a server, the run did not depend on retained copies.
     """
-    check = Check("the zone burns between a rotation and a copy", "P12")
+    check = Check("the zone is lost between a rotation and a copy", "P12")
     for burn in run.by_kind[BURN]:
         for disks in [one for one in run.by_kind[DISKS] if burn.precedes(one)][:1]:
             newest = run.newest_on(disks)

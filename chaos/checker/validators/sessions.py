@@ -37,11 +37,11 @@ def check_monotonic(operations: Iterable[Operation]) -> Check:
         after = revision_of(operation.asked.get("after"))
         if after is not None and revision < after:
             check.reject(
-                f"operation {operation.number} asked for revision {after} or later, and got {revision}",
+                f"operation {operation.number} requested revision {after} or later, and got {revision}",
                 operation.number,
             )
     for gateway, found in by_gateway.items():
-        rising(check, found, _revision, f"gateway {gateway} answered revision")
+        rising(check, found, _revision, f"gateway {gateway} returned revision")
     return check
 
 
@@ -66,7 +66,7 @@ def rising(check: Check, operations: list[Operation], value: Callable[[Operation
             check.verified += 1
         else:
             check.reject(
-                f"{what} {value(operation)} after it had answered {value(highest)}", highest.number, operation.number
+                f"{what} {value(operation)} after it had returned {value(highest)}", highest.number, operation.number
             )
 
 

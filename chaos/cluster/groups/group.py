@@ -99,7 +99,7 @@ class Group:
             return bool(found)
 
         if not wait_until(leads, timeout_s, config.LOOK_S):
-            raise ClusterError(f"no gateway of {self.gateway} leads after {timeout_s:.0f} s. {self._endings()}")
+            raise ClusterError(f"no gateway of {self.gateway} is the leader after {timeout_s:.0f} s. {self._endings()}")
         return found[0]
 
     def is_whole(self) -> bool:
@@ -123,7 +123,8 @@ class Group:
         if not wait_until(lambda: bool(self._endings()) or self.is_whole(), timeout_s, config.LOOK_S):
             views = {peer: self.view(peer) for peer in self.peers}
             raise ClusterError(
-                f"{self.gateway} is not whole after {timeout_s:.0f} s: {views}; serving: {self.balancer.serving()}"
+                f"group {self.gateway} is not healthy after {timeout_s:.0f} s: {views}; "
+                f"the balancer uses {self.balancer.serving()}"
             )
         if endings := self._endings():
             raise ClusterError(endings)

@@ -138,7 +138,10 @@ class ReadOnlyStore(OfOneGateway):
 
         cluster.small_disks.make_writable(self._directory(cluster))
         if not wait_until(has_cleared, config.RECOVERY_MAX_S, config.LOOK_S):
-            raise ClusterError(f"{self._victim} reports its writable store after {config.RECOVERY_MAX_S:.0f} s")
+            raise ClusterError(
+                f"{self._victim} still reports an error of its data store "
+                f"{config.RECOVERY_MAX_S:.0f} s after the store became writable"
+            )
 
     def _directory(self, cluster: ClusterUnderTest) -> Path:
         return cluster.wiring.gateway_dir(self._victim) / "data" / "data"

@@ -137,12 +137,14 @@ class History:
         if before.is_gone:
             raise Violation(f"{where} has image {uuid}, whose deletion was acknowledged or shown")
         if missing := before.writes - names:
-            raise Violation(f"{where} lacks {sorted(missing)} of image {uuid}, which were acknowledged or shown")
+            raise Violation(
+                f"{where} lacks the writes {sorted(missing)} of image {uuid}, which were acknowledged or shown"
+            )
         for name in sorted(names):
             if writes[name].is_refused:
-                raise Violation(f"{where} has {name} of image {uuid}, which was refused")
+                raise Violation(f"{where} has the write {name} of image {uuid}, which was refused")
             if shown["name"] in writes[name].before.writes or not writes[name].before.writes <= names:
-                raise Violation(f"{where} has {name} of image {uuid} before a write that it followed")
+                raise Violation(f"{where} has ordered the write {name} of image {uuid} before a write that it followed")
 
     # -- the end --------------------------------------------------------------------------------------------------
 

@@ -249,7 +249,7 @@ class GroupPeer(Caller):
             self.crash()
             self.world.note(f"{self.name} ended itself: {self._ended}")
             if not is_explained:
-                raise Violation(f"{self.name} ended itself: {self._ended}")
+                raise Violation(f"{self.name} exited without an injected disk failure: {self._ended}")
         elif self.alive and self._is_removed:
             self.crash()
             self.is_member = False

@@ -247,7 +247,7 @@ class GroupSchedule:
                 self.later(min(REQUEST_GAPS_S), request)
 
         request()
-        self._until(is_done, "answer requests")
+        self._until(is_done, "serve requests")
 
     def _run_for(self, seconds: float) -> None:
         """Run events for `seconds` of simulated time, or until GAP_WRITES more writes were acknowledged.
@@ -265,7 +265,7 @@ class GroupSchedule:
         while not done():
             if self.world.now > end:
                 self.outcome.stuck = True
-                raise Violation(f"the group did not {what} without any fault: {self._positions()}")
+                raise Violation(f"the group did not {what} although no fault was active: {self._positions()}")
             self._step()
 
     # -- one event ------------------------------------------------------------------------------------------------
@@ -424,7 +424,7 @@ class GroupSchedule:
             if self._is_faulty:
                 self._request_at_once()  # like clients that have waited for a leader
         if raft.recovering and (raft.is_leader or not peer.lacks_data):
-            raise Violation(f"{name} recovers although it leads, or never lost anything")
+            raise Violation(f"{name} is recovering although it is the leader or never lost its data")
         peer.lacks_data = raft.recovering
         if raft.snapshots.installed > self._installs.get(name, 0):
             self.outcome.installs += 1
@@ -492,7 +492,9 @@ class GroupSchedule:
         self.uploads.check(role.store.committed(), view)
         for table in ("parked", "quarantine"):
             for key, value in role.store.read().scan(table):
-                raise Violation(f"the table {table} has a row: {role.store.read().decode(table, key, value)}")
+                raise Violation(
+                    f"the table {table} should be empty, but has a row: {role.store.read().decode(table, key, value)}"
+                )
 
     def _check_catalogue(self, name: str, role: Role, view: View) -> None:
         for uuid in self.clients.history.uuids:

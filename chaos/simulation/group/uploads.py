@@ -79,14 +79,14 @@ async def attempt(peer: GroupPeer, step: Step[Any]) -> leader.Verdict:
         return await leader.decide(peer.roles, step)
     server = cast("GroupPeer | None", peer.world.processes.get(peer.running.raft.leader or ""))
     if server is None or server is peer or server.roles is None:
-        raise NoQuorum("no leader")
+        raise NoQuorum("the gateway knows no running leader")
     call = StepCall(peer, server, step)
     peer.world.calls.append(call)
     try:
         async with asyncio.timeout(ATTEMPT_S):
             return cast("leader.Verdict", await call.answered)
     except (Unreachable, TimeoutError):
-        raise OutcomeUnknown("no answer") from None
+        raise OutcomeUnknown("the leader did not respond to the step") from None
 
 
 class NotedStores(OwnStores):
@@ -172,7 +172,9 @@ class Uploads:
             sent.is_taken = False if error.definite else None
             self._counts["lost leases"] += isinstance(error, LeaseLost)
             if terms and not error.definite:
-                raise Violation(f"{sent.data.decode()} has no outcome, although its gateway lives") from error
+                raise Violation(
+                    f"upload {sent.data.decode()} has an unknown outcome, although its gateway is running"
+                ) from error
         else:
             self._world.note(f"{peer.name} acknowledges {sent.data.decode()}")
             sent.is_taken = True
@@ -195,10 +197,14 @@ class Uploads:
             staged = rows.row("staged", bytes.fromhex(uuid.replace("-", "")))
             has = [at["key"] for at in (*image["locations"], *filter(None, [staged]))]
             if len(has) > 1 or image["version"] > 2:
-                raise Violation(f"image {uuid} has the data {has} in version {image['version']}")
+                raise Violation(
+                    f"image {uuid} got more than one upload: it has the keys {has} in version {image['version']}"
+                )
             if sent.is_taken not in (None, key in has):
-                raise Violation(f"{name} was {'acknowledged' if sent.is_taken else 'refused'}; its image has {has}")
+                raise Violation(
+                    f"upload {name} was {'acknowledged' if sent.is_taken else 'refused'}, but its image has keys {has}"
+                )
             if (key in has) == (rows.get("garbage", key.encode()) is not None):
-                raise Violation(f"the data of {name} are both its image's and garbage, or neither")
+                raise Violation(f"the data of upload {name} are both its image's and garbage, or neither")
             if (owners.owner(rows, key) == uuid) != (key in has and staged is None):
-                raise Violation(f"the ledger has the wrong owner for the data of {name}")
+                raise Violation(f"the ledger has the wrong owner for the data of upload {name}")

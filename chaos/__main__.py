@@ -57,7 +57,7 @@ NOT_MADE = 3
 
 def main(arguments: Sequence[str]) -> int:
     try:
-        plan, load = _plan(arguments)
+        plan, load = _parse_plan(arguments)
     except UnknownName as error:
         print(error, file=sys.stderr)
         return USAGE
@@ -76,7 +76,7 @@ def main(arguments: Sequence[str]) -> int:
     return _print_results(ran, command_of(plan, load))
 
 
-def _plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
+def _parse_plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
     """Parse the command line. Return the plan, and the load of the night workload (None for other workloads)."""
     parser = argparse.ArgumentParser(prog="python -m chaos", description=__doc__)
     parser.add_argument(
@@ -99,55 +99,61 @@ def _plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
     parser.add_argument("--link", choices=PROFILES, help="emulate this wide-area link for the last zone (needs root)")
     parser.add_argument("--each-once", action="store_true", help="continue until every fault was injected")
     parser.add_argument("--directory", type=Path, default=RUN_DIR / "chaos", help="directory for the results")
-    busy = parser.add_argument_group("with --workload night")
-    usual = night.Load()
-    busy.add_argument(
-        "--uploads", type=count, default=usual.uploads, metavar="N", help="concurrent uploads (default: %(default)s)"
+    night_options = parser.add_argument_group("with --workload night")
+    default_load = night.Load()
+    night_options.add_argument(
+        "--uploads",
+        type=count,
+        default=default_load.uploads,
+        metavar="N",
+        help="concurrent uploads (default: %(default)s)",
     )
-    busy.add_argument(
+    night_options.add_argument(
         "--downloads",
         type=count,
-        default=usual.downloads,
+        default=default_load.downloads,
         metavar="N",
         help="concurrent downloads (default: %(default)s)",
     )
-    busy.add_argument(
+    night_options.add_argument(
         "--image-mib",
         type=count,
-        default=usual.image_mib,
+        default=default_load.image_mib,
         metavar="N",
         help="size of each image in MiB (default: %(default)s)",
     )
-    busy.add_argument(
+    night_options.add_argument(
         "--shared-store",
         action="store_true",
         help="let the group's gateways share one data store, and count the bytes that they exchange",
     )
-    given = parser.parse_args(arguments)
-    is_night, is_dedup = (name in _names(given.workload) for name in (night.NAME, Dedup.name))
-    zones = _names(given.zones)
+    options = parser.parse_args(arguments)
+    is_night, is_dedup = (name in _split_names(options.workload) for name in (night.NAME, Dedup.name))
+    zones = _split_names(options.zones)
     if not zones or len(set(zones)) < len(zones):
-        parser.error(f"--zones needs one zone or more, each once, such as ams,fra; not {given.zones!r}")
-    groups = _names(given.groups)
-    if unknown := {*groups, *filter(None, [given.cut_off])} - {*zones}:
+        parser.error(f"--zones needs one zone or more, each once, such as ams,fra; not {options.zones!r}")
+    groups = _split_names(options.groups)
+    if unknown := {*groups, *filter(None, [options.cut_off])} - {*zones}:
         parser.error(f"--groups and --cut-off need zones of {','.join(zones)}; not {','.join(sorted(unknown))}")
-    seed = secrets.randbelow(10**9) if given.seed is None else given.seed
+    seed = secrets.randbelow(10**9) if options.seed is None else options.seed
     plan = Plan(
-        directory=given.directory / f"{time.strftime('%Y%m%dT%H%M%S')}-{seed}",
+        directory=options.directory / f"{time.strftime('%Y%m%dT%H%M%S')}-{seed}",
         seed=seed,
-        time_s=given.time,
-        faults=chosen("fault", DEDUP_FAULTS, _names(given.faults)) if is_dedup else faults(_names(given.faults)),
-        workloads=() if is_night or is_dedup else workloads(_names(given.workload)),
-        shape=Shape(given.peers, given.observers, tuple(zones), tuple(groups), given.cut_off, given.link),
-        each_once=given.each_once,
+        time_s=options.time,
+        faults=chosen("fault", DEDUP_FAULTS, _split_names(options.faults))
+        if is_dedup
+        else faults(_split_names(options.faults)),
+        workloads=() if is_night or is_dedup else workloads(_split_names(options.workload)),
+        shape=Shape(options.peers, options.observers, tuple(zones), tuple(groups), options.cut_off, options.link),
+        each_once=options.each_once,
     )
-    load = night.Load(given.uploads, given.downloads, given.image_mib, given.shared_store)
+    load = night.Load(options.uploads, options.downloads, options.image_mib, options.shared_store)
     if is_night:
-        return _of_night(plan, parser, given), load
-    if load != usual:
+        return _adapt_to_night(plan, parser, options), load
+    if load != default_load:
         parser.error("--uploads, --downloads, --image-mib and --shared-store need WORKLOAD=night")
     if is_dedup:
-        if len(_names(given.workload)) > 1 or plan.shape != Shape():
+        if len(_split_names(options.workload)) > 1 or plan.shape != Shape():
             parser.error(
                 "the workload dedup runs alone on its own cluster: it takes TIME, SEED, FAULTS and --each-once"
             )
@@ -155,24 +161,24 @@ def _plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
     return plan, None
 
 
-def _of_night(plan: Plan, parser: argparse.ArgumentParser, given: argparse.Namespace) -> Plan:
+def _adapt_to_night(plan: Plan, parser: argparse.ArgumentParser, options: argparse.Namespace) -> Plan:
     """Return the plan, adapted to the night workload's fixed cluster and order of faults.
 
     Exits with a usage error for options that would have no effect.
     """
-    if len(_names(given.workload)) > 1:
+    if len(_split_names(options.workload)) > 1:
         parser.error("the workload night runs alone: leave the others out")
     for name in ("time", "peers", "observers", "zones", "groups", "cut_off", "link", "each_once"):
-        if getattr(given, name) != parser.get_default(name):
+        if getattr(options, name) != parser.get_default(name):
             parser.error(f"the workload night has its own cluster and length, and takes no --{name.replace('_', '-')}")
-    if given.faults and not {*plan.faults} <= {*night.FAULTS}:
+    if options.faults and not {*plan.faults} <= {*night.FAULTS}:
         parser.error(
             f"the workload night supports only these faults: {', '.join(fault.name for fault in night.FAULTS)}"
         )
     return replace(plan, shape=SHAPE, faults=[fault for fault in night.FAULTS if fault in plan.faults])
 
 
-def _names(given: str) -> list[str]:
+def _split_names(given: str) -> list[str]:
     return [name.strip() for name in given.split(",") if name.strip()]
 
 
@@ -185,11 +191,13 @@ async def _with_progress(plan: Plan, load: night.Load | None) -> Ran:
     with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
         task = progress.add_task("", total=plan.time_s)
 
-        def now(what: str, done_s: float) -> None:
-            progress.update(task, description=what, completed=done_s)
+        def show_progress(activity: str, done_s: float) -> None:
+            progress.update(task, description=activity, completed=done_s)
 
         made_by = dedup.DedupCluster if Dedup in plan.workloads else ClusterUnderTest
-        return await (run(plan, now, made_by=made_by) if load is None else night.run(plan, load, now))
+        return await (
+            run(plan, show_progress, made_by=made_by) if load is None else night.run(plan, load, show_progress)
+        )
 
 
 def _print_results(ran: Ran, command: str) -> int:
@@ -227,7 +235,7 @@ def _facts(ran: Ran, command: str, measured: dict[str, str]) -> Facts:
         "links through": ran.proxy,
         "workloads": ", ".join(workload.name for workload in ran.plan.workloads) or night.NAME,
         **measured,
-        "faults": ", ".join(f"{name} {count}" for name, count in Counter(one.name for one in ran.faults).items()),
+        "faults": ", ".join(f"{name} {count}" for name, count in Counter(fault.name for fault in ran.faults).items()),
         "left out": "; ".join(f"{name}: {reason}" for name, reason in ran.left_out.items()) or "nothing",
         "Python": platform.python_version(),
         "machine": f"{platform.system()} {platform.release()}, {os.cpu_count()} cores",

@@ -33,7 +33,7 @@ async def read(site: Site, troubles: list[str]) -> Evidence:
     cluster = site.cluster
     async with cluster.client(config.RECOVERY_MAX_S) as registry:
         images = await registry_images(registry)
-        changes = await _changes(registry)
+        changes = await _read_changes(registry)
     zones: dict[str, list[Mapping[str, Any]]] = {}
     for name, zone in cluster.zones.items():
         async with ImagesApi(zone) as api:
@@ -43,18 +43,18 @@ async def read(site: Site, troubles: list[str]) -> Evidence:
         zones=zones,
         parked=await asyncio.to_thread(cluster.parked),
         changes=changes,
-        digests=await _digests(site),
+        digests=await _read_digests(site),
         processes=cluster.voters_and_observers,
         troubles=troubles,
-        groups=[await _group(site, zone, images) for zone in cluster.groups],
+        groups=[await _read_group(site, zone, images) for zone in cluster.groups],
     )
 
 
-async def _group(site: Site, zone: str, registry: Sequence[Image]) -> GroupEvidence:
+async def _read_group(site: Site, zone: str, registry: Sequence[Image]) -> GroupEvidence:
     """Read a group's final state: its files and parked writes, and what each gateway serves without the balancer."""
     cluster = site.cluster
     group = site.cluster.groups[zone]
-    found: GroupEvidence = {
+    evidence: GroupEvidence = {
         "zone": zone,
         "gateway": group.gateway,
         "listings": {},
@@ -64,22 +64,26 @@ async def _group(site: Site, zone: str, registry: Sequence[Image]) -> GroupEvide
         "parked": await asyncio.to_thread(cluster.parked_at, group.gateway),
     }
 
-    async def ask(peer: str) -> None:
+    async def read_gateway(peer: str) -> None:
         async with ImagesApi(replace(cluster.zones[zone], url=group.url(peer))) as api:
             images = await api.images()
             active = [image["id"] for image in images if image["status"] == "active"]
-            found["listings"][peer] = [*images]
-            found["downloads"][peer] = {one: await _served(api, one) for one in active}
-            found["sessions_lost"] = max(len((await api.status())["sessions_lost"]), found["sessions_lost"])
+            evidence["listings"][peer] = [*images]
+            evidence["downloads"][peer] = {uuid: await _download_hash(api, uuid) for uuid in active}
+            evidence["sessions_lost"] = max(len((await api.status())["sessions_lost"]), evidence["sessions_lost"])
 
-    await asyncio.gather(*map(ask, group.peers))
-    return found
+    await asyncio.gather(*map(read_gateway, group.peers))
+    return evidence
 
 
-async def _served(api: ImagesApi, one: str) -> str:
+async def _download_hash(api: ImagesApi, uuid: str) -> str:
     """Download an image, and return the SHA-512 of its data, or else the status and body of the response."""
-    answer = await api.ask("GET", f"/v2/images/{one}/file")
-    return hashlib.sha512(answer.body).hexdigest() if answer.status == 200 else f"{answer.status} {answer.body!r:.300}"
+    response = await api.ask("GET", f"/v2/images/{uuid}/file")
+    return (
+        hashlib.sha512(response.body).hexdigest()
+        if response.status == 200
+        else f"{response.status} {response.body!r:.300}"
+    )
 
 
 def _settled_files(group: Group, zone: str, registry: Sequence[Image], shared_dir: Path | None) -> Files:
@@ -98,7 +102,7 @@ def _settled_files(group: Group, zone: str, registry: Sequence[Image], shared_di
     return files
 
 
-async def _changes(registry: Client) -> list[ImageChange]:
+async def _read_changes(registry: Client) -> list[ImageChange]:
     """Return all image changes up to the registry's present revision; nothing if it is not in its first epoch.
 
     A restored registry has no older changes. Workloads that need them don't run with a restore.
@@ -111,26 +115,26 @@ async def _changes(registry: Client) -> list[ImageChange]:
     async with contextlib.aclosing(registry.changes(f"{FIRST_EPOCH}.0")) as messages:
         async for message in messages:
             if message["type"] == "change" and message["kind"] == "image":
-                one = message["uuid"]
-                seen[one] = seen_by(message) or seen.get(one, (None, False))
-                owner, public = seen[one]
+                uuid = message["uuid"]
+                seen[uuid] = seen_by(message) or seen.get(uuid, (None, False))
+                owner, public = seen[uuid]
                 changes.append({**change_of(message), "owner": owner, "public": public})
             if revision_of(message["cursor"]) >= status["revision"]:
                 return changes
     return changes
 
 
-async def _digests(site: Site) -> dict[str, dict[str, str]]:
+async def _read_digests(site: Site) -> dict[str, dict[str, str]]:
     """Return the peers' state digests as process -> applied index -> digest. Peers that fail to respond are left
     out.
     """
     cluster = site.cluster
     tls = cluster.wiring.operator_tls()
     urls = [cluster.url(name) for name in cluster.voters_and_observers]
-    async with Client(urls, ssl=client_ssl_context(tls.ca, tls.cert, tls.key)) as everybody:
-        found = await compare(everybody)
+    async with Client(urls, ssl=client_ssl_context(tls.ca, tls.cert, tls.key)) as client:
+        comparison = await compare(client)
     return {
-        answer["name"]: {str(index): digest for index, digest in answer["digests"].items()}
-        for answer in found.answers.values()
-        if not isinstance(answer, errors.RegistryError)
+        response["name"]: {str(index): digest for index, digest in response["digests"].items()}
+        for response in comparison.answers.values()
+        if not isinstance(response, errors.RegistryError)
     }

@@ -12,15 +12,15 @@ class UnknownName(ValueError):
     """No fault or workload has this name. The message lists the existing ones."""
 
 
-def chosen(what: str, known: Mapping[str, T], names: Iterable[str]) -> list[T]:
+def chosen(kind: str, known: Mapping[str, T], names: Iterable[str]) -> list[T]:
     """Return the named items in the order of `known`; all of them for no names. Raises UnknownName.
 
     An unknown name selects all items that begin with it and a dash.
     """
     wanted: set[str] = set()
     for name in names:
-        matching = {name} & known.keys() or {one for one in known if one.startswith(f"{name}-")}
+        matching = {name} & known.keys() or {candidate for candidate in known if candidate.startswith(f"{name}-")}
         if not matching:
-            raise UnknownName(f"there is no {what} {name!r}; there are: {', '.join(known)}")
+            raise UnknownName(f"there is no {kind} {name!r}; there are: {', '.join(known)}")
         wanted |= matching
-    return [one for name, one in known.items() if name in wanted or not wanted]
+    return [item for name, item in known.items() if name in wanted or not wanted]

@@ -76,7 +76,10 @@ Now = Callable[[str, float], None]
 
 
 async def run(
-    plan: Plan, now: Now = lambda what, done_s: None, *, made_by: Callable[..., ClusterUnderTest] = ClusterUnderTest
+    plan: Plan,
+    report_progress: Now = lambda what, done_s: None,
+    *,
+    made_by: Callable[..., ClusterUnderTest] = ClusterUnderTest,
 ) -> Ran:
     """Carry out a plan. Raises ClusterError if the cluster can't start, be healed, or be read at the end.
 
@@ -95,11 +98,11 @@ async def run(
             "changes_keep_full_rows": config.CHANGES_KEEP_FULL_ROWS,
         },
     )
-    now("starting the cluster", 0.0)
+    report_progress("starting the cluster", 0.0)
     await asyncio.to_thread(cluster.start)
     try:
         async with asyncio.timeout(plan.longest_s):
-            return await _run(plan, cluster, now)
+            return await _run(plan, cluster, report_progress)
     finally:
         await asyncio.to_thread(cluster.stop)
 
@@ -112,51 +115,53 @@ def tidy(ran: Ran) -> None:
         shutil.rmtree(base)
 
 
-async def _run(plan: Plan, cluster: ClusterUnderTest, now: Now) -> Ran:
+async def _run(plan: Plan, cluster: ClusterUnderTest, report_progress: Now) -> Ran:
     site = Site(cluster, History(plan.directory / HISTORY_FILE), plan.seed)
     workloads = [workload() for workload in plan.workloads]
     fitting, left_out = fitting_faults(plan, cluster)
-    now("preparing the workloads", 0.0)
+    report_progress("preparing the workloads", 0.0)
     for workload in workloads:
         await workload.prepare(site)
     until = time.monotonic() + plan.time_s
 
-    def progress(what: str) -> None:
-        now(what, plan.time_s - max(0.0, until - time.monotonic()))
+    def progress(activity: str) -> None:
+        report_progress(activity, plan.time_s - max(0.0, until - time.monotonic()))
 
     sequence = FaultSequence(site, fitting, plan.directory / FAULTS_FILE, progress)
-    troubles = await _worked(site, workloads, sequence.run(until, each_once=plan.each_once, cut_off=plan.shape.cut_off))
-    now("draining", plan.time_s)
+    troubles = await _run_clients(
+        site, workloads, sequence.run(until, each_once=plan.each_once, cut_off=plan.shape.cut_off)
+    )
+    report_progress("draining", plan.time_s)
     troubles += sequence.troubles
     troubles += await asyncio.to_thread(cluster.mend)
     backups: list[NovaBackup] = []
     catch_ups: list[CatchUp] = []
     if plan.shape.link:
-        now(f"catching up on the link {plan.shape.link}", plan.time_s)
+        report_progress(f"catching up on the link {plan.shape.link}", plan.time_s)
         backups = nova_backups.generate(config.BACKLOG_BACKUPS, site.chance("backlog"))
         zone = RemoteZone(cluster, plan.shape.zones[-1])
         await noting("the backlog", _catch_up(zone, backups, catch_ups), troubles)
     troubles += await asyncio.to_thread(cluster.settle, config.DRAIN_MAX_S)
     for workload in workloads:
-        now(f"finishing the workload {workload.name}", plan.time_s)
+        report_progress(f"finishing the workload {workload.name}", plan.time_s)
         await noting(f"finishing the workload {workload.name}", workload.finish(site), troubles)
     if not troubles:  # the end of a workload may have written
         troubles += await asyncio.to_thread(cluster.settle, config.DRAIN_MAX_S)
-    now("reading the final state", plan.time_s)
+    report_progress("reading the final state", plan.time_s)
     with contextlib.closing(site.history):
         evidence = await read_evidence(site, troubles)
         evidence.known += [backup.uuid for backup in backups]
         evidence.catch_ups = catch_ups
         site.history.ok(site.history.invoke("suite", FINAL_STATE))
         for workload in workloads:
-            now(f"the destructive phase of {workload.name}", plan.time_s)
+            report_progress(f"the destructive phase of {workload.name}", plan.time_s)
             await noting(f"the destructive phase of {workload.name}", workload.destroy(site), evidence.troubles)
     evidence.save(plan.directory)
-    now("checking", plan.time_s)
+    report_progress("checking", plan.time_s)
     operations = history.read(site.history.path)
     checks = await asyncio.to_thread(check_run, operations, evidence)
-    between = " and ".join([cluster.proxy, *{group.balancer.kind for group in cluster.groups.values()}])
-    return Ran(plan, between, operations, sequence.injected, checks, evidence, left_out)
+    intermediaries = " and ".join([cluster.proxy, *{group.balancer.kind for group in cluster.groups.values()}])
+    return Ran(plan, intermediaries, operations, sequence.injected, checks, evidence, left_out)
 
 
 async def _catch_up(zone: RemoteZone, backups: Sequence[NovaBackup], catch_ups: list[CatchUp]) -> None:
@@ -181,7 +186,7 @@ async def read_evidence(site: Site, troubles: list[str]) -> Evidence:
         raise ClusterError("; ".join([*troubles, f"the final state can't be read: {error!r}"])) from error
 
 
-async def _worked(site: Site, workloads: Sequence[Workload], faults: Coroutine[Any, Any, None]) -> list[str]:
+async def _run_clients(site: Site, workloads: Sequence[Workload], faults: Coroutine[Any, Any, None]) -> list[str]:
     """Run all clients while `faults` injects the faults. Return a description of each task that raised an exception.
 
     No fault may make a client raise. HealingFailed cancels the clients and is raised.
@@ -202,19 +207,19 @@ async def _worked(site: Site, workloads: Sequence[Workload], faults: Coroutine[A
     return troubles
 
 
-async def noting(whose: str, work: Coroutine[Any, Any, None], troubles: list[str]) -> None:
+async def noting(activity: str, work: Coroutine[Any, Any, None], troubles: list[str]) -> None:
     """Await `work`, and record an exception in `troubles` so that the run continues. Only HealingFailed is raised."""
     try:
         await work
     except HealingFailed:
         raise
     except Exception as error:
-        troubles.append(f"{whose} failed: {_causes(error)}")
+        troubles.append(f"{activity} failed: {_causes(error)}")
 
 
 def _causes(error: BaseException) -> str:
     if isinstance(error, BaseExceptionGroup):
-        return "; ".join(_causes(one) for one in error.exceptions)
+        return "; ".join(_causes(cause) for cause in error.exceptions)
     return f"{type(error).__name__}: {error}"
 
 

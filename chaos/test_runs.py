@@ -42,10 +42,10 @@ def one_group(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterUnder
 
 
 def _running(directories: pytest.TempPathFactory, shape: Shape) -> Iterator[ClusterUnderTest]:
-    made = ClusterUnderTest(directories.mktemp("chaos") / "cluster", replace(shape, by_name=True))
-    made.start()
-    yield made
-    made.stop()
+    cluster = ClusterUnderTest(directories.mktemp("chaos") / "cluster", replace(shape, by_name=True))
+    cluster.start()
+    yield cluster
+    cluster.stop()
 
 
 @pytest.mark.exhaustive
@@ -79,9 +79,9 @@ def test_every_basic_fault_once_leaves_all_promises_kept(tmp_path: Path, names: 
     ran = asyncio.run(run(plan))
     broken = [violation.sentence for check in ran.checks for violation in check.shown]
     assert overall(ran.checks) == PASS, f"seed {seed}: {broken}"
-    assert {one.name for one in ran.faults} == set(BASIC)
+    assert {fault.name for fault in ran.faults} == set(BASIC)
     written = [json.loads(line) for line in (plan.directory / "faults.jsonl").read_text().splitlines()]
-    assert [one["name"] for one in written] == [one.name for one in ran.faults]
+    assert [row["name"] for row in written] == [fault.name for fault in ran.faults]
     kinds = {operation.kind for operation in ran.operations if operation.acknowledged}
     assert kinds >= {"create"} | (
         {"allocate", "cas", "read", "feed"} if "register" in names else {"update", "download"}
@@ -100,9 +100,9 @@ def test_a_group_that_is_cut_off_loses_nothing_with_its_leaders(tmp_path: Path) 
     )
     broken = [violation.sentence for check in ran.checks for violation in check.shown]
     assert overall(ran.checks) == PASS, f"seed {seed}: {broken}"
-    assert {one.name for one in ran.faults} == set(names)
+    assert {fault.name for fault in ran.faults} == set(names)
     assert all(check.verified for check in ran.checks if check.promise == "data")
-    done = {one.asked.get("staged", one.kind) for one in ran.operations if one.acknowledged}
+    done = {operation.asked.get("staged", operation.kind) for operation in ran.operations if operation.acknowledged}
     assert done >= {"create", "upload", "stage", "import", "update", "delete", "download"}
 
 

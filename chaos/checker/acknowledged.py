@@ -43,7 +43,9 @@ def check_acknowledged(
     result = Result()
     histories = histories_of(as_the_registry_saw(all_operations, parked))
     rows = rows_of(registry)
-    parked_creates = {uuid for uuid in images_with(parked, "create_image") if not _was_global(histories.get(uuid))}
+    parked_creates = {
+        uuid for uuid in images_with(parked, "create_image") if not _reached_registry(histories.get(uuid))
+    }
     result.parked = len({write["uuid"] for write in parked})
     _check_presence(result, histories, rows, parked_creates, images_with(parked, "delete_image"))
     _check_phantoms(result, histories, rows, set(known))
@@ -59,7 +61,7 @@ def check_acknowledged(
     return result
 
 
-def _was_global(history: ImageHistory | None) -> bool:
+def _reached_registry(history: ImageHistory | None) -> bool:
     """Return whether the history proves that the image reached the registry.
 
     The proof is an acknowledged update through a gateway that did not create the image.
@@ -126,6 +128,8 @@ def _check_zone(
             and history.uuid in rows
             and number_of(listed[history.uuid]) != number_of(rows[history.uuid])
         ):
-            here = number_of(listed[history.uuid])
-            there = number_of(rows[history.uuid])
-            result.reject("other", f"image {history.uuid} is number {here} in {zone} and {there} in the registry")
+            in_zone = number_of(listed[history.uuid])
+            in_registry = number_of(rows[history.uuid])
+            result.reject(
+                "other", f"image {history.uuid} is number {in_zone} in {zone} and {in_registry} in the registry"
+            )

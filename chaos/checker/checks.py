@@ -76,20 +76,20 @@ class Evidence:
 
 def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check]:
     """Run all checks that apply to a run's history and final state. Return their results, the most important first."""
-    of_servers = check_servers(operations)
-    operations = list(takewhile(lambda one: one.kind != FINAL_STATE, operations))
-    once = merged(operations)
-    histories = histories_of(once)
+    server_checks = check_servers(operations)
+    operations = list(takewhile(lambda operation: operation.kind != FINAL_STATE, operations))
+    requests = merged(operations)
+    histories = histories_of(requests)
     listings = evidence.zones | {peer: rows for group in evidence.groups for peer, rows in group["listings"].items()}
-    final = check_acknowledged(once, evidence.registry, listings, known=evidence.known, parked=evidence.parked)
+    final = check_acknowledged(requests, evidence.registry, listings, known=evidence.known, parked=evidence.parked)
     checks = [
-        _recovered(evidence),
-        _linearizable("registers are linearizable", once, models.Register(), _register),
-        _linearizable("images at the registry are linearizable", once, models.ImageLifecycle(), _image),
-        _ids_in_order(once, operations),
-        *_final(final),
+        _check_recovered(evidence),
+        _check_linearizable("registers are linearizable", requests, models.Register(), _register_key),
+        _check_linearizable("images at the registry are linearizable", requests, models.ImageLifecycle(), _image_key),
+        _check_id_order(requests, operations),
+        *_as_checks(final),
         check_retries(operations),
-        check_own_writes(histories_of(as_readers_saw(once, evidence.parked))),
+        check_own_writes(histories_of(as_readers_saw(requests, evidence.parked))),
         check_monotonic(operations),
         check_privacy(histories),
         check_cut_off(operations),
@@ -98,7 +98,7 @@ def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check
         check_digests(evidence.digests, evidence.processes),
         *check_groups(evidence.groups, evidence.registry, histories, operations),
         *check_dedup(operations, histories),
-        *of_servers,
+        *server_checks,
     ]
     if any(operation.kind == EXPECTATION for operation in operations):
         checks.append(check_availability(operations))
@@ -111,12 +111,12 @@ def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check
     return checks
 
 
-def _register(operation: Operation) -> str | None:
+def _register_key(operation: Operation) -> str | None:
     """Return the UUID by which the linearizability check groups a register operation; None for other operations."""
     return operation.asked.get("uuid") if operation.kind in ("write", "cas", "read") else None
 
 
-def _image(operation: Operation) -> str | None:
+def _image_key(operation: Operation) -> str | None:
     """Return the UUID by which the linearizability check groups an image operation, or None to skip the operation.
 
     Only writes and linearizable reads that went directly to the registry are checked.
@@ -131,29 +131,31 @@ def allocation(operation: Operation) -> str | None:
     return "IDs" if operation.kind == "allocate" else None
 
 
-def _linearizable(name: str, operations: Iterable[Operation], model: Any, key: Any, promise: str = "P2") -> Check:
-    found: Linearizability = linearizability.check(operations, model, key)
-    check = Check(name, promise, verified=sum(f.checked for f in found.having(linearizability.LINEARIZABLE)))
-    for finding in found.having(VIOLATION):
+def _check_linearizable(name: str, operations: Iterable[Operation], model: Any, key: Any, promise: str = "P2") -> Check:
+    result: Linearizability = linearizability.check(operations, model, key)
+    check = Check(
+        name, promise, verified=sum(finding.checked for finding in result.having(linearizability.LINEARIZABLE))
+    )
+    for finding in result.having(VIOLATION):
         check.reject(finding.sentence(), *(operation.number for operation in finding.operations))
-    check.unknown += [finding.sentence() for finding in found.having(UNKNOWN)]
+    check.unknown += [finding.sentence() for finding in result.having(UNKNOWN)]
     return check
 
 
-def _ids_in_order(once: Sequence[Operation], attempts: Sequence[Operation]) -> Check:
+def _check_id_order(requests: Sequence[Operation], attempts: Sequence[Operation]) -> Check:
     """Check that the registry allocated IDs in increasing order.
 
-    `once` has one operation for all retries of a request. The single `attempts` are checked too, because the client
+    `requests` has one operation for all retries of a request. The single `attempts` are checked too, because the client
     library discards IDs that are too low, which would hide the registry's error.
     """
-    check = _linearizable("IDs are allocated in order", once, models.IdAllocation(), allocation, promise="P3")
+    check = _check_linearizable("IDs are allocated in order", requests, models.IdAllocation(), allocation, promise="P3")
     for operation in attempts:
         if operation.answered.get("code") == "ids_went_back":
             check.reject(f"{operation.process} was sent IDs below those that it had received", operation.number)
     return check
 
 
-def _recovered(evidence: Evidence) -> Check:
+def _check_recovered(evidence: Evidence) -> Check:
     check = Check("all processes recovered after healing", "P9")
     check.verify(not evidence.troubles, "the cluster did not fully recover, or a part of the run failed")
     for trouble in evidence.troubles:
@@ -174,7 +176,7 @@ _COUNTED = {
 }
 
 
-def _final(result: Result) -> list[Check]:
+def _as_checks(result: Result) -> list[Check]:
     """Convert the result of `check_acknowledged` into one check for each kind of violation."""
     checks = []
     for count, (name, promise) in _COUNTED.items():

@@ -139,13 +139,13 @@ def parse(lines: Iterable[bytes]) -> list[Operation]:
         if number > config.HISTORY_EVENTS_MAX or len(line) > config.HISTORY_LINE_BYTES_MAX:
             raise BadHistory(f"line {number}: the history has more events, or a longer line, than chaos.config allows")
         try:
-            _take(json.loads(line), operations, done)
+            _add_event(json.loads(line), operations, done)
         except (ValueError, KeyError, TypeError, AttributeError, BadHistory) as error:
             raise BadHistory(f"line {number}: {error!r}") from error
     return list(operations.values())
 
 
-def _take(event: dict[str, Any], operations: dict[int, Operation], done: set[int]) -> None:
+def _add_event(event: dict[str, Any], operations: dict[int, Operation], done: set[int]) -> None:
     number = event["operation"]
     kind = event["type"]
     values = dict(event["values"])

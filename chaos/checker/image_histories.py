@@ -35,11 +35,11 @@ class ImageHistory:
 
 def histories(operations: Iterable[Operation]) -> dict[str, ImageHistory]:
     """Return the history of every image, by UUID."""
-    found: dict[str, ImageHistory] = {}
+    by_uuid: dict[str, ImageHistory] = {}
     for operation in operations:
         if uuid := operation.value("uuid"):
-            found.setdefault(uuid, ImageHistory(uuid)).by_kind[operation.kind].append(operation)
-    return found
+            by_uuid.setdefault(uuid, ImageHistory(uuid)).by_kind[operation.kind].append(operation)
+    return by_uuid
 
 
 def rows(images: Iterable[Image]) -> dict[str, Image]:

@@ -90,7 +90,7 @@ def check(operations: Iterable[Operation], model: Model, key: Callable[[Operatio
 
 def check_one(key: Hashable, operations: Sequence[Operation], model: Model) -> Finding:
     """Check that the operations on one object are linearizable. The caller must leave out failed operations."""
-    relevant = [o for o in operations if o.acknowledged or not model.reads(o)]
+    relevant = [operation for operation in operations if operation.acknowledged or not model.reads(operation)]
     search = _Search(model)
     originals = {operation.number: operation for operation in relevant}
     for _, ends, _, operation in sorted(_events(model.learn(relevant))):
@@ -98,7 +98,7 @@ def check_one(key: Hashable, operations: Sequence[Operation], model: Model) -> F
         if not is_explained:
             if search.exhausted:
                 return Finding(key, UNKNOWN, len(relevant))
-            window = [originals[one.number] for one in (*search.window(operation), operation)]
+            window = [originals[shown.number] for shown in (*search.window(operation), operation)]
             return Finding(key, VIOLATION, len(relevant), window, search.states())
     return Finding(key, LINEARIZABLE, len(relevant))
 
@@ -153,7 +153,9 @@ class _Search:
             self._unknown.setdefault(_effect(operation), {})[bit] = operation
             return True
         self._ending[bit] = operation
-        left = {one for one in self._possible if not self._model.excluded(one[0], operation)}
+        left = {
+            configuration for configuration in self._possible if not self._model.excluded(configuration[0], operation)
+        }
         if left and self._model.reads(operation):
             left = {
                 (state, taken if self._model.step(state, operation) is None else taken | bit) for state, taken in left
@@ -167,7 +169,7 @@ class _Search:
         Returns False if none is left, or if the search has exceeded its limit (`exhausted`).
         """
         bit = self._bits[operation.number]
-        found = self._forced(bit)
+        found = self._advance_until(bit)
         if not found or self.exhausted:
             return False
         self._past.append((operation, self.states()))
@@ -179,7 +181,7 @@ class _Search:
             self._review_unknown()
         return True
 
-    def _forced(self, bit: int) -> set[Configuration]:
+    def _advance_until(self, bit: int) -> set[Configuration]:
         """Return the configurations reached by applying open operations, in any order, until the operation with `bit`
         has taken effect. Stops early and sets `exhausted` beyond CONFIGURATIONS_MAX.
         """
@@ -191,7 +193,7 @@ class _Search:
             if configuration[1] & bit:
                 found.add(configuration)
                 continue
-            for following in self._following(configuration):
+            for following in self._successors(configuration):
                 if following not in seen:
                     seen.add(following)
                     waiting.append(following)
@@ -200,11 +202,11 @@ class _Search:
                 return found
         return found
 
-    def _following(self, configuration: Configuration) -> Iterable[Configuration]:
+    def _successors(self, configuration: Configuration) -> Iterable[Configuration]:
         state, taken = configuration
         for bit, operation in self._candidates(taken):
             after = self._model.step(state, operation)
-            if after is not None and (settled := self._settled(after, taken | bit)) is not None:
+            if after is not None and (settled := self._apply_reads(after, taken | bit)) is not None:
                 yield settled
 
     def _candidates(self, taken: int) -> Iterable[tuple[int, Operation]]:
@@ -216,11 +218,11 @@ class _Search:
             if not taken & bit and not self._model.reads(operation):
                 yield bit, operation
         for equals in self._unknown.values():
-            oldest = next((one for one in equals.items() if not taken & one[0]), None)
+            oldest = next((candidate for candidate in equals.items() if not taken & candidate[0]), None)
             if oldest is not None:
                 yield oldest
 
-    def _settled(self, state: State, taken: int) -> Configuration | None:
+    def _apply_reads(self, state: State, taken: int) -> Configuration | None:
         """Apply every open read whose response matches `state`, and return the resulting configuration.
 
         Returns None if `state` rules out the response of an open operation.
@@ -272,5 +274,7 @@ class _Search:
         else:
             since = since[:1]
         unknown = [operation for equals in self._unknown.values() for operation in equals.values()]
-        still = [o for o in self._ending.values() if o is not offending] + unknown[-config.WINDOW_MAX :]
-        return sorted([*since, *still], key=lambda operation: operation.invoked)
+        still_open = [operation for operation in self._ending.values() if operation is not offending] + unknown[
+            -config.WINDOW_MAX :
+        ]
+        return sorted([*since, *still_open], key=lambda operation: operation.invoked)

@@ -92,21 +92,24 @@ class Register:
         version = operation.answered.get("version")
         if operation.kind == "read":
             return version is not None and version < state.version
-        based = operation.kind == "cas" and operation.asked["base"] < state.version
-        return based or (version is not None and version <= state.version)
+        base_is_outdated = operation.kind == "cas" and operation.asked["base"] < state.version
+        return base_is_outdated or (version is not None and version <= state.version)
 
     def learn(self, operations: Sequence[Operation]) -> list[Operation]:
-        writers = Counter(o.asked.get("value") for o in operations if o.kind != "read")
+        writers = Counter(operation.asked.get("value") for operation in operations if operation.kind != "read")
         seen: dict[Any, int | None] = {}
         for read in operations:
             if read.kind == "read" and read.acknowledged:
                 seen[read.answered.get("value")] = read.answered.get("version")
         return [
-            self._learnt(o, seen) if o.outcome == INFO and writers[o.asked.get("value")] == 1 else o for o in operations
+            self._refine_write(operation, seen)
+            if operation.outcome == INFO and writers[operation.asked.get("value")] == 1
+            else operation
+            for operation in operations
         ]
 
     @staticmethod
-    def _learnt(write: Operation, seen: Mapping[Any, int | None]) -> Operation:
+    def _refine_write(write: Operation, seen: Mapping[Any, int | None]) -> Operation:
         value = write.asked.get("value")
         if value not in seen:
             return replace(write, asked=write.asked | {"value": UNSEEN})
@@ -140,7 +143,7 @@ class ImageLifecycle:
     def step(self, state: Image, operation: Operation) -> Image | None:
         answered = operation.answered
         if operation.kind == "get":
-            return state if _shows(state, answered) else None
+            return state if _matches_read(state, answered) else None
         if operation.kind == "create":
             if state.phase != "absent" or answered.get("version") not in (None, 1):
                 return None
@@ -160,7 +163,7 @@ class ImageLifecycle:
         version = operation.answered.get("version")
         base = operation.asked.get("base")
         if operation.kind == "get":
-            return _never_again(state, operation.answered)
+            return _rules_out_read(state, operation.answered)
         if operation.kind == "create":
             return state.phase != "absent"
         if state.phase == "deleted" or (base is not None and base < state.version):
@@ -168,23 +171,26 @@ class ImageLifecycle:
         return version is not None and version <= state.version
 
     def learn(self, operations: Sequence[Operation]) -> list[Operation]:
-        seen = set(_values(o.answered.get("attributes") for o in operations))
-        return [_blurred(o, seen) if o.outcome == INFO and o.kind == "update" else o for o in operations]
+        seen = set(_values(operation.answered.get("attributes") for operation in operations))
+        return [
+            _mask_unseen(operation, seen) if operation.outcome == INFO and operation.kind == "update" else operation
+            for operation in operations
+        ]
 
 
 def _values(attributes: Iterable[Mapping[str, Any] | None]) -> Iterable[tuple[str, Any]]:
-    for one in attributes:
-        yield from _merged((), one or {})
+    for values in attributes:
+        yield from _merged((), values or {})
 
 
-def _blurred(update: Operation, seen: set[tuple[str, Any]]) -> Operation:
+def _mask_unseen(update: Operation, seen: set[tuple[str, Any]]) -> Operation:
     """Return the update with the placeholder UNSEEN in place of every value that no client has read."""
     changes = _merged((), update.asked.get("set") or {})
     blurred = {name: value if (name, value) in seen else UNSEEN for name, value in changes}
     return replace(update, asked=update.asked | {"set": blurred})
 
 
-def _shows(state: Image, answered: Mapping[str, Any]) -> bool:
+def _matches_read(state: Image, answered: Mapping[str, Any]) -> bool:
     if not answered.get("found", True):
         return state.phase != "present"
     if state.phase != "present" or answered.get("version", state.version) != state.version:
@@ -197,7 +203,7 @@ def _shows(state: Image, answered: Mapping[str, Any]) -> bool:
     return all(name not in held or held[name] == value for name, value in seen.items())
 
 
-def _never_again(state: Image, answered: Mapping[str, Any]) -> bool:
+def _rules_out_read(state: Image, answered: Mapping[str, Any]) -> bool:
     if not answered.get("found", True):
         return False
     return state.phase == "deleted" or answered.get("version", state.version) < state.version

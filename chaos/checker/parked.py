@@ -66,16 +66,18 @@ def _with_outcomes(operations: Iterable[Operation], parked: Iterable[ParkedWrite
     writes: dict[str, list[ParkedWrite]] = defaultdict(list)
     for write in parked:
         writes[write["uuid"]].append(write)
-    found = []
+    adjusted = []
     for operation in operations:
-        reasons = {write["reason"] for write in writes.get(operation.value("uuid"), ()) if _made(operation, write)}
+        reasons = {
+            write["reason"] for write in writes.get(operation.value("uuid"), ()) if _is_origin_of(operation, write)
+        }
         outcome = in_conflict if reasons == {"conflict"} and operation.kind == "update" else INFO
         is_excused = reasons and operation.acknowledged
-        found.append(replace(operation, outcome=outcome, completed=float("inf")) if is_excused else operation)
-    return found
+        adjusted.append(replace(operation, outcome=outcome, completed=float("inf")) if is_excused else operation)
+    return adjusted
 
 
-def _made(operation: Operation, write: ParkedWrite) -> bool:
+def _is_origin_of(operation: Operation, write: ParkedWrite) -> bool:
     if operation.kind == "upload":
         return operation.value("sha512") in write["data"]
     if operation.kind != "update" or operation.value("gateway") is None:

@@ -97,8 +97,8 @@ class Ceph:
 
     def objects(self, pool: str = "images") -> list[str]:
         """Return the names of the pool's RADOS objects, without RBD's pool-wide metadata objects."""
-        of_the_pool = {"rbd_directory", "rbd_info", "rbd_trash", "rbd_children"}
-        return sorted(set(self.run("rados", "-p", pool, "ls").decode().split()) - of_the_pool)
+        pool_metadata = {"rbd_directory", "rbd_info", "rbd_trash", "rbd_children"}
+        return sorted(set(self.run("rados", "-p", pool, "ls").decode().split()) - pool_metadata)
 
     def command(self, prefix: str, **arguments: object) -> Any:
         """Send a command to the monitor and return the parsed response. Raises ProcessError if it is refused.
@@ -107,21 +107,21 @@ class Ceph:
         """
         lib = library()
         request = json.dumps({"prefix": prefix, "format": "json", **arguments}).encode()
-        texts = [(ctypes.c_void_p(), ctypes.c_size_t()) for _ in range(2)]
+        buffers = [(ctypes.c_void_p(), ctypes.c_size_t()) for _ in range(2)]
         status = lib.rados_mon_command(
             self._admin,
             (ctypes.c_char_p * 1)(request),
             ctypes.c_size_t(1),
             None,
             ctypes.c_size_t(0),
-            *(ctypes.byref(part) for text in texts for part in text),
+            *(ctypes.byref(part) for buffer in buffers for part in buffer),
         )
-        answer, remark = (ctypes.string_at(address, size.value) for address, size in texts)
-        for address, _ in texts:
+        response, remark = (ctypes.string_at(address, size.value) for address, size in buffers)
+        for address, _ in buffers:
             lib.rados_buffer_free(address)
         if status != 0:
             raise ProcessError(f"Ceph refused {prefix} ({os.strerror(-status)}): {remark.decode()}")
-        return json.loads(answer.strip() or "null")
+        return json.loads(response.strip() or "null")
 
     def new_pool(self, name: str = "") -> str:
         """Create an empty pool and a user of the same name. Return the name, which is random by default."""
@@ -246,13 +246,13 @@ class Ceph:
         Without a manager, `ceph df` lists no pools, and Nova offers no disk.
         """
 
-        def reports_room() -> bool:
+        def reports_free_space() -> bool:
             return any(pool["stats"]["max_avail"] for pool in self.command("df")["pools"])
 
         (self.directory / "modules").mkdir()
         stack.callback(self.manager.kill)
         self.manager.start()
-        self.manager.wait_for(reports_room, WAIT_MAX_S)
+        self.manager.wait_for(reports_free_space, WAIT_MAX_S)
 
     def _connect(self, stack: ExitStack) -> None:
         lib = library()

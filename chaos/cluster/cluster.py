@@ -198,10 +198,10 @@ class Cluster:
 
     def raise_level(self, timeout_s: float = READY_TIMEOUT_S) -> None:
         """Raise the registry to the highest feature level. Raises ClusterError if that is refused for `timeout_s`."""
-        if not wait_until(self._raise_level, timeout_s):
+        if not wait_until(self._try_raise_level, timeout_s):
             raise ClusterError(f"`raftreg level raise` was refused for {timeout_s:.0f} s")
 
-    def _raise_level(self) -> bool:
+    def _try_raise_level(self) -> bool:
         """Run `raftreg level raise` once, and return whether it succeeded.
 
         The leader refuses the command until it is connected to all voters.
@@ -394,14 +394,14 @@ class Cluster:
 
         Each zone has an entry with an administrator's token. After `start_console`, there is also the entry "registry".
         """
-        found = {
+        urls = {
             zone: f"{self.zones[zone].url}/console/#token={self.wiring.admin_token(gateway)}"
             for gateway, zone in self.wiring.gateways.items()
         }
         if CONSOLE in self.processes:
             token = (self.base / "console-token").read_text(encoding="utf-8")
-            found["registry"] = f"http://{self.wiring.listen(CONSOLE)}/console/#token={token}"
-        return found
+            urls["registry"] = f"http://{self.wiring.listen(CONSOLE)}/console/#token={token}"
+        return urls
 
     def raftreg(self, *arguments: object, timeout_s: float = 60.0) -> str:
         """Run a `raftreg` command and return its output. Raises ProcessError if it fails."""
@@ -449,7 +449,7 @@ class Cluster:
             "registry": self.registry_urls,
             "zones": {name: {"url": zone.url, "token": zone.token} for name, zone in self.zones.items()},
             "operator": {name: str(getattr(tls, name)) for name in ("ca", "cert", "key")},
-            "commands": self._commands(),
+            "commands": self._status_commands(),
             "consoles": self.consoles,
             "gateways": dict(self.wiring.gateways),
             "links": links.addresses() if links else {},
@@ -458,7 +458,7 @@ class Cluster:
         }
         write_private(self.state_file, json.dumps(state, indent=2))
 
-    def _commands(self) -> list[str]:
+    def _status_commands(self) -> list[str]:
         """Return the shell commands that show the status of the registry and of each gateway."""
         configs = [("raftreg", self.wiring.registry)]
         configs += [("zonegw", self.wiring.gateway_dir(gateway) / "zonegw.toml") for gateway in self.gateway_processes]
@@ -483,7 +483,7 @@ class Cluster:
             self.processes[PROXY].start()
         self._links = Links(control, run=uuid.uuid4().hex[:12])
         try:
-            ready = wait_until(self._proxy_answers, READY_TIMEOUT_S)
+            ready = wait_until(self._proxy_responds, READY_TIMEOUT_S)
         finally:
             # The full state file needs certificates, which don't exist yet. This one is enough to stop the proxy.
             if PROXY in self.processes:
@@ -493,7 +493,7 @@ class Cluster:
             ending = self.processes[PROXY].ending() if PROXY in self.processes else ""
             raise ClusterError(f"the proxy at {control} does not respond. {ending}")
 
-    def _proxy_answers(self) -> bool:
+    def _proxy_responds(self) -> bool:
         try:
             return bool(self.links.version())
         except LinkError:

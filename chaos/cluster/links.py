@@ -127,7 +127,7 @@ class Links:
 
     def heal(self, names: Names) -> None:
         """Undo every cut, delay and throttle. Connections that lost bytes end; new ones work."""
-        self._change("healing", names, partial(self._set, enabled=True, swallowed=(), whole=True))
+        self._change("healing", names, partial(self._set, enabled=True, swallowed=(), unshaped=True))
 
     def broken(self) -> list[str]:
         """Return the links that are cut, delayed or throttled."""
@@ -154,7 +154,7 @@ class Links:
     @contextmanager
     def flap(self, name: str, *, down_s: float, up_s: float, mode: Mode = "reset") -> Iterator[None]:
         """Cut and heal a link in turn for as long as the block lasts. Raises the error of a failed change."""
-        self._known(name)
+        self._require_links(name)
         ended = threading.Event()
         failures: list[Exception] = []
         flapping = threading.Thread(target=self._flap, args=(name, down_s, up_s, mode, ended, failures), daemon=True)
@@ -187,7 +187,7 @@ class Links:
         except LinkError as error:
             failures.append(error)
 
-    def _known(self, names: Names) -> list[str]:
+    def _require_links(self, names: Names) -> list[str]:
         """Return the link names as a list. Raises LinkError if a link does not exist."""
         wanted = [names] if isinstance(names, str) else list(names)
         for name in wanted:
@@ -196,21 +196,21 @@ class Links:
                 raise LinkError(f"there is no link {name}; there are: {known}")
         return wanted
 
-    def _change(self, what: str, names: Names, change: Callable[[str], None]) -> None:
+    def _change(self, action: str, names: Names, change: Callable[[str], None]) -> None:
         """Try `change` on every link, then raise one LinkError for all that failed.
 
         Any change may remove a toxic, or wait in the shared thread for another change that does.
         """
         failures: list[LinkError] = []
-        for name in self._known(names):
+        for name in self._require_links(names):
             try:
-                self._call(f"{what} link {name}", partial(change, name), config.TOXIC_REMOVAL_TIMEOUT_S)
+                self._call(f"{action} link {name}", partial(change, name), config.TOXIC_REMOVAL_TIMEOUT_S)
             except LinkError as error:
                 failures.append(error)
         if failures:
             raise LinkError("; ".join(map(str, failures))) from failures[0]
 
-    def _call(self, what: str, act: Callable[[], T], timeout_s: float = config.CONTROL_TIMEOUT_S) -> T:
+    def _call(self, action: str, act: Callable[[], T], timeout_s: float = config.CONTROL_TIMEOUT_S) -> T:
         """Run `act` in the thread that all `Links` share, with this server's address and a timeout."""
 
         def addressed() -> T:
@@ -220,16 +220,16 @@ class Links:
         try:
             return _CALLER.submit(addressed).result(timeout_s)
         except FutureTimeout as error:
-            raise LinkError(f"{what}: the proxy did not respond within {timeout_s} s") from error
+            raise LinkError(f"{action}: the proxy did not respond within {timeout_s} s") from error
         except (requests.RequestException, ProxyExists, NotFound, InvalidToxic, KeyError, ValueError) as error:
             raise LinkError(
-                f"{what}: the request to the proxy at {self._host}:{self._port} failed: {error!r}"
+                f"{action}: the request to the proxy at {self._host}:{self._port} failed: {error!r}"
             ) from error
 
     def _request(self, method: str, path: str) -> requests.Response:
-        answer = requests.request(method, f"http://{self._host}:{self._port}{path}", timeout=config.CONTROL_TIMEOUT_S)
-        answer.raise_for_status()
-        return answer
+        response = requests.request(method, f"http://{self._host}:{self._port}{path}", timeout=config.CONTROL_TIMEOUT_S)
+        response.raise_for_status()
+        return response
 
     def _proxy(self, name: str) -> Any:
         proxy = self._client.get_proxy(self._prefix + name)
@@ -237,10 +237,10 @@ class Links:
             raise LinkError(f"the proxy has lost link {name}; was it restarted?")
         return proxy
 
-    def _set(self, name: str, *, enabled: bool, swallowed: tuple[Direction, ...], whole: bool = False) -> None:
+    def _set(self, name: str, *, enabled: bool, swallowed: tuple[Direction, ...], unshaped: bool = False) -> None:
         """Enable or disable a link, make it drop the bytes in the `swallowed` directions, and verify the result.
 
-        With `whole`, also remove its delay and throttle.
+        With `unshaped`, also remove its delay and throttle.
         """
         proxy = self._proxy(name)
         wanted = {f"swallow_{direction}" for direction in swallowed}
@@ -252,7 +252,7 @@ class Links:
         for direction in swallowed:
             if f"swallow_{direction}" not in present:
                 _add(proxy, f"swallow_{direction}", "timeout", direction, {"timeout": 0})
-        if whole:
+        if unshaped:
             self._shape(name, "delay", "latency", None)
             self._shape(name, "rate", "bandwidth", None)
         if enabled and not proxy.enabled:

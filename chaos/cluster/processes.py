@@ -56,11 +56,11 @@ def _started_linux(pid: int) -> str | None:
     fields = text.rpartition(")")[2].split()
     # A zombie whose other threads still run holds its files and can't be reaped.
     ended = fields[0] == "X" or (fields[0] == "Z" and int(fields[17]) <= 1)
-    return None if ended else f"{_boot()}.{fields[19]}"
+    return None if ended else f"{_boot_id()}.{fields[19]}"
 
 
 @functools.cache
-def _boot() -> str:
+def _boot_id() -> str:
     """Return the kernel's boot ID. Start times count from the boot, so a PID and time can recur after a reboot."""
     return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
 

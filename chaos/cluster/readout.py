@@ -31,8 +31,8 @@ def get(
     )
     try:
         connection.request("GET", path, headers=dict(headers or {}))
-        answer = connection.getresponse()
-        return answer.read(PROBE_BYTES_MAX) if answer.status == 200 else None
+        response = connection.getresponse()
+        return response.read(PROBE_BYTES_MAX) if response.status == 200 else None
     except (OSError, http.client.HTTPException, ValueError):
         return None
     finally:

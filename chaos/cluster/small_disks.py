@@ -33,9 +33,9 @@ class SmallDisks:
         self._images: dict[Path, Path] = {}
         self._read_only: set[Path] = set()
         self._numbers = itertools.count()
-        self.missing = self._try()
+        self.missing = self._probe_mounting()
 
-    def _try(self) -> str | None:
+    def _probe_mounting(self) -> str | None:
         """Test whether a small disk can be mounted here. Return the reason if not, or else None."""
         if not sys.platform.startswith("linux") or os.geteuid() != 0 or shutil.which("mkfs.ext4") is None:
             return "a small file system needs Linux, root and mkfs.ext4"
@@ -115,7 +115,7 @@ class SmallDisks:
         Writes that are only in the page cache are lost, and the file systems replay their journals. Raises
         ProcessError.
         """
-        states = {place: _state_of(self._images[place]) for place in places}
+        states = {place: _snapshot(self._images[place]) for place in places}
         for place, state in states.items():
             _run("umount", str(place))
             image = state.replace(self._images.pop(place))
@@ -153,7 +153,7 @@ class SmallDisks:
         (place / "lost+found").rmdir()
 
 
-def _state_of(image: Path) -> Path:
+def _snapshot(image: Path) -> Path:
     """Copy a disk's image file at a time when the kernel does not write to it, and return the copy's path."""
     state = image.with_suffix(".state")
 

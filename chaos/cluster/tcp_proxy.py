@@ -58,20 +58,20 @@ class Connection:
         self._writers.append(up_writer)
         try:
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._carry(reader, up_writer, UPSTREAM))
-                tasks.create_task(self._carry(up_reader, writer, DOWNSTREAM))
+                tasks.create_task(self._forward(reader, up_writer, UPSTREAM))
+                tasks.create_task(self._forward(up_reader, writer, DOWNSTREAM))
         except* OSError:
             pass
         finally:
             self.end()
 
-    async def _carry(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, direction: str) -> None:
+    async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, direction: str) -> None:
         held: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(config.PROXY_CHUNKS_HELD_MAX)
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._take(reader, held, direction))
-            tasks.create_task(self._give(held, writer, direction))
+            tasks.create_task(self._receive(reader, held, direction))
+            tasks.create_task(self._deliver(held, writer, direction))
 
-    async def _take(
+    async def _receive(
         self, reader: asyncio.StreamReader, held: asyncio.Queue[tuple[float, bytes]], direction: str
     ) -> None:
         """Read from one side, and queue each piece with the time at which to forward it. An empty piece marks the
@@ -80,22 +80,22 @@ class Connection:
         clock = asyncio.get_running_loop().time
         while True:
             data = await reader.read(config.PROXY_CHUNK_BYTES_MAX)
-            way = self._link.directions[direction]
-            if way.swallowing:
+            impairments = self._link.directions[direction]
+            if impairments.swallowing:
                 self.lost_bytes = True
                 if data:
                     continue
                 # A dead link loses the end of the stream too.
                 return
-            await held.put((clock() + way.delay_s, data))
+            await held.put((clock() + impairments.delay_s, data))
             if not data:
                 return
 
-    async def _give(
+    async def _deliver(
         self, held: asyncio.Queue[tuple[float, bytes]], writer: asyncio.StreamWriter, direction: str
     ) -> None:
         loop = asyncio.get_running_loop()
-        way = self._link.directions[direction]
+        impairments = self._link.directions[direction]
         while True:
             due, data = await held.get()
             if (wait := due - loop.time()) > 0:
@@ -104,12 +104,12 @@ class Connection:
                 if writer.can_write_eof():
                     writer.write_eof()
                 return
-            for piece in _pieces(data, way):
+            for piece in _pieces(data, impairments):
                 writer.write(piece)
                 await writer.drain()
                 self._link.carried_bytes += len(piece)
-                if way.bytes_per_s:
-                    await asyncio.sleep(len(piece) / way.bytes_per_s)
+                if impairments.bytes_per_s:
+                    await asyncio.sleep(len(piece) / impairments.bytes_per_s)
 
     def end(self) -> None:
         """Abort the connections to both the client and the upstream. Can be called twice."""
@@ -117,11 +117,11 @@ class Connection:
             writer.transport.abort()
 
 
-def _pieces(data: bytes, way: Direction) -> Iterator[bytes]:
+def _pieces(data: bytes, direction: Direction) -> Iterator[bytes]:
     """Split data into pieces that each take PROXY_MOMENT_S on a throttled link. Without a throttle, there is one
     piece.
     """
-    size = max(1, int(way.bytes_per_s * config.PROXY_MOMENT_S)) if way.bytes_per_s else len(data)
+    size = max(1, int(direction.bytes_per_s * config.PROXY_MOMENT_S)) if direction.bytes_per_s else len(data)
     return (data[start : start + size] for start in range(0, len(data), size))
 
 
@@ -231,7 +231,7 @@ class Control:
 
     async def _create(self, request: web.Request) -> web.Response:
         body = await _body(request)
-        name = _text(body, "name")
+        name = _string(body, "name")
         upstream = _address(body, "upstream")
         listen = _address(body, "listen")
         if name in self._links:
@@ -266,13 +266,13 @@ class Control:
     async def _add_toxic(self, request: web.Request) -> web.Response:
         link = self._link(request)
         toxic = await _body(request)
-        name = _text(toxic, "name")
-        stream = _text(toxic, "stream")
+        name = _string(toxic, "name")
+        stream = _string(toxic, "stream")
         if stream not in DIRECTIONS:
             raise _refusal(web.HTTPBadRequest, f"stream is {stream!r}; it must be one of {', '.join(DIRECTIONS)}")
         if name in link.toxics:
             raise _refusal(web.HTTPConflict, f"link {link.name} has a toxic {name} already")
-        _set(link.directions[stream], toxic)
+        _apply_toxic(link.directions[stream], toxic)
         link.toxics[name] = toxic
         return web.json_response(toxic)
 
@@ -282,13 +282,13 @@ class Control:
         if name not in link.toxics:
             raise _refusal(web.HTTPNotFound, f"link {link.name} has no toxic {name}")
         toxic = link.toxics.pop(name)
-        way = link.directions[toxic["stream"]]
+        direction = link.directions[toxic["stream"]]
         if toxic["type"] == "latency":
-            way.delay_s = 0.0
+            direction.delay_s = 0.0
         elif toxic["type"] == "bandwidth":
-            way.bytes_per_s = None
+            direction.bytes_per_s = None
         else:
-            way.swallowing = False
+            direction.swallowing = False
             # These streams lack bytes and must not continue.
             await link.end_connections(lambda connection: connection.lost_bytes)
         return web.Response(status=204)
@@ -304,15 +304,15 @@ class Control:
         return self._links[name]
 
 
-def _set(way: Direction, toxic: dict[str, Any]) -> None:
+def _apply_toxic(direction: Direction, toxic: dict[str, Any]) -> None:
     """Apply a toxic (Toxiproxy's term for an impairment) to one direction of a link. Raises HTTP 400 if unsupported."""
     attributes = toxic.get("attributes", {})
     if toxic.get("type") == "latency" and 0 <= attributes.get("latency", -1) <= config.LATENCY_MS_MAX:
-        way.delay_s = attributes["latency"] / 1000
+        direction.delay_s = attributes["latency"] / 1000
     elif toxic.get("type") == "bandwidth" and _is_bandwidth(attributes.get("rate")):
-        way.bytes_per_s = attributes["rate"] * 1024
+        direction.bytes_per_s = attributes["rate"] * 1024
     elif toxic.get("type") == "timeout" and attributes.get("timeout") == 0:
-        way.swallowing = True
+        direction.swallowing = True
     else:
         known = f"latency of 0 to {config.LATENCY_MS_MAX} ms, bandwidth in KiB/s, or timeout 0"
         raise _refusal(web.HTTPBadRequest, f"the toxic {toxic} is not supported; supported are: {known}")
@@ -339,7 +339,7 @@ async def _body(request: web.Request) -> dict[str, Any]:
     return body
 
 
-def _text(body: dict[str, Any], name: str) -> str:
+def _string(body: dict[str, Any], name: str) -> str:
     value = body.get(name)
     if not (isinstance(value, str) and value):
         raise _refusal(web.HTTPBadRequest, f"{name} is missing; it must be a string")
@@ -347,7 +347,7 @@ def _text(body: dict[str, Any], name: str) -> str:
 
 
 def _address(body: dict[str, Any], name: str) -> str:
-    value = _text(body, name)
+    value = _string(body, name)
     try:
         ports.split(value)
     except ValueError as error:

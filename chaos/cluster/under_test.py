@@ -169,11 +169,11 @@ class ClusterUnderTest(Cluster):
             link.heal()
         names = [*self.servers, *(group.balancer.process.name for group in self.groups.values())]
         down = [name for name in names if not self.processes[name].running]
-        found = [f"{name} was down without a fault: {self.processes[name].ending()}" for name in down]
+        problems = [f"{name} was down without a fault: {self.processes[name].ending()}" for name in down]
         for name in names:
             self.resume(name)
         self.restart(*down)
-        return found
+        return problems
 
     def is_whole(self) -> bool:
         """Return whether all processes are ready. Gateways may still have pending writes."""

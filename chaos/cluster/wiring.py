@@ -158,7 +158,7 @@ class Wiring:
         for observer in self.observers:
             if not self.peer_dir(observer).exists():
                 self._raftreg("observer", "add", str(self.registry), f"{observer}={self.listen(f'api-{observer}')}")
-        dialled = self._dialled(links)
+        dialled = self._create_links(links)
         self.write_peers(dialled)
         for gateway in self.gateways:
             self._write_gateway(gateway, dialled)
@@ -201,7 +201,7 @@ class Wiring:
         except ProcessError as error:
             raise WiringError(str(error)) from error
 
-    def _dialled(self, links: Links | None) -> dict[str, str]:
+    def _create_links(self, links: Links | None) -> dict[str, str]:
         """Create the links in the proxy, and return the address to connect to for each link.
 
         Without a proxy, these are the servers' own addresses.
@@ -224,18 +224,18 @@ class Wiring:
 
     def link_upstreams(self) -> dict[str, str]:
         """Return the address of the server to which each link leads, by the link's name."""
-        found: dict[str, str] = {}
+        upstreams: dict[str, str] = {}
         for peer in self.peers:
             raft = self.listen(f"raft-{peer}")
             api = self.listen(f"api-{peer}")
             for other in self.peers:
                 if other != peer:
-                    found |= {f"raft-{other}-{peer}": raft, f"api-{other}-{peer}": api}
-            found |= {f"raft-{observer}-{peer}": raft for observer in self.observers}
-            found |= {f"registry-{gateway}-{peer}": api for gateway in self.gateways}
+                    upstreams |= {f"raft-{other}-{peer}": raft, f"api-{other}-{peer}": api}
+            upstreams |= {f"raft-{observer}-{peer}": raft for observer in self.observers}
+            upstreams |= {f"registry-{gateway}-{peer}": api for gateway in self.gateways}
         for peer in self.group_peers:
-            found |= {link: self.listen(link) for link in self.links_of_group_peer(peer)}
-        return found | {f"interzone-{gateway}": self.listen(f"interzone-{gateway}") for gateway in self.gateways}
+            upstreams |= {link: self.listen(link) for link in self.links_of_group_peer(peer)}
+        return upstreams | {f"interzone-{gateway}": self.listen(f"interzone-{gateway}") for gateway in self.gateways}
 
     def links_of(self, name: str) -> list[str]:
         """Return the links to cut in order to isolate a peer, an observer, a gateway of a group, or a zone."""
@@ -249,7 +249,7 @@ class Wiring:
         """Return the links between a peer and the other peers, in both directions."""
         others = [other for other in self.peers if other != peer]
         pairs = [(peer, other) for other in others] + [(other, peer) for other in others]
-        return [f"{kind}-{one}-{two}" for kind in ("raft", "api") for one, two in pairs]
+        return [f"{kind}-{source}-{target}" for kind in ("raft", "api") for source, target in pairs]
 
     def links_of_observer(self, observer: str) -> list[str]:
         """Return the links from an observer to the voters."""
@@ -275,15 +275,15 @@ class Wiring:
         path = self.peer_dir(peer)
         raft_peers = {other: dialled.get(f"raft-{peer}-{other}", self.listen(f"raft-{other}")) for other in self.peers}
         api_peers = {other: dialled.get(f"api-{peer}-{other}", self.listen(f"api-{other}")) for other in self.peers}
-        made = registry_config.load(path)
+        current = registry_config.load(path)
         changed = dataclasses.replace(
-            made,
-            raft_listen="" if made.observer else self.listen(f"raft-{peer}"),
+            current,
+            raft_listen="" if current.observer else self.listen(f"raft-{peer}"),
             api_listen=self.listen(f"api-{peer}"),
             raft_peers=raft_peers,
             api_peers={other: f"https://{address}" for other, address in api_peers.items()},
-            limits=dataclasses.replace(made.limits, **self.peer_limits),
-            timing=dataclasses.replace(made.timing, **self.peer_timing),
+            limits=dataclasses.replace(current.limits, **self.peer_limits),
+            timing=dataclasses.replace(current.timing, **self.peer_timing),
         )
         write_private(path / registry_config.FILE_NAME, registry_config.render(changed, path.resolve()))
 

@@ -68,7 +68,9 @@ class DedupCluster(ClusterUnderTest):
         directory = self.base / S3
         users = {self.bucket.access_key: ["Admin"]}
         directory.mkdir()
-        options = seaweed.configure(directory, users, secrets.token_hex(), lambda of: split(self.wiring.listen(of))[1])
+        options = seaweed.configure(
+            directory, users, secrets.token_hex(), lambda listener: split(self.wiring.listen(listener))[1]
+        )
         server = Process(S3, [program, *options], log=self.base / "logs" / "s3.log", cwd=directory)
         self.processes[S3] = server
         server.start()

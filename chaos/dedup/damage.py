@@ -26,10 +26,10 @@ async def replace(cluster: DedupCluster, zone: str, old: bytes, new: bytes) -> l
     if zone == ON_FILES:
         directories = map(cluster.groups[zone].data_dir, cluster.groups[zone].peers)
         files = [file for directory in directories for file in directory.glob("data/??/*.pack")]
-        return [file.name for file in files if await asyncio.to_thread(_in_file, file, old, new)]
+        return [file.name for file in files if await asyncio.to_thread(_replace_in_file, file, old, new)]
     store = S3Store(cluster.bucket, Limits())
     connection = S3Connection(cluster.bucket, Limits())
-    found = []
+    matches = []
     try:
         for name in [listed[0] async for listed in store.names() if listed[0].endswith(".pack")]:
             with suppress(NotFound):
@@ -38,24 +38,24 @@ async def replace(cluster: DedupCluster, zone: str, old: bytes, new: bytes) -> l
                 async with connection.ask("GET", name) as response:
                     data = await response.read()
                 if old in data:
-                    found.append(name)
+                    matches.append(name)
                     if new != old:
                         await store.write(name, _body(data.replace(old, new)), len(data))
     finally:
         await store.close()
         await connection.close()
-    return found
+    return matches
 
 
 async def _body(data: bytes) -> AsyncIterator[bytes]:
     yield data
 
 
-def _in_file(file: Path, old: bytes, new: bytes) -> bool:
+def _replace_in_file(file: Path, old: bytes, new: bytes) -> bool:
     with suppress(FileNotFoundError), file.open("rb+") as opened:
-        at = opened.read().find(old)
-        if at >= 0 and new != old:
-            opened.seek(at)
+        offset = opened.read().find(old)
+        if offset >= 0 and new != old:
+            opened.seek(offset)
             opened.write(new)
-        return at >= 0
+        return offset >= 0
     return False

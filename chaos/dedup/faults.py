@@ -21,7 +21,7 @@ class KillZone(Fault):
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
         self._victims = [name for name in cluster.gateway_processes if cluster.zone_of(name) == self.zone]
-        down = {one for name in self._victims for one in cluster.affected_by(name)}
+        down = {affected for name in self._victims for affected in cluster.affected_by(name)}
         return Aim(f"zone {self.zone}", down=tuple(sorted(down)))
 
     def inject(self, cluster: ClusterUnderTest) -> None:

@@ -39,7 +39,7 @@ _PIECES = 16
 # Data that begin with text would be inspected as the descriptor of a VMDK.
 _BOOT_SECTOR = bytes(512)
 # A backup's timeout is longer than a fault, because an abandoned upload would prove nothing.
-_PATIENCE_S = 30.0
+_BACKUP_TIMEOUT_S = 30.0
 # The last part of a disk never changes. The bytes at _PROBE, in its middle, are in a chunk that is stored uncompressed.
 _SYSTEM_BYTES = 160 << 10
 _PROBE = slice(80 << 10, (80 << 10) + 32)
@@ -64,28 +64,28 @@ class Dedup(Workload):
     async def _server(self, site: Site, home: str, rank: int) -> None:
         process = f"dedup-{home}-{rank}"
         chance = site.chance(process)
-        other = next(one for one in site.cluster.gateways if one != home)
+        other = next(gateway for gateway in site.cluster.gateways if gateway != home)
         server = new_uuid(chance)
         disk = [_block(chance) for _ in range(_BLOCKS)]
         kept = list[str]()
         disk.append(chance.randbytes(_SYSTEM_BYTES))
         self._servers[home].append((server, disk[-1]))
         async with (
-            ZoneClient(site.cluster, home, site.history, process, timeout_s=_PATIENCE_S) as at_home,
-            ZoneClient(site.cluster, other, site.history, process) as abroad,
+            ZoneClient(site.cluster, home, site.history, process, timeout_s=_BACKUP_TIMEOUT_S) as at_home,
+            ZoneClient(site.cluster, other, site.history, process) as remote,
         ):
             while await site.pace():
-                one = new_uuid(chance)
-                if not await _back_up(at_home, one, server, _BOOT_SECTOR + b"".join(disk)):
+                uuid = new_uuid(chance)
+                if not await _back_up(at_home, uuid, server, _BOOT_SECTOR + b"".join(disk)):
                     await asyncio.sleep(_PIECES * config.CLIENT_PACE_S)
                     continue
-                kept.append(one)
+                kept.append(uuid)
                 if len(kept) > _KEPT:
                     victim = kept.pop(chance.randrange(len(kept)))
                     if await download(at_home, victim):  # otherwise it stays for the check at the end
                         await _delete(at_home, victim)
                 if chance.random() < 0.2:
-                    await download(abroad, kept[0], promised=False)
+                    await download(remote, kept[0], promised=False)
                 for _ in range(_CHANGED_BLOCKS):
                     disk[chance.randrange(_BLOCKS)] = _block(chance)
 
@@ -97,38 +97,40 @@ class Dedup(Workload):
         """
         cluster = site.cluster
         assert isinstance(cluster, DedupCluster)
-        await _settled(site, "every backup gets its copy in the other zone", lambda: _not_replicated(cluster))
-        await self._damage(site, cluster)
-        await _settled(site, "packs and manifests are on two disks", lambda: asyncio.to_thread(_single, cluster))
+        await _wait_settled(site, "every backup gets its copy in the other zone", lambda: _not_replicated(cluster))
+        await self._corrupt_and_scrub(site, cluster)
+        await _wait_settled(
+            site, "packs and manifests are on two disks", lambda: asyncio.to_thread(_with_too_few_copies, cluster)
+        )
         images = await _images(cluster)
         between = [f"interzone-{gateway}" for gateway in cluster.gateways]
         await asyncio.to_thread(cluster.links.cut, between)
         alone = site.history.invoke("dedup-links", ALONE, gateways=cluster.gateways)
         for gateway in cluster.gateways:
             async with ZoneClient(cluster, gateway, site.history, _READER, timeout_s=config.RECOVERY_MAX_S) as zone:
-                for one in (image["uuid"] for image in images if image["status"] == "active"):
-                    await download(zone, one, promised=False)
+                for uuid in (image["uuid"] for image in images if image["status"] == "active"):
+                    await download(zone, uuid, promised=False)
         site.history.ok(alone)
         await asyncio.to_thread(cluster.links.heal, between)
         for gateway in cluster.gateways:
             async with ZoneClient(cluster, gateway, site.history, _READER, timeout_s=config.RECOVERY_MAX_S) as zone:
-                for one in (image["uuid"] for image in images if image["home_zone"] == zone.zone):
-                    await _delete(zone, one)
-        await _settled(site, "the stores are empty after the last delete", lambda: _left_over(cluster))
+                for uuid in (image["uuid"] for image in images if image["home_zone"] == zone.zone):
+                    await _delete(zone, uuid)
+        await _wait_settled(site, "the stores are empty after the last delete", lambda: _left_over(cluster))
 
-    async def _damage(self, site: Site, cluster: DedupCluster) -> None:
+    async def _corrupt_and_scrub(self, site: Site, cluster: DedupCluster) -> None:
         """Corrupt chunks in both zones, run a scrub, and record whether they get repaired.
 
         Each zone gets a corrupt chunk of one of its own servers, and one of a server in the other zone. The next backup
         of each server, and its copy, reuse those chunks, because their packs were verified a moment ago.
         """
         chance = site.chance(_READER)
-        spoilt = list[tuple[str, bytes]]()
+        corrupted = list[tuple[str, bytes]]()
         for home, servers in self._servers.items():
-            async with ZoneClient(cluster, home, site.history, _READER, timeout_s=_PATIENCE_S) as client:
+            async with ZoneClient(cluster, home, site.history, _READER, timeout_s=_BACKUP_TIMEOUT_S) as client:
                 for (server, system), zone in zip(servers, cluster.zones, strict=True):
                     await _back_up(client, new_uuid(chance), server, _BOOT_SECTOR + system)
-                    await _settled(
+                    await _wait_settled(
                         site,
                         f"a backup of {home} is in both zones before it is corrupted in {zone}",
                         lambda: _not_replicated(cluster),
@@ -136,7 +138,7 @@ class Dedup(Workload):
                     bad = damage.flipped(system[_PROBE])
                     if not await damage.replace(cluster, zone, system[_PROBE], bad):
                         raise ClusterError(f"no pack of zone {zone} has the chunk that is to be corrupted")
-                    spoilt.append((zone, bad))
+                    corrupted.append((zone, bad))
                     await _back_up(client, new_uuid(chance), server, _BOOT_SECTOR + _block(chance) + system)
         for gateway in cluster.single_gateways:
             await asyncio.to_thread(cluster.zonegw, gateway, "data", "scrub")
@@ -145,10 +147,12 @@ class Dedup(Workload):
             await asyncio.to_thread(group.zonegw, peer, "data", "scrub")
 
         async def left() -> list[str]:
-            packs = [f"pack {name}" for zone, bad in spoilt for name in await damage.replace(cluster, zone, bad, bad)]
+            packs = [
+                f"pack {name}" for zone, bad in corrupted for name in await damage.replace(cluster, zone, bad, bad)
+            ]
             return packs + await _not_replicated(cluster)
 
-        await _settled(site, "corruption of recently verified packs is found and repaired", left)
+        await _wait_settled(site, "corruption of recently verified packs is found and repaired", left)
 
 
 def _block(chance: random.Random) -> bytes:
@@ -160,7 +164,7 @@ def _block(chance: random.Random) -> bytes:
     return chance.choice((bytes(size), chance.randbytes(size), chance.randbytes(size // 2).hex().encode()))
 
 
-async def _back_up(zone: ZoneClient, one: str, server: str, data: bytes) -> bool:
+async def _back_up(zone: ZoneClient, uuid: str, server: str, data: bytes) -> bool:
     data += bytes(-len(data) % 512)  # a raw disk has whole sectors
 
     async def slowly() -> AsyncIterator[bytes]:
@@ -169,28 +173,28 @@ async def _back_up(zone: ZoneClient, one: str, server: str, data: bytes) -> bool
             await asyncio.sleep(config.CLIENT_PACE_S)
             yield data[start : start + step]
 
-    body = {"id": one, "name": f"backup {one}", "disk_format": "raw", "container_format": "bare"}
+    body = {"id": uuid, "name": f"backup {uuid}", "disk_format": "raw", "container_format": "bare"}
     body |= {"image_type": "backup", "instance_uuid": server}
-    if not await zone.noted("create", {"uuid": one}, "POST", "/v2/images", number, json=body):
+    if not await zone.noted("create", {"uuid": uuid}, "POST", "/v2/images", number, json=body):
         return False
-    asked = {"uuid": one, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
-    return bool(await zone.noted("upload", asked, "PUT", f"/v2/images/{one}/file", data=slowly(), headers=OCTETS))
+    asked = {"uuid": uuid, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
+    return bool(await zone.noted("upload", asked, "PUT", f"/v2/images/{uuid}/file", data=slowly(), headers=OCTETS))
 
 
-async def _delete(zone: ZoneClient, one: str) -> None:
-    await zone.noted("delete", {"uuid": one}, "DELETE", f"/v2/images/{one}")
+async def _delete(zone: ZoneClient, uuid: str) -> None:
+    await zone.noted("delete", {"uuid": uuid}, "DELETE", f"/v2/images/{uuid}")
 
 
-async def _settled(site: Site, promise: str, exceptions: Callable[[], Awaitable[list[str]]]) -> None:
-    """Poll `exceptions` until it returns no violation of `promise`, and record the result in the history.
+async def _wait_settled(site: Site, promise: str, find_violations: Callable[[], Awaitable[list[str]]]) -> None:
+    """Poll `find_violations` until it returns no violation of `promise`, and record the result in the history.
 
     After _SETTLE_MAX_S, the remaining violations are recorded.
     """
     operation = site.history.invoke(_READER, SETTLED, promise=promise)
     end = time.monotonic() + _SETTLE_MAX_S
-    while (found := await exceptions()) and time.monotonic() < end:  # noqa: ASYNC110 - other processes
+    while (violations := await find_violations()) and time.monotonic() < end:  # noqa: ASYNC110 - other processes
         await asyncio.sleep(config.FILES_LOOK_S)
-    site.history.ok(operation, exceptions=found[: config.PROBLEMS_SHOWN_MAX])
+    site.history.ok(operation, exceptions=violations[: config.PROBLEMS_SHOWN_MAX])
 
 
 async def _images(cluster: DedupCluster) -> list[Any]:
@@ -214,7 +218,7 @@ def _files(cluster: DedupCluster) -> Counter[tuple[str, str]]:
     return Counter(file for peer in group.peers for file in disks.checksums(group.data_dir(peer)).items())
 
 
-def _single(cluster: DedupCluster) -> list[str]:
+def _with_too_few_copies(cluster: DedupCluster) -> list[str]:
     return [f"file {name}" for (name, _), copies in _files(cluster).items() if copies < config.GROUP_COPIES]
 
 

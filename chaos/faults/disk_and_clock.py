@@ -15,24 +15,24 @@ class Disturbance(Fault):
     """The base class of faults that the preloaded library injects into one voter, observer or gateway."""
 
     _victim = ""
-    _how: dict[str, Any]
+    _parameters: dict[str, Any]
 
     def available(self, cluster: ClusterUnderTest) -> str | None:
         return cluster.disturbances.missing
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
         self._victim = chance.choice(cluster.servers)
-        words, self._how = self._choose(chance)
+        description, self._parameters = self._choose(chance)
         # A slow disk costs a gateway its leadership, and with it the requests under way.
         down = cluster.affected_by(self._victim) if self._victim in cluster.wiring.group_peers else ()
-        return Aim(f"{self._victim}: {words}", down=down)
+        return Aim(f"{self._victim}: {description}", down=down)
 
     @abstractmethod
     def _choose(self, chance: random.Random) -> tuple[str, dict[str, Any]]:
         """Draw the fault's parameters. Return their description, and the keyword arguments for `Disturbances.set`."""
 
     def inject(self, cluster: ClusterUnderTest) -> None:
-        cluster.disturbances.set(self._victim, **self._how)
+        cluster.disturbances.set(self._victim, **self._parameters)
 
     def heal(self, cluster: ClusterUnderTest) -> None:
         cluster.disturbances.set(self._victim)
@@ -70,8 +70,8 @@ class ClockAhead(Disturbance):
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
         self._victim = cluster.wait_leader()
-        words, self._how = self._choose(chance)
-        return Aim(f"leader {self._victim}: {words}")
+        description, self._parameters = self._choose(chance)
+        return Aim(f"leader {self._victim}: {description}")
 
     def _choose(self, chance: random.Random) -> tuple[str, dict[str, Any]]:
         days = chance.choice(config.FAULT_CLOCK_AHEAD_DAYS)

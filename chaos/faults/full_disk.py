@@ -27,8 +27,8 @@ class FullDisk(Fault):
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
         self._victim = chance.choice([*cluster.peers, *cluster.observers, *cluster.single_gateways])
         self._left = chance.choice(config.FULL_DISK_BYTES_LEFT)
-        words = "its disk reports that it is full" if cluster.small_disks.missing else f"{self._left} bytes left"
-        return Aim(f"{self._victim}: {words}", down=(self._victim,))
+        description = "its disk reports that it is full" if cluster.small_disks.missing else f"{self._left} bytes left"
+        return Aim(f"{self._victim}: {description}", down=(self._victim,))
 
     def inject(self, cluster: ClusterUnderTest) -> None:
         if cluster.small_disks.missing:

@@ -58,7 +58,7 @@ class OfOneGateway(OfGroup):
         others = [peer for peer in self._group.peers if peer != self._victim]
 
         def is_replaced() -> bool:
-            return group.balancer.serving() == others and any((group.view(one) or {}).get("leads") for one in others)
+            return group.balancer.serving() == others and any((group.view(peer) or {}).get("leads") for peer in others)
 
         if not wait_until(is_replaced, config.RECOVERY_MAX_S, config.LOOK_S):
             raise ClusterError(f"{group.gateway} does not serve without {self._victim} after {config.RECOVERY_MAX_S} s")
@@ -182,13 +182,13 @@ class TransferLeadership(OfGroup):
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
         group = self._choose_group(cluster, chance)
-        self._asked = chance.choice(group.peers)
-        return Aim(f"leadership of {group.wait_leader()}, at {self._asked}")
+        self._command_peer = chance.choice(group.peers)
+        return Aim(f"leadership of {group.wait_leader()}, at {self._command_peer}")
 
     def inject(self, cluster: ClusterUnderTest) -> None:
         # During another fault the gateway may be down, or there may be no successor.
         with contextlib.suppress(ProcessError):
-            self._group.zonegw(self._asked, "leader", "transfer")
+            self._group.zonegw(self._command_peer, "leader", "transfer")
 
     def heal(self, cluster: ClusterUnderTest) -> None:
         return

@@ -53,10 +53,13 @@ class MajorityRing(Partition):
 
     def _choose(self, cluster: ClusterUnderTest, chance: random.Random) -> tuple[Aim, Sequence[str]]:
         ring = chance.sample(cluster.peers, len(cluster.peers))
-        near = {frozenset((one, ring[place - 1])) for place, one in enumerate(ring)}
+        near = {frozenset((peer, ring[index - 1])) for index, peer in enumerate(ring)}
         apart = [pair for pair in _pairs(ring) if frozenset(pair) not in near] or [(ring[0], ring[1])]
         links = [
-            f"{kind}-{a}-{b}" for one, two in apart for a, b in ((one, two), (two, one)) for kind in ("raft", "api")
+            f"{kind}-{a}-{b}"
+            for peer, other in apart
+            for a, b in ((peer, other), (other, peer))
+            for kind in ("raft", "api")
         ]
         return Aim(f"ring {' '.join(ring)}"), links
 
@@ -121,4 +124,4 @@ class ZoneFromPeer(Partition):
 
 
 def _pairs(names: Sequence[str]) -> list[tuple[str, str]]:
-    return [(one, two) for place, one in enumerate(names) for two in names[place + 1 :]]
+    return [(peer, other) for index, peer in enumerate(names) for other in names[index + 1 :]]

@@ -56,7 +56,7 @@ class PoisonedMessage(Fault):
         self._chance = random.Random(chance.getrandbits(64))
         self._zone = chance.choice([*cluster.wiring.gateways.values()])
         self._gateway = f"rogue-{chance.getrandbits(32):08x}"
-        self._made: list[str] = []
+        self._created: list[str] = []
         return Aim(f"from {self._gateway} of {self._zone}")
 
     def inject(self, cluster: ClusterUnderTest) -> None:
@@ -96,9 +96,9 @@ class PoisonedMessage(Fault):
 
     async def _delete(self, cluster: ClusterUnderTest) -> None:
         async with cluster.client(_DEADLINE_S) as registry:
-            for made in self._made:
+            for image_id in self._created:
                 with contextlib.suppress(errors.ImageNotFound, errors.ImageDeleted):
-                    await registry.delete_image({"uuid": made}, force=True)
+                    await registry.delete_image({"uuid": image_id}, force=True)
 
     def _payloads(self) -> Iterator[bytes]:
         """Yield the payloads to send in the session: first malformed commands, then valid creates with extreme
@@ -122,29 +122,29 @@ class PoisonedMessage(Fault):
         """Return a valid command that creates an image of maximum size. _HUGE such images overflow a 64-bit byte
         count.
         """
-        made = str(uuid.UUID(int=self._chance.getrandbits(128), version=4))
-        self._made.append(made)
+        image_id = str(uuid.UUID(int=self._chance.getrandbits(128), version=4))
+        self._created.append(image_id)
         locations = [
-            {"zone": self._zone, "store": "nowhere", "key": f"{made}-{number}", "size": NUMBER_MAX}
+            {"zone": self._zone, "store": "nowhere", "key": f"{image_id}-{number}", "size": NUMBER_MAX}
             for number in range(LOCATIONS_MAX)
         ]
         attributes = {"name": "huge", "owner": "rogue", "status": "active", "size": NUMBER_MAX}
-        return {"op": "create_image", "uuid": made, "attributes": attributes, "locations": locations}
+        return {"op": "create_image", "uuid": image_id, "attributes": attributes, "locations": locations}
 
     def _odd_image(self, number: int) -> dict[str, Any]:
         """Return a valid command that creates a public image with unusual values, such as control characters."""
-        made = str(uuid.UUID(int=self._chance.getrandbits(128), version=4))
-        self._made.append(made)
+        image_id = str(uuid.UUID(int=self._chance.getrandbits(128), version=4))
+        self._created.append(image_id)
         attributes = {"name": "\x1b[2J\u202e" * 20, "owner": "rogue", "visibility": "public", "min_disk": NUMBER_MAX}
         if number:
-            location = {"zone": self._zone, "store": "nowhere", "key": f"{made}/../{number}"}
+            location = {"zone": self._zone, "store": "nowhere", "key": f"{image_id}/../{number}"}
             return {
                 "op": "create_image",
-                "uuid": made,
+                "uuid": image_id,
                 "attributes": {**attributes, "status": "active"},
                 "locations": [location],
                 "created_at": 1,
                 "tags": ["\u2028"],
                 "properties": {"\u202e": "\ud7ff"},
             }
-        return {"op": "create_image", "uuid": made, "attributes": attributes}
+        return {"op": "create_image", "uuid": image_id, "attributes": attributes}

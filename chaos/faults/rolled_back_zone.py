@@ -51,7 +51,7 @@ class RolledBackZone(Fault):
         store = cluster.store_of(self._victim)
         cluster.kill(self._victim)
         if _copy_of(store).exists():
-            with _kept_from_clients(cluster, self._victim) as address:
+            with _hidden_from_clients(cluster, self._victim) as address:
                 _catch_up(cluster, self._victim, address)
                 cluster.replace_store(self._victim, _copy_of(store))
                 _catch_up(cluster, self._victim, address)
@@ -63,16 +63,16 @@ def _copy_of(store: Path) -> Path:
 
 
 @contextlib.contextmanager
-def _kept_from_clients(cluster: ClusterUnderTest, gateway: str) -> Iterator[str]:
+def _hidden_from_clients(cluster: ClusterUnderTest, gateway: str) -> Iterator[str]:
     """Configure the gateway to listen on an address that no client knows during the block, and yield that address."""
     path = cluster.wiring.gateway_dir(gateway) / "zonegw.toml"
     elsewhere = Reservation()
-    known = path.read_text(encoding="utf-8")
-    path.write_text(known.replace(cluster.wiring.listen(f"images-{gateway}"), elsewhere.address), encoding="utf-8")
+    original = path.read_text(encoding="utf-8")
+    path.write_text(original.replace(cluster.wiring.listen(f"images-{gateway}"), elsewhere.address), encoding="utf-8")
     try:
         yield elsewhere.address
     finally:
-        path.write_text(known, encoding="utf-8")
+        path.write_text(original, encoding="utf-8")
         elsewhere.release()
 
 

@@ -31,7 +31,7 @@ def steps(seed: int, together: Sequence[str], alone: Sequence[str] = ()) -> Iter
         chance.shuffle(order)
         for name in order:
             number += 1
-            pair = name in together and len(together) > 1 and chance.random() < 1 / 3
-            other = (chance.choice([one for one in together if one != name]),) if pair else ()
+            is_pair = name in together and len(together) > 1 and chance.random() < 1 / 3
+            other = (chance.choice([candidate for candidate in together if candidate != name]),) if is_pair else ()
             calm_s = chance.uniform(config.CALM_MIN_S, config.CALM_MAX_S)
             yield Step(number, (name, *other), calm_s, chance.uniform(config.FAULT_MIN_S, config.FAULT_MAX_S))

@@ -63,16 +63,16 @@ class FaultSequence:
         isolated all the time. Raises HealingFailed as soon as a fault could not be healed.
         """
         if cut_off is None:
-            return await self._steps(until, each_once)
+            return await self._run_steps(until, each_once)
         cluster = self._site.cluster
         history = self._site.history
         await asyncio.to_thread(cluster.keep_cut_off, cut_off)
         cut = history.invoke(PROCESS, KIND, name="cut-off", detail=f"zone {cut_off}", down=(), cut=(cut_off,))
-        await self._steps(until, each_once)
+        await self._run_steps(until, each_once)
         history.ok(cut)
         return await asyncio.to_thread(cluster.keep_cut_off, None)
 
-    async def _steps(self, until: float, each_once: bool) -> None:
+    async def _run_steps(self, until: float, each_once: bool) -> None:
         together = [name for name, kind in self._kinds.items() if not kind.alone]
         alone = [name for name, kind in self._kinds.items() if kind.alone]
         required_steps = len(self._kinds) if each_once else 0
@@ -83,18 +83,18 @@ class FaultSequence:
             await _sleep_until(min(end, time.monotonic() + step.calm_s))
             if time.monotonic() >= end:
                 return
-            await self._step(step, until)
+            await self._run_step(step, until)
         # Without any fault, clients work all the same.
         await _sleep_until(until)
 
-    async def _step(self, step: Step, until: float) -> None:
-        aimed = await self._aimed(step)
+    async def _run_step(self, step: Step, until: float) -> None:
+        aimed = await self._choose_targets(step)
         records: list[Injected] = []
-        with contextlib.ExitStack() as noted:
+        with contextlib.ExitStack() as open_operations:
             try:
                 for fault, aim in aimed:
-                    records.append(await self._inject(fault, aim, noted))
-                self._progress(", ".join(f"{one.name}: {one.target}" for one in records))
+                    records.append(await self._inject(fault, aim, open_operations))
+                self._progress(", ".join(f"{record.name}: {record.target}" for record in records))
                 end = min(max(until, time.monotonic() + config.FAULT_MIN_S), time.monotonic() + step.lasts_s)
                 for fault, _ in aimed:
                     await fault.observe(self._site)
@@ -103,9 +103,9 @@ class FaultSequence:
             except (LinkError, ProcessError, ClusterError) as error:
                 self.troubles.append(f"step {step.number} ({', '.join(step.faults)}): {error}")
         await self._heal([fault for fault, _ in aimed])
-        await self._recovered(step, records)
+        await self._wait_recovered(step, records)
 
-    async def _aimed(self, step: Step) -> list[tuple[Fault, Aim]]:
+    async def _choose_targets(self, step: Step) -> list[tuple[Fault, Aim]]:
         """Create the step's faults and choose their targets. Skip a fault that would take down the same process as
         another.
         """
@@ -120,7 +120,7 @@ class FaultSequence:
                 down |= set(aim.down)
         return aimed
 
-    async def _inject(self, fault: Fault, aim: Aim, noted: contextlib.ExitStack) -> Injected:
+    async def _inject(self, fault: Fault, aim: Aim, open_operations: contextlib.ExitStack) -> Injected:
         """Inject a fault and record it in the history.
 
         A fault that takes a process down is recorded before the injection. Any other, such as a partition, is recorded
@@ -128,18 +128,18 @@ class FaultSequence:
         """
         began = time.monotonic()
         if aim.down:
-            self._note(fault, aim, began, noted)
+            self._record(fault, aim, began, open_operations)
         await asyncio.to_thread(fault.inject, self._site.cluster)
         if not aim.down:
-            self._note(fault, aim, began, noted)
+            self._record(fault, aim, began, open_operations)
         self.injected.append(Injected(fault.name, aim.target, began))
         return self.injected[-1]
 
-    def _note(self, fault: Fault, aim: Aim, began: float, noted: contextlib.ExitStack) -> None:
+    def _record(self, fault: Fault, aim: Aim, began: float, open_operations: contextlib.ExitStack) -> None:
         history = self._site.history
         fields = {"name": fault.name, "detail": aim.target, "began": began, "down": aim.down, "cut": aim.cut}
         operation = history.invoke(PROCESS, KIND, **fields)
-        noted.callback(history.ok, operation)
+        open_operations.callback(history.ok, operation)
 
     async def _heal(self, faults: Sequence[Fault]) -> None:
         """Try to heal every fault. Raises HealingFailed with the reasons, and the troubles that came before."""
@@ -156,24 +156,24 @@ class FaultSequence:
             raise HealingFailed("; ".join([*failures, *(f"before that: {trouble}" for trouble in self.troubles)]))
         history.ok(healing)
 
-    async def _recovered(self, step: Step, records: Sequence[Injected]) -> None:
+    async def _wait_recovered(self, step: Step, records: Sequence[Injected]) -> None:
         healed = time.monotonic()
         cluster = self._site.cluster
-        whole = await asyncio.to_thread(wait_until, cluster.is_whole, config.RECOVERY_MAX_S, config.LOOK_S)
+        is_healthy = await asyncio.to_thread(wait_until, cluster.is_whole, config.RECOVERY_MAX_S, config.LOOK_S)
         for record in records:
             record.healed = healed
-            record.recovered = time.monotonic() if whole else None
+            record.recovered = time.monotonic() if is_healthy else None
             with self._path.open("a", encoding="utf-8") as file:
                 file.write(json.dumps(asdict(record)) + "\n")
-        if not whole:
-            await asyncio.to_thread(self._describe, step)
+        if not is_healthy:
+            await asyncio.to_thread(self._report_unrecovered, step)
 
-    def _describe(self, step: Step) -> None:
+    def _report_unrecovered(self, step: Step) -> None:
         """Report what has not recovered, and start ended processes, so that the run can continue."""
         cluster = self._site.cluster
-        away = cluster.away()
+        not_ready = cluster.away()
         after = f"{config.RECOVERY_MAX_S:.0f} s after {', '.join(step.faults)}"
-        names = ", ".join(away) or "none now, but they were never all ready at once"
+        names = ", ".join(not_ready) or "none now, but they were never all ready at once"
         self.troubles.append(f"{after}, these processes are not ready: {names}")
         self.troubles += cluster.mend()
 

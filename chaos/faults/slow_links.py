@@ -16,10 +16,10 @@ class Latency(Fault):
     _links: tuple[str, ...] = ()
     _ms = 0
 
-    def _aimed(self, far: str, links: tuple[str, ...], chance: random.Random) -> Aim:
+    def _choose_delay(self, victim: str, links: tuple[str, ...], chance: random.Random) -> Aim:
         self._links = links
         self._ms = chance.choice(config.FAULT_LATENCIES_MS)
-        return Aim(f"{far} by {self._ms} ms each way")
+        return Aim(f"{victim} by {self._ms} ms each way")
 
     def inject(self, cluster: ClusterUnderTest) -> None:
         for link in self._links:
@@ -35,9 +35,9 @@ class FarPeer(Latency):
     name = "latency-peer"
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
-        far = chance.choice(cluster.peers)
-        links = tuple(link for link in links_at(cluster, far) if not link.startswith("registry-"))
-        return self._aimed(far, links, chance)
+        victim = chance.choice(cluster.peers)
+        links = tuple(link for link in links_at(cluster, victim) if not link.startswith("registry-"))
+        return self._choose_delay(victim, links, chance)
 
 
 class FarZone(Latency):
@@ -46,8 +46,8 @@ class FarZone(Latency):
     name = "latency-zone"
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
-        far = chance.choice(cluster.gateways)
-        return self._aimed(far, links_at(cluster, far), chance)
+        victim = chance.choice(cluster.gateways)
+        return self._choose_delay(victim, links_at(cluster, victim), chance)
 
 
 def links_at(cluster: ClusterUnderTest, name: str) -> tuple[str, ...]:
@@ -68,10 +68,10 @@ class Bandwidth(Fault):
     _kib_per_s = 0
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
-        narrow = chance.choice([*cluster.peers, *cluster.gateways])
+        victim = chance.choice([*cluster.peers, *cluster.gateways])
         self._kib_per_s = chance.choice(config.FAULT_BANDWIDTHS_KIB_PER_S)
-        self._links = links_at(cluster, narrow)
-        return Aim(f"{narrow} to {self._kib_per_s} KiB/s")
+        self._links = links_at(cluster, victim)
+        return Aim(f"{victim} to {self._kib_per_s} KiB/s")
 
     def inject(self, cluster: ClusterUnderTest) -> None:
         for link in self._links:
@@ -92,8 +92,8 @@ class Flapping(Fault):
         self._flaps = contextlib.ExitStack()
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
-        shaky = chance.choice([*cluster.peers, *cluster.gateways])
-        self._links = chance.sample(links_at(cluster, shaky), 2)
+        victim = chance.choice([*cluster.peers, *cluster.gateways])
+        self._links = chance.sample(links_at(cluster, victim), 2)
         self._down_s = chance.uniform(0.1, 0.6)
         self._up_s = chance.uniform(0.1, 0.6)
         return Aim(" and ".join(self._links))

@@ -202,7 +202,7 @@ class Fuzzer:
 
     def update_image(self) -> Document:
         if self.maybe(0.1):
-            measured = [{**at, "md5": "0" * 32} for at in self.locations()[:1]]
+            measured = [{**location, "md5": "0" * 32} for location in self.locations()[:1]]
             return {"op": "update_image", "image": self.reference(), "add_locations": measured, "late_hashes": True}
         changes = self.attributes() | {f"properties.{name}": value for name, value in self.properties().items()}
         command: Document = {

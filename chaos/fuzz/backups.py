@@ -40,24 +40,24 @@ def check(chance: random.Random, count: int, findings: Findings) -> None:
     with TemporaryDirectory() as directory:
         backup = _backup(Path(directory), chance)
         values = Values(chance)
-        whole = backup.read_bytes()
-        right = verify(backup)
+        original = backup.read_bytes()
+        expected = verify(backup)
         changed = backup.with_name("changed")
         for _ in range(count):
             forged = chance.random() < 0.5
-            data = _forged(whole, values) if forged else values.damaged(whole)
+            data = _forged(original, values) if forged else values.damaged(original)
             changed.write_bytes(data)
             try:
                 found = verify(changed)
             except BackupError:
                 continue
             except Exception as error:
-                place = next((i for i, (one, two) in enumerate(zip(whole, data, strict=False)) if one != two), 0)
-                shown = data[place : place + _SHOWN_BYTES_MAX]
+                offset = next((i for i, (old, new) in enumerate(zip(original, data, strict=False)) if old != new), 0)
+                shown = data[offset : offset + _SHOWN_BYTES_MAX]
                 kind = type(error).__name__
-                findings.report(f"backup {kind}", f"backup: {kind} {error}; byte {place}: {shown!r}")
+                findings.report(f"backup {kind}", f"backup: {kind} {error}; byte {offset}: {shown!r}")
                 continue
-            if found != right and not forged:
+            if found != expected and not forged:
                 findings.report(
                     "backup accepted", f"backup: a corrupt file was accepted as {found[0]}, {found[1]} rows"
                 )
@@ -84,14 +84,14 @@ def _backup(directory: Path, chance: random.Random) -> Path:
     return file
 
 
-def _forged(whole: bytes, values: Values) -> bytes:
+def _forged(original: bytes, values: Values) -> bytes:
     """Return the backup with one chunk or its label mutated, and with the checksums recomputed."""
-    label_at = int.from_bytes(whole[-12:-4], "big")
+    label_at = int.from_bytes(original[-12:-4], "big")
     frames = []
-    file = BytesIO(whole[_MAGIC_BYTES:label_at])
+    file = BytesIO(original[_MAGIC_BYTES:label_at])
     while prefix := file.read(4):
         frames.append(file.read(int.from_bytes(prefix, "big")))
-    label = whole[label_at:-_FOOTER_BYTES]
+    label = original[label_at:-_FOOTER_BYTES]
     chosen = values.chance.randrange(len(frames) + 1)
     if chosen == len(frames):
         label = values.encoded(values.changed(msgpack.unpackb(label)), as_msgpack=True)
@@ -102,6 +102,6 @@ def _forged(whole: bytes, values: Values) -> bytes:
         frames[chosen] = values.encoded(
             values.changed(whole_chunk) if values.chance.random() < 0.2 else whole_chunk, as_msgpack=True
         )
-    chunks = whole[:_MAGIC_BYTES] + b"".join(len(frame).to_bytes(4, "big") + frame for frame in frames)
-    facts = whole[-_FOOTER_BYTES:-12] + len(chunks).to_bytes(8, "big")
+    chunks = original[:_MAGIC_BYTES] + b"".join(len(frame).to_bytes(4, "big") + frame for frame in frames)
+    facts = original[-_FOOTER_BYTES:-12] + len(chunks).to_bytes(8, "big")
     return chunks + label + facts + zlib.crc32(label + facts).to_bytes(4, "big")

@@ -62,7 +62,7 @@ async def _check(directory: Path, chance: Random, count: int, findings: Findings
         await gateway.role.machine.close()
 
 
-class _Registry(Client):
+class _FakeFeedClient(Client):
     """A fake registry client that serves the given changefeed and no metadata definitions."""
 
     def __init__(self, feed: Callable[[str], AsyncGenerator[Any, None]]) -> None:
@@ -97,7 +97,7 @@ class _Gateway:
             limits=_LIMITS,
         )
         machine = Machine(config, open_store(config, sync=False))
-        self.role = Role(config, Uplink(config, _Registry(self._changes)), machine)
+        self.role = Role(config, Uplink(config, _FakeFeedClient(self._changes)), machine)
         with self.role.store.transaction() as txn:
             self.role.db.catalogue.advance(txn, (1, 0))
 
@@ -111,18 +111,18 @@ class _Gateway:
         while revision < self._count:
             revision += 1
             record = next(records)
-            was_set_aside = self._set_aside()
+            quarantined_before = self._quarantined_count()
             changed = self._values.chance.random() < 0.5
             if changed:
-                record = self._changed(record)
+                record = self._mutate(record)
             cursor = {"type": "change", "cursor": f"1.{revision}", "revision": revision}
             message = msgpack.unpackb(msgpack.packb({"kind": "image", "changed": [], **record, **cursor}))
             self.last = repr(message)[:_SHOWN_BYTES_MAX]
             yield message
-            self._look(message)
-            if not changed and self._set_aside() > was_set_aside:
+            self._render_image(message)
+            if not changed and self._quarantined_count() > quarantined_before:
                 self._findings.report("feed set aside", f"feed: a valid change was quarantined: {self.last}")
-        self._findings.statuses["feed set aside"] += self._set_aside()
+        self._findings.statuses["feed set aside"] += self._quarantined_count()
         self.sent.set()
         await asyncio.Event().wait()
 
@@ -149,18 +149,18 @@ class _Gateway:
                         record.pop("before", None)
                         yield record
 
-    def _changed(self, record: dict[str, Any]) -> dict[str, Any]:
-        made = self._values.changed_often(record)
+    def _mutate(self, record: dict[str, Any]) -> dict[str, Any]:
+        mutated = self._values.changed_often(record)
         try:
-            msgpack.packb(made)
+            msgpack.packb(mutated)
         except (OverflowError, ValueError):
             return record
-        return made if isinstance(made, dict) else {"image": made}
+        return mutated if isinstance(mutated, dict) else {"image": mutated}
 
-    def _set_aside(self) -> int:
+    def _quarantined_count(self) -> int:
         return self.role.db.quarantine.count(self.role.store.read())
 
-    def _look(self, message: dict[str, Any]) -> None:
+    def _render_image(self, message: dict[str, Any]) -> None:
         """Render the message's image from the catalogue as the Images API would, which raises if it is malformed."""
         try:
             key_of(message.get("uuid"))

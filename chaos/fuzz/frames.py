@@ -20,7 +20,7 @@ _FRAME_BYTES_MAX = 1 << 20
 _SHOWN_BYTES_MAX = 1500
 # Raft must trust entries, acknowledgements and votes: a voter that forges them can make others commit what no majority
 # has. So these message types are made malformed, by clearing the field named here.
-_BELIEVED = {"append_entries": "entries", "next_node_idx": "success", "response_vote": "term"}
+_TRUSTED = {"append_entries": "entries", "next_node_idx": "success", "response_vote": "term"}
 # Inputs between two writes, which must still succeed.
 _WRITE_EVERY = 500
 
@@ -92,7 +92,7 @@ class _Sender:
         """
         valid = messages(target.term, target.journal[-1], target.store.identity.store_id)
         message = self._values.changed_often(self._values.chance.choice(valid))
-        needed = _BELIEVED.get(str(message.get("type"))) if isinstance(message, dict) else None
+        needed = _TRUSTED.get(str(message.get("type"))) if isinstance(message, dict) else None
         if needed is not None and is_well_formed(message):
             message[needed] = None
         body = self._values.encoded(message, as_msgpack=True)

@@ -18,7 +18,7 @@ GENERIC = frozenset((400, 404, 405, 408, 411, 413, 414, 415, 417, 431))
 REQUEST_ID = "X-Openstack-Request-Id"
 _CLIENTS = 8
 _TIMEOUT_S = 30.0
-_ANSWER_BYTES_MAX = 100_000
+_RESPONSE_BYTES_MAX = 100_000
 _SHOWN_BYTES_MAX = 1500
 
 
@@ -56,60 +56,60 @@ class HttpListener:
 
         async def client() -> None:
             for _ in remaining:
-                await self._one()
+                await self._send_one()
                 self._findings.inputs[self._name] += 1
 
         await asyncio.gather(*(client() for _ in range(_CLIENTS)))
 
-    async def _one(self) -> None:
+    async def _send_one(self) -> None:
         request = self._requests.make()
         caller = self._chance.choice(list(self._callers))
         self._number += 1
-        identity = f"req-{self._number:08x}-0000-4000-8000-{self._chance.getrandbits(48):012x}"
-        for last in (False, True):
+        request_id = f"req-{self._number:08x}-0000-4000-8000-{self._chance.getrandbits(48):012x}"
+        for is_last_attempt in (False, True):
             try:
-                await self._ask(request, caller, identity)
+                await self._request(request, caller, request_id)
                 return
             except (aiohttp.ServerDisconnectedError, ConnectionResetError, aiohttp.ClientOSError) as error:
                 # A reused connection may close just when the request is sent; a new connection must not.
-                if last:
-                    self._problem(request, caller, f"no response: {type(error).__name__} {error}")
+                if is_last_attempt:
+                    self._report(request, caller, f"no response: {type(error).__name__} {error}")
             except (aiohttp.ClientError, TimeoutError, ValueError) as error:
                 # A server that can't read a request line doesn't know that it was HEAD, and sends a body.
                 if request.method != "HEAD":
-                    self._problem(request, caller, f"no response: {type(error).__name__} {error}")
+                    self._report(request, caller, f"no response: {type(error).__name__} {error}")
                 return
 
-    async def _ask(self, request: Request, caller: str, identity: str) -> None:
+    async def _request(self, request: Request, caller: str, request_id: str) -> None:
         async with self._callers[caller].request(
             request.method,
             yarl.URL(self._url + request.path, encoded=True),
             data=request.body,
-            headers={**request.headers, REQUEST_ID: identity},
+            headers={**request.headers, REQUEST_ID: request_id},
             allow_redirects=False,
             timeout=aiohttp.ClientTimeout(_TIMEOUT_S),
-        ) as answer:
-            status = answer.status
+        ) as response:
+            status = response.status
             self._findings.statuses[f"{self._name} {status}"] += 1
             if 400 <= status < 500:
-                self.refused[answer.headers.get(REQUEST_ID, identity)] = f"{status} {_shown(request, caller)}"
-            body = b"" if request.operation in self._endless else await answer.content.read(_ANSWER_BYTES_MAX)
+                self.refused[response.headers.get(REQUEST_ID, request_id)] = f"{status} {_describe(request, caller)}"
+            body = b"" if request.operation in self._endless else await response.content.read(_RESPONSE_BYTES_MAX)
             if status == 500 or (status not in GENERIC and status not in self._requests.documented(request.operation)):
-                self._problem(request, caller, f"{status} {body[:300]!r}")
+                self._report(request, caller, f"{status} {body[:300]!r}")
         if status < 300 and body[:1] in (b"{", b"["):
             try:
                 self._requests.learn(json.loads(body))
             except ValueError:
                 return
 
-    def _problem(self, request: Request, caller: str, what: str) -> None:
+    def _report(self, request: Request, caller: str, problem: str) -> None:
         self._findings.report(
-            f"{self._name} {request.operation} {what[:40]}",
-            f"{self._name}: {what}; {_shown(request, caller)}",
+            f"{self._name} {request.operation} {problem[:40]}",
+            f"{self._name}: {problem}; {_describe(request, caller)}",
         )
 
 
-def _shown(request: Request, caller: str) -> str:
+def _describe(request: Request, caller: str) -> str:
     """Describe a request in enough detail to reproduce it. Long parts are truncated."""
     return (
         f"{request.method} {request.path[:_SHOWN_BYTES_MAX]} by {caller}, headers {dict(request.headers)!r:.600}, "

@@ -13,7 +13,7 @@ from chaos.fuzz.values import Values
 
 _METHODS = ("get", "head", "post", "put", "patch", "delete")
 # Field names that mean the same thing in paths, request bodies and responses.
-_SAME = {
+_SYNONYMS = {
     "image": "id",
     "uuid": "id",
     "number": "id",
@@ -66,16 +66,16 @@ class Requests:
         """Return the HTTP statuses that the OpenAPI document lists for an operation."""
         return {int(status) for status in self._operations[operation][1]["responses"]}
 
-    def learn(self, answer: object) -> None:
+    def learn(self, response: object) -> None:
         """Remember the strings and integers of a JSON response by field name, for use in later requests."""
-        if isinstance(answer, dict):
-            for name, value in answer.items():
+        if isinstance(response, dict):
+            for name, value in response.items():
                 if isinstance(value, str | int) and value not in ("", 0, None):
-                    self._known[_same(name)].append(value)
+                    self._known[_canonical_name(name)].append(value)
                 else:
                     self.learn(value)
-        elif isinstance(answer, list):
-            for value in answer[:_ITEMS_MAX]:
+        elif isinstance(response, list):
+            for value in response[:_ITEMS_MAX]:
                 self.learn(value)
 
     def make(self) -> Request:
@@ -90,15 +90,15 @@ class Requests:
             if not needed and self._chance.random() > 0.2:
                 continue
             name: str = parameter["name"]
-            given = self._named(name, parameter["schema"])
+            value = self._named(name, parameter["schema"])
             if self._chance.random() < 0.1:
-                given = self._values.changed(given)
+                value = self._values.changed(value)
             if parameter["in"] == "path":
-                path = path.replace(f"{{{name}}}", quote(_text(given), safe="", errors="replace") or "-")
+                path = path.replace(f"{{{name}}}", quote(_text(value), safe="", errors="replace") or "-")
             elif parameter["in"] == "query":
-                query += [(name, _text(one)) for one in (given if isinstance(given, list) else [given])]
+                query += [(name, _text(item)) for item in (value if isinstance(value, list) else [value])]
             else:
-                headers[name] = _header(given)
+                headers[name] = _header(value)
         if self._chance.random() < 0.02:
             query.append((self._values.string(), self._values.string()))
         body, content = self._body(operation)
@@ -158,7 +158,7 @@ class Requests:
 
     def _object(self, schema: Mapping[str, Any], depth: int) -> dict[str, Any]:
         required = schema.get("required", ())
-        made = {
+        fields = {
             name: self._named(name, part, depth + 1)
             for name, part in schema.get("properties", {}).items()
             if name in required or self._chance.random() < 0.4
@@ -166,8 +166,8 @@ class Requests:
         more = schema.get("additionalProperties")
         if isinstance(more, dict):
             for _ in range(self._chance.randint(0, _ITEMS_MAX)):
-                made[f"name{self._chance.randrange(9)}"] = self.example(more, depth + 1)
-        return made
+                fields[f"name{self._chance.randrange(9)}"] = self.example(more, depth + 1)
+        return fields
 
     def _string(self, schema: Mapping[str, Any]) -> str:
         if schema.get("format") == "uuid" or "[0-9a-f]{8}" in schema.get("pattern", ""):
@@ -178,22 +178,22 @@ class Requests:
         """Return a value for the named field: usually one from an earlier response, or else one generated from the
         schema.
         """
-        known = self._known.get(_same(name))
+        known = self._known.get(_canonical_name(name))
         if known and self._chance.random() < 0.7:
             return self._chance.choice(known)
         return self.example(schema, depth)
 
     def _resolved(self, value: Mapping[str, Any]) -> Mapping[str, Any]:
         while "$ref" in value:
-            found: Any = self._document
+            target: Any = self._document
             for part in value["$ref"].removeprefix("#/").split("/"):
-                found = found[part]
-            value = found
+                target = target[part]
+            value = target
         return value
 
 
-def _same(name: str) -> str:
-    return _SAME.get(name, name)
+def _canonical_name(name: str) -> str:
+    return _SYNONYMS.get(name, name)
 
 
 def _text(value: object) -> str:
@@ -202,4 +202,4 @@ def _text(value: object) -> str:
 
 def _header(value: object) -> str:
     """Convert a value into a header that an HTTP client can send: one printable line of limited length."""
-    return "".join(letter if letter.isprintable() else "?" for letter in _text(value))[:8000]
+    return "".join(character if character.isprintable() else "?" for character in _text(value))[:8000]

@@ -15,7 +15,7 @@ from raftreg.raft.messages import LENGTH, Message
 from raftreg.storage.records import LogEntry
 
 _CLIENTS = 16
-_ANSWER_S = 0.05
+_RESPONSE_WAIT_S = 0.05
 _HTTP = (
     b"GET /v2/images?limit=1 HTTP/1.1\r\nHost: x\r\nX-Auth-Token: nobody\r\n\r\n",
     b"PUT /v2/images/00000000-0000-4000-8000-000000000001/file HTTP/1.1\r\nHost: x\r\nContent-Type: application/"
@@ -54,7 +54,7 @@ async def send(
                 reader, writer = await asyncio.open_connection(host, int(port), ssl=context)
                 try:
                     writer.write(_input(values, hello))
-                    async with asyncio.timeout(_ANSWER_S):
+                    async with asyncio.timeout(_RESPONSE_WAIT_S):
                         await reader.read(1000)
                 finally:
                     writer.transport.abort()

@@ -41,7 +41,7 @@ def _check(cluster: Cluster, values: Values, count: int, findings: Findings) -> 
     chunks = _newer_snapshot(cluster)
     before = cluster.values("C")
     for left in reversed(range(count)):
-        changed = _changed(chunks, values) if left else chunks
+        changed = _mutate(chunks, values) if left else chunks
         _send(cluster, changed)
         if not cluster.dead and cluster.values("C") == before and left:
             continue
@@ -87,24 +87,24 @@ def _send(cluster: Cluster, chunks: list[Any]) -> None:
             cluster.tick("C")
 
 
-def _changed(chunks: list[Any], values: Values) -> list[Any]:
+def _mutate(chunks: list[Any], values: Values) -> list[Any]:
     """Return the chunks with one of them mutated, removed or duplicated."""
     chance = values.chance
-    made = list(chunks)
-    place = chance.randrange(len(made))
+    mutated = list(chunks)
+    index = chance.randrange(len(mutated))
     kind = chance.random()
     if kind < 0.1:
-        del made[place]
+        del mutated[index]
     elif kind < 0.2:
-        made.insert(chance.randrange(len(made)), made[place])
+        mutated.insert(chance.randrange(len(mutated)), mutated[index])
     elif kind < 0.4:
-        made[place] = values.changed(made[place])
+        mutated[index] = values.changed(mutated[index])
     else:
-        (identity, sequence, checksum, body), first, last = made[place]
+        (identity, sequence, checksum, body), first, last = mutated[index]
         if kind < 0.6:
             body = values.damaged(body)
         else:
             body = values.encoded(values.changed(msgpack.unpackb(body)), as_msgpack=True)
             checksum = zlib.crc32(body)
-        made[place] = [[identity, sequence, checksum, body], first, last]
-    return made
+        mutated[index] = [[identity, sequence, checksum, body], first, last]
+    return mutated

@@ -88,32 +88,32 @@ class Values:
         return value
 
     def _changed_map(self, value: dict[str, Any]) -> dict[str, Any]:
-        made = dict(value)
+        mutated = dict(value)
         name = self.chance.choice(list(value))
         kind = self.chance.random()
         if kind < 0.7:
-            made[name] = self.changed(made[name])
+            mutated[name] = self.changed(mutated[name])
         elif kind < 0.8:
-            del made[name]
+            del mutated[name]
         elif kind < 0.9:
-            made[self.chance.choice(list(value))] = made[name]
+            mutated[self.chance.choice(list(value))] = mutated[name]
         else:
-            made[self.string()] = self.value()
-        return made
+            mutated[self.string()] = self.value()
+        return mutated
 
     def _changed_list(self, value: list[Any]) -> list[Any]:
-        made = list(value)
-        place = self.chance.randrange(len(value))
+        mutated = list(value)
+        index = self.chance.randrange(len(value))
         kind = self.chance.random()
         if kind < 0.7:
-            made[place] = self.changed(made[place])
+            mutated[index] = self.changed(mutated[index])
         elif kind < 0.8:
-            del made[place]
+            del mutated[index]
         elif kind < 0.95:
-            made.insert(place, made[place])
+            mutated.insert(index, mutated[index])
         else:
-            made *= self.chance.randint(2, _COPIES_MAX)
-        return made
+            mutated *= self.chance.randint(2, _COPIES_MAX)
+        return mutated
 
     def encoded(self, value: Any, *, as_msgpack: bool) -> bytes:
         """Encode a document as msgpack or JSON. A few percent of the results are deeply nested or malformed instead."""
@@ -129,24 +129,24 @@ class Values:
 
     def damaged(self, data: bytes, changes: int = 1) -> bytes:
         """Return the data with some bytes changed, cut out, repeated or inserted."""
-        made = bytearray(data)
+        mutated = bytearray(data)
         for _ in range(changes):
-            start = self.chance.randint(0, len(made))
-            end = min(len(made), start + self.chance.choice((1, 1, 2, 4, 8, 100, 5000)))
+            start = self.chance.randint(0, len(mutated))
+            end = min(len(mutated), start + self.chance.choice((1, 1, 2, 4, 8, 100, 5000)))
             kind = self.chance.random()
-            if kind < 0.4 and start < len(made):
-                made[start] ^= 1 << self.chance.randrange(8)
+            if kind < 0.4 and start < len(mutated):
+                mutated[start] ^= 1 << self.chance.randrange(8)
             elif kind < 0.6:
-                made[start:end] = self.chance.choice((b"\0", b"\xff")) * (end - start)
+                mutated[start:end] = self.chance.choice((b"\0", b"\xff")) * (end - start)
             elif kind < 0.7:
-                del made[start:end]
+                del mutated[start:end]
             elif kind < 0.8:
-                made[start:start] = made[start:end]
+                mutated[start:start] = mutated[start:end]
             elif kind < 0.9:
-                made[start:start] = self.chance.randbytes(end - start)
+                mutated[start:start] = self.chance.randbytes(end - start)
             else:
-                del made[start:]
-        return bytes(made)
+                del mutated[start:]
+        return bytes(mutated)
 
     def one_of(self, values: Sequence[Any], hostile: float = 0.1) -> Any:
         """Return a random element of `values`, or with the probability `hostile` an arbitrary JSON value."""

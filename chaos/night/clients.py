@@ -40,7 +40,7 @@ class Upload:
         digest = hashlib.sha512()
         for piece in self._pieces():
             digest.update(piece)
-        self._asked = {"uuid": self.uuid, "sha512": digest.hexdigest(), "size": len(noise)}
+        self._request_values = {"uuid": self.uuid, "sha512": digest.hexdigest(), "size": len(noise)}
 
     def _pieces(self) -> Iterator[bytes]:
         size = -(-len(self._noise) // _PIECES)
@@ -52,10 +52,10 @@ class Upload:
         return ZoneClient(self._site.cluster, self._gateway, self._site.history, self._process, timeout_s=REQUEST_MAX_S)
 
     async def create(self) -> None:
-        made: list[str] = []
+        created: list[str] = []
         async with self._client() as zone:
-            await create(zone, self.uuid, made)
-        self.is_created = bool(made)
+            await create(zone, self.uuid, created)
+        self.is_created = bool(created)
 
     async def send(self, *, after: asyncio.Event | None = None, slow_until: asyncio.Event | None = None) -> None:
         """Upload the data in chunks and without a length, as Nova does."""
@@ -66,7 +66,9 @@ class Upload:
             async with self._client() as zone:
                 path = f"/v2/images/{self.uuid}/file"
                 body = self._body(slow_until)
-                self.is_stored = bool(await zone.noted("upload", self._asked, "PUT", path, data=body, headers=OCTETS))
+                self.is_stored = bool(
+                    await zone.noted("upload", self._request_values, "PUT", path, data=body, headers=OCTETS)
+                )
 
     async def _body(self, slow_until: asyncio.Event | None) -> AsyncIterator[bytes]:
         left_s = self._delay_s
@@ -85,26 +87,26 @@ class _HashingClient(ZoneClient):
         The body is read `pause_s` after the headers.
         """
         assert self._http is not None
-        async with self._http.request(method, self.url + path, **options) as answer:
+        async with self._http.request(method, self.url + path, **options) as response:
             await asyncio.sleep(pause_s)
             digest = hashlib.sha512()
-            async for chunk in answer.content.iter_any():
+            async for chunk in response.content.iter_any():
                 digest.update(chunk)
-            return Answer(answer.status, answer.headers, digest.digest())
+            return Answer(response.status, response.headers, digest.digest())
 
 
 async def download(site: Site, gateway: str, process: str, images: list[str]) -> None:
     """Download a random image of `images`, and record its hash. Half of the clients pause before they read the body."""
     chance = site.chance(process)
-    one = chance.choice(images)
+    uuid = chance.choice(images)
     pause_s = chance.choice((0.0, _SLOW_READER_PAUSE_S))
     async with _HashingClient(site.cluster, gateway, site.history, process, timeout_s=REQUEST_MAX_S) as zone:
         await zone.noted(
             "download",
-            {"uuid": one},
+            {"uuid": uuid},
             "GET",
-            f"/v2/images/{one}/file",
-            lambda answer: {"sha512": answer.body.hex()},
+            f"/v2/images/{uuid}/file",
+            lambda response: {"sha512": response.body.hex()},
             good=(200,),
             pause_s=pause_s,
         )

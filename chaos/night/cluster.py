@@ -69,8 +69,8 @@ class NightCluster(ClusterUnderTest):
 
     async def _relay(self, upstream: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(OSError):
-            answers, requests = await asyncio.open_connection(*split(upstream))
-            await asyncio.gather(self._pass_on(reader, requests), self._pass_on(answers, writer))
+            responses, requests = await asyncio.open_connection(*split(upstream))
+            await asyncio.gather(self._pass_on(reader, requests), self._pass_on(responses, writer))
 
     async def _pass_on(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(OSError):
@@ -93,18 +93,18 @@ class NightCluster(ClusterUnderTest):
     def terms(self) -> dict[str, int]:
         """Return the highest Raft terms of the group and of the registry. Raises ClusterError."""
         group = self.groups[ZONE]
-        found = dict[str, int]()
+        terms = dict[str, int]()
 
-        def all_answer() -> bool:
+        def all_respond() -> bool:
             views = {"group": [*map(group.view, group.peers)], "registry": [*map(self.ask_peer, self.peers)]}
             for name, statuses in views.items():
                 if all(statuses):
-                    found[name] = max(status["term"] for status in statuses if status)
-            return found.keys() == views.keys()
+                    terms[name] = max(status["term"] for status in statuses if status)
+            return terms.keys() == views.keys()
 
-        if not wait_until(all_answer, config.RECOVERY_MAX_S, config.LOOK_S):
+        if not wait_until(all_respond, config.RECOVERY_MAX_S, config.LOOK_S):
             raise ClusterError(f"no status from {', '.join(self.away())}; see {self.base / 'logs'}")
-        return found
+        return terms
 
     def gateways_of_failed_uploads(self) -> dict[str, str]:
         """Return, by image UUID, the gateway that received each failed upload, from HAProxy's log of failed
@@ -125,14 +125,14 @@ def peak_memory() -> dict[int, int]:
     own = {}
     for file in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
-            if found := re.search(rb"(?s)\nPPid:\s*(\d+).*\nVmHWM:\s*(\d+) kB", (file / "status").read_bytes()):
+            if match := re.search(rb"(?s)\nPPid:\s*(\d+).*\nVmHWM:\s*(\d+) kB", (file / "status").read_bytes()):
                 pid = int(file.name)
-                parents[pid] = int(found[1])
-                own[pid] = int(found[2]) * 1024
+                parents[pid] = int(match[1])
+                own[pid] = int(match[2]) * 1024
     totals: dict[int, int] = defaultdict(int)
     for pid, size in own.items():
-        above = pid
-        while above in parents:
-            totals[above] += size
-            above = parents[above]
+        ancestor = pid
+        while ancestor in parents:
+            totals[ancestor] += size
+            ancestor = parents[ancestor]
     return totals

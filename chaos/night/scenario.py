@@ -29,7 +29,7 @@ FAULTS = (PauseLeader, TransferLeadership, KillLeader)
 _CALM_S = 5.0
 _BEFORE_FAULT_S = 1.0
 # The kernel keeps each process's peak, so only short-lived children can be missed.
-_MEMORY_LOOK_S = 1.0
+_MEMORY_POLL_S = 1.0
 _DOWNLOADS_PER_REMOTE_IMAGE = 10
 
 
@@ -43,7 +43,7 @@ class Load:
     shared_store: bool = False
 
 
-async def run(plan: Plan, load: Load, now: Now = lambda what, done_s: None) -> Ran:
+async def run(plan: Plan, load: Load, report_progress: Now = lambda activity, done_s: None) -> Ran:
     """Run and check the night workload, with the plan's directory, seed and faults.
 
     Raises ClusterError if HAProxy is missing, or if the cluster can't start or be read.
@@ -52,11 +52,11 @@ async def run(plan: Plan, load: Load, now: Now = lambda what, done_s: None) -> R
         raise ClusterError(NO_HAPROXY)
     plan.directory.mkdir(parents=True)
     cluster = NightCluster(plan.directory / "cluster", shared=load.shared_store)
-    now("starting the cluster", 0.0)
+    report_progress("starting the cluster", 0.0)
     async with cluster.counting(), started(cluster):
         watching = asyncio.create_task(_watch_memory(cluster))
         try:
-            return await _Night(plan, load, cluster, now).run()
+            return await _Night(plan, load, cluster, report_progress).run()
         finally:
             watching.cancel()
 
@@ -64,15 +64,15 @@ async def run(plan: Plan, load: Load, now: Now = lambda what, done_s: None) -> R
 async def _watch_memory(cluster: NightCluster) -> None:
     while True:
         await asyncio.to_thread(cluster.note_memory)
-        await asyncio.sleep(_MEMORY_LOOK_S)
+        await asyncio.sleep(_MEMORY_POLL_S)
 
 
 class _Night:
-    def __init__(self, plan: Plan, load: Load, cluster: NightCluster, now: Now) -> None:
+    def __init__(self, plan: Plan, load: Load, cluster: NightCluster, report_progress: Now) -> None:
         self._plan = plan
         self._load = load
         self._cluster = cluster
-        self._now = now
+        self._report_progress = report_progress
         self._site = Site(cluster, History(plan.directory / HISTORY_FILE), plan.seed)
         chance = self._site.chance("noise")
         self._noise = b"".join(chance.randbytes(2**20) for _ in range(load.image_mib))
@@ -106,8 +106,8 @@ class _Night:
         checks = await asyncio.to_thread(check_run, operations, evidence)
         return Ran(self._plan, "HAProxy", operations, self._injected, checks, evidence, {})
 
-    def _show(self, what: str) -> None:
-        self._now(what, time.monotonic() - self._began)
+    def _show(self, activity: str) -> None:
+        self._report_progress(activity, time.monotonic() - self._began)
 
     @contextlib.asynccontextmanager
     async def _without_faults(self, phase: str) -> AsyncIterator[None]:
@@ -116,10 +116,10 @@ class _Night:
         self._troubles += await asyncio.to_thread(self._cluster.settle, config.DRAIN_MAX_S)
         before = await asyncio.to_thread(self._cluster.terms)
         yield
-        for who, term in (await asyncio.to_thread(self._cluster.terms)).items():
-            self._elections[f"{who} during {phase}"] = term - before[who]
+        for raft_cluster, term in (await asyncio.to_thread(self._cluster.terms)).items():
+            self._elections[f"{raft_cluster} during {phase}"] = term - before[raft_cluster]
 
-    async def _created(self, name: str, count: int, gateway: str = GATEWAY) -> list[Upload]:
+    async def _create_images(self, name: str, count: int, gateway: str = GATEWAY) -> list[Upload]:
         """Create `count` images without data concurrently, and return the clients that will upload their data."""
         uploads = await asyncio.to_thread(
             lambda: [Upload(self._site, gateway, f"{name}-{number}", self._noise) for number in range(count)]
@@ -131,10 +131,12 @@ class _Night:
         """Run the phase of uploads without faults, and return its clients. A quarter send at full speed, the rest
         slowly.
         """
-        uploads = await self._created("calm", self._load.uploads)
+        uploads = await self._create_images("calm", self._load.uploads)
         end = asyncio.Event()
         asyncio.get_running_loop().call_later(_CALM_S, end.set)
-        await asyncio.gather(*(one.send(slow_until=end if rank % 4 else None) for rank, one in enumerate(uploads)))
+        await asyncio.gather(
+            *(upload.send(slow_until=end if rank % 4 else None) for rank, upload in enumerate(uploads))
+        )
         return uploads
 
     async def _uploads_under_faults(self) -> list[Upload]:
@@ -146,40 +148,42 @@ class _Night:
         self._show("uploads under faults")
         faults = self._plan.faults
         count = self._load.uploads
-        uploads = await self._created("rough", count + len(faults) * -(-count // 10))
+        uploads = await self._create_images("rough", count + len(faults) * -(-count // 10))
         begins = [asyncio.Event() for _ in faults]
         end = asyncio.Event()
         ends = [end, None, *begins, end, None]
         async with asyncio.TaskGroup() as clients:
-            for rank, one in enumerate(uploads[:count]):
-                clients.create_task(one.send(slow_until=ends[rank % len(ends)]))
-            for rank, one in enumerate(uploads[count:]):
-                clients.create_task(one.send(after=begins[rank % len(begins)]))
+            for rank, upload in enumerate(uploads[:count]):
+                clients.create_task(upload.send(slow_until=ends[rank % len(ends)]))
+            for rank, upload in enumerate(uploads[count:]):
+                clients.create_task(upload.send(after=begins[rank % len(begins)]))
             for kind, begin in zip(faults, begins, strict=True):
                 await asyncio.sleep(_BEFORE_FAULT_S)
-                await noting(kind.name, self._fault(kind(), begin), self._troubles)
+                await noting(kind.name, self._inject_and_heal(kind(), begin), self._troubles)
                 begin.set()  # also if the fault found no target
             end.set()
         return uploads
 
-    async def _fault(self, fault: Fault, begin: asyncio.Event) -> None:
+    async def _inject_and_heal(self, fault: Fault, begin: asyncio.Event) -> None:
         """Set `begin`, inject one fault, heal it, and wait until the group is healthy.
 
         Raises ClusterError if the fault caused no election.
         """
         cluster = self._cluster
-        noted = self._site.history
+        recorder = self._site.history
         before = await asyncio.to_thread(cluster.terms)
         aim = await asyncio.to_thread(fault.aim, cluster, self._site.chance(fault.name))
         self._show(f"{fault.name}: {aim.target}")
         self._injected.append(Injected(fault.name, aim.target, time.monotonic()))
         killed = aim.target if isinstance(fault, KillLeader) else None
-        number = noted.invoke(PROCESS, KIND, name=fault.name, detail=aim.target, down=aim.down, cut=(), killed=killed)
+        number = recorder.invoke(
+            PROCESS, KIND, name=fault.name, detail=aim.target, down=aim.down, cut=(), killed=killed
+        )
         begin.set()
         try:
             await asyncio.to_thread(fault.inject, cluster)
         finally:
-            noted.ok(number)
+            recorder.ok(number)
             await asyncio.to_thread(fault.heal, cluster)
         await asyncio.to_thread(cluster.groups[ZONE].wait_whole)
         if (await asyncio.to_thread(cluster.terms))["group"] == before["group"]:
@@ -190,9 +194,9 @@ class _Night:
         yet.
         """
         count = self._load.downloads
-        remote = await self._created("remote", -(-count // (2 * _DOWNLOADS_PER_REMOTE_IMAGE)), REMOTE_GATEWAY)
-        await asyncio.gather(*(one.send() for one in remote))
-        stored = [[one.uuid for one in uploads if one.is_stored] for uploads in (local, remote)]
+        remote = await self._create_images("remote", -(-count // (2 * _DOWNLOADS_PER_REMOTE_IMAGE)), REMOTE_GATEWAY)
+        await asyncio.gather(*(upload.send() for upload in remote))
+        stored = [[upload.uuid for upload in uploads if upload.is_stored] for uploads in (local, remote)]
         async with self._without_faults("downloads"), asyncio.TaskGroup() as clients:
             for rank in range(count):
                 if images := stored[rank % 2]:

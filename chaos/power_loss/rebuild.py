@@ -81,7 +81,7 @@ class Disk:
             case "S":
                 self._sync()
             case "T":
-                self._cut(note)
+                self._truncate(note)
             case "N":
                 self.marks.append(note.sequence)
             case "M":
@@ -96,22 +96,22 @@ class Disk:
 
     def after_power_loss(self, kept: Kept, chance: random.Random) -> bytes:
         """Return a possible content of the file after a power failure."""
-        found = bytearray(self._durable)
+        content = bytearray(self._durable)
         match kept:
             case Kept.NOTHING:
                 pass
             case Kept.EVERYTHING:
-                _apply(found, self._pending)
+                _apply(content, self._pending)
             case Kept.FIRST:
-                _apply(found, self._pending[: chance.randint(0, len(self._pending))])
+                _apply(content, self._pending[: chance.randint(0, len(self._pending))])
             case Kept.WRITES:
-                _apply(found, [write for write in self._pending if chance.random() < 0.5])
+                _apply(content, [write for write in self._pending if chance.random() < 0.5])
             case Kept.PAGES | Kept.SECTORS:
-                self._mix(found, PAGE_BYTES if kept is Kept.PAGES else SECTOR_BYTES, chance)
-        return bytes(found)
+                self._mix(content, PAGE_BYTES if kept is Kept.PAGES else SECTOR_BYTES, chance)
+        return bytes(content)
 
-    def _mix(self, found: bytearray, block_bytes: int, chance: random.Random) -> None:
-        """Set each block of `found` to a random version: as last synced, or as after any later write that touched
+    def _mix(self, content: bytearray, block_bytes: int, chance: random.Random) -> None:
+        """Set each block of `content` to a random version: as last synced, or as after any later write that touched
         it.
         """
         blocks = sorted({block for write in self._pending for block in _blocks(write, block_bytes)})
@@ -125,7 +125,7 @@ class Disk:
             for block in _blocks(write, block_bytes):
                 seen[block] += 1
                 if seen[block] <= chosen[block]:
-                    _apply(found, [_within(write, block * block_bytes, (block + 1) * block_bytes)])
+                    _apply(content, [_within(write, block * block_bytes, (block + 1) * block_bytes)])
 
     def _sync(self) -> None:
         _apply(self._durable, self._pending)
@@ -153,13 +153,13 @@ class Disk:
             for write in self._pending
         ]
 
-    def _cut(self, note: Note) -> None:
+    def _truncate(self, note: Note) -> None:
         """Apply a change of the file's length, and treat it and all earlier writes as durable.
 
         LMDB changes the length only outside of transactions.
         """
         self._sync()
-        _reach(self._durable, note.length)
+        _extend(self._durable, note.length)
         del self._durable[note.length :]
 
 
@@ -180,11 +180,11 @@ def _within(write: Note, start: int, end: int) -> Note:
 def _apply(file: bytearray, writes: list[Note]) -> None:
     for write in writes:
         end = write.offset + len(write.data)
-        _reach(file, end)
+        _extend(file, end)
         file[write.offset : end] = write.data
 
 
-def _reach(file: bytearray, length: int) -> None:
+def _extend(file: bytearray, length: int) -> None:
     """Make the file at least this long; a hole reads as zeros."""
     if length > config.RECORDED_FILE_BYTES_MAX:
         raise BadRecord(f"the file grows to {length} bytes, above chaos.config.RECORDED_FILE_BYTES_MAX")

@@ -39,10 +39,10 @@ def compile_recorder(directory: Path) -> Path:
 
 def _compile(compiler: str, library: Path) -> None:
     with tempfile.TemporaryDirectory(dir=library.parent) as building:
-        made = Path(building) / "recorder.so"
+        output = Path(building) / "recorder.so"
         options = ["-O2", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC"]
         done = subprocess.run(
-            [compiler, *options, "-o", str(made), str(SOURCE), "-ldl", "-lpthread"],
+            [compiler, *options, "-o", str(output), str(SOURCE), "-ldl", "-lpthread"],
             capture_output=True,
             text=True,
             timeout=config.COMPILE_TIMEOUT_S,
@@ -50,7 +50,7 @@ def _compile(compiler: str, library: Path) -> None:
         )
         if done.returncode != 0:
             raise NoRecorder(f"{compiler} can't compile {SOURCE.name}:\n{done.stderr}")
-        os.replace(made, library)
+        os.replace(output, library)
 
 
 def preload(library: Path, record: Path) -> dict[str, str]:

@@ -105,44 +105,44 @@ def _row(row: Sequence[str | None], y: float, scale: Scale) -> list[str]:
 def throughput(buckets: Sequence[Bucket], over: Span, faults: Sequence[FaultFigures]) -> str:
     """Draw an SVG chart of completed requests per second, stacked by outcome."""
     scale = Scale(over)
-    most = max((sum(bucket.counts.values()) for bucket in buckets), default=0) or 1
+    maximum = max((sum(bucket.counts.values()) for bucket in buckets), default=0) or 1
     parts = [*_shades(scale, faults, CHART), *_axis(scale, CHART)]
     for position, bucket in enumerate(buckets):
         x = scale(over.start + position * over.width)
         y = float(CHART)
         for outcome in OUTCOMES:
-            height = bucket.counts[outcome] / most * (CHART - 10)
+            height = bucket.counts[outcome] / maximum * (CHART - 10)
             if height:
                 y -= height
                 parts.append(_rect(x, y, scale(over.start + (position + 1) * over.width) - x, height, outcome))
-    parts.append(_text(LEFT - 6, 12, f"{most / over.width:.0f} per s", "name"))
+    parts.append(_text(LEFT - 6, 12, f"{maximum / over.width:.0f} per s", "name"))
     return _svg(CHART + AXIS, "requests per second through time", parts)
 
 
 def latency(buckets: Sequence[Bucket], over: Span, faults: Sequence[FaultFigures]) -> str:
     """Draw an SVG chart of the median and the 99th percentile of the latency of acknowledged requests."""
     scale = Scale(over)
-    most = max((bucket.quantile(0.99) or 0.0 for bucket in buckets), default=0.0) or 1e-3
+    maximum = max((bucket.quantile(0.99) or 0.0 for bucket in buckets), default=0.0) or 1e-3
     parts = [*_shades(scale, faults, CHART), *_axis(scale, CHART)]
     for css, part in (("p99", 0.99), ("p50", 0.5)):
-        points = _points(buckets, scale, lambda bucket, part=part: bucket.quantile(part), most)  # type: ignore[misc]
+        points = _points(buckets, scale, lambda bucket, part=part: bucket.quantile(part), maximum)  # type: ignore[misc]
         parts += [_line(run, css) for run in points]
-    parts.append(_text(LEFT - 6, 12, f"{most * 1000:.0f} ms", "name"))
+    parts.append(_text(LEFT - 6, 12, f"{maximum * 1000:.0f} ms", "name"))
     return _svg(CHART + AXIS, "latency through time", parts)
 
 
 def _points(
-    buckets: Sequence[Bucket], scale: Scale, value: Callable[[Bucket], float | None], most: float
+    buckets: Sequence[Bucket], scale: Scale, value: Callable[[Bucket], float | None], maximum: float
 ) -> list[list[Point]]:
     """Return the points of a line chart, split into segments at the buckets that have no value."""
     runs: list[list[Point]] = [[]]
     for position, bucket in enumerate(buckets):
-        found = value(bucket)
-        if found is None:
+        measured = value(bucket)
+        if measured is None:
             runs.append([])
         else:
             x = scale(scale.over.start + (position + 0.5) * scale.over.width)
-            runs[-1].append((x, CHART - found / most * (CHART - 10)))
+            runs[-1].append((x, CHART - measured / maximum * (CHART - 10)))
     return [run for run in runs if run]
 
 

@@ -51,8 +51,8 @@ class Bucket:
         """Return the latency quantile `part` (0 to 1) of the acknowledged requests, in seconds; None if there are
         none.
         """
-        found = sorted(self.latencies)
-        return found[min(len(found) - 1, int(part * len(found)))] if found else None
+        ordered = sorted(self.latencies)
+        return ordered[min(len(ordered) - 1, int(part * len(ordered)))] if ordered else None
 
 
 @dataclass(frozen=True)
@@ -83,13 +83,13 @@ def span(operations: Sequence[Operation]) -> Span:
 
 def buckets(operations: Iterable[Operation], over: Span) -> list[Bucket]:
     """Group the client requests into buckets by the time at which they ended."""
-    found = [Bucket() for _ in range(over.buckets)]
+    result = [Bucket() for _ in range(over.buckets)]
     for operation in filter(is_request, operations):
-        bucket = found[over.bucket(ended(operation))]
+        bucket = result[over.bucket(ended(operation))]
         bucket.counts[operation.outcome] += 1
         if operation.acknowledged:
             bucket.latencies.append(operation.completed - operation.invoked)
-    return found
+    return result
 
 
 def by_client(operations: Iterable[Operation], over: Span) -> dict[str, list[str | None]]:
@@ -109,8 +109,8 @@ def by_client(operations: Iterable[Operation], over: Span) -> dict[str, list[str
     return rows
 
 
-def _worse(one: str | None, other: str) -> str:
-    return other if one is None else max(one, other, key=OUTCOMES.index)
+def _worse(outcome: str | None, other: str) -> str:
+    return other if outcome is None else max(outcome, other, key=OUTCOMES.index)
 
 
 @dataclass(frozen=True)
@@ -139,8 +139,8 @@ def faults(operations: Sequence[Operation]) -> list[FaultFigures]:
     for request in requests:
         if request.acknowledged:
             acknowledged[target(request)].append(request)
-    for found in acknowledged.values():
-        found.sort(key=lambda operation: operation.completed)
+    for successes in acknowledged.values():
+        successes.sort(key=lambda operation: operation.completed)
     shown = [operation for operation in operations if operation.kind == FAULT][: config.REPORT_FAULTS_MAX]
     return [_fault(fault, requests, acknowledged, last) for fault in shown]
 
@@ -154,9 +154,12 @@ def _fault(
     for request in requests:
         if began <= ended(request) <= until:
             counts[request.outcome] += 1
-    pauses = {name: _longest_pause([o.completed for o in found], began, until) for name, found in acknowledged.items()}
-    recoveries = [_recovery(found, until) for found in acknowledged.values()]
-    known = [one for one in recoveries if one is not None]
+    pauses = {
+        name: _longest_pause([operation.completed for operation in successes], began, until)
+        for name, successes in acknowledged.items()
+    }
+    recoveries = [_recovery(successes, until) for successes in acknowledged.values()]
+    known = [recovery for recovery in recoveries if recovery is not None]
     return FaultFigures(
         str(fault.asked.get("name", "fault")),
         str(fault.asked.get("detail", "")),
@@ -176,8 +179,8 @@ def _longest_pause(moments: Sequence[float], began: float, until: float) -> floa
     return max((later - earlier for earlier, later in pairwise(within)), default=0.0)
 
 
-def _recovery(found: Sequence[Operation], healed: float) -> float | None:
-    return next((o.completed - healed for o in found if o.invoked >= healed), None)
+def _recovery(successes: Sequence[Operation], healed: float) -> float | None:
+    return next((operation.completed - healed for operation in successes if operation.invoked >= healed), None)
 
 
 def totals(operations: Iterable[Operation]) -> dict[str, dict[str, int]]:
@@ -190,5 +193,9 @@ def totals(operations: Iterable[Operation]) -> dict[str, dict[str, int]]:
 
 def median_ms(operations: Iterable[Operation], kind: str) -> float | None:
     """Return the median latency in milliseconds of the acknowledged requests of one kind; None if there are none."""
-    took = [o.completed - o.invoked for o in operations if o.kind == kind and o.acknowledged]
+    took = [
+        operation.completed - operation.invoked
+        for operation in operations
+        if operation.kind == kind and operation.acknowledged
+    ]
     return statistics.median(took) * 1000 if took else None

@@ -181,12 +181,12 @@ def _faults(faults: Sequence[FaultFigures]) -> str:
 
 def _charts(operations: Sequence[Operation], faults: Sequence[FaultFigures]) -> str:
     over = figures.span(operations)
-    found = figures.buckets(operations, over)
+    buckets = figures.buckets(operations, over)
     return (
         "<h3>Requests per second</h3>"
-        + charts.throughput(found, over, faults)
+        + charts.throughput(buckets, over, faults)
         + "<h3>Latency of successful requests: median and 99th percentile</h3>"
-        + charts.latency(found, over, faults)
+        + charts.latency(buckets, over, faults)
         + "<h3>Clients</h3>"
         + charts.timeline(figures.by_client(operations, over), over, faults)
     )

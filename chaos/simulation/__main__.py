@@ -120,8 +120,8 @@ def _run(jobs: list[Job], options: argparse.Namespace, totals: Totals) -> None:
                 print(f"events of seed {job.seed}: {outcome.events}")
             bar.advance(task)
             if totals.schedules % PROGRESS_EVERY == 0 and not sys.stderr.isatty():
-                said = f"{totals.schedules:,} of {len(jobs):,} schedules, {len(totals.failed)} violations"
-                print(said, file=sys.stderr, flush=True)
+                summary = f"{totals.schedules:,} of {len(jobs):,} schedules, {len(totals.failed)} violations"
+                print(summary, file=sys.stderr, flush=True)
             if options.without and totals.failed:
                 break
     totals.failed.sort(key=lambda failed: failed[0].seed)
@@ -171,14 +171,14 @@ def _command(job: Job) -> str:
 
 def _verdict(totals: Totals) -> int:
     counts = "".join(f"{count:,} {what}, " for what, count in sorted(totals.counts.items()))
-    said = (
+    summary = (
         f"sim: {totals.schedules} schedules, {totals.acknowledged:,} acknowledged writes "
         f"({totals.under_faults:,} under faults, {totals.acknowledged - totals.under_faults:,} after them), "
         f"{totals.installs:,} installs, {counts}"
         f"{sum(totals.faults.values()):,} faults of {len(totals.faults)} kinds, {totals.stuck} stuck, "
         f"{len(totals.failed)} violations"
     )
-    print(f"{said}: {'FAIL' if totals.failed else 'PASS'}")
+    print(f"{summary}: {'FAIL' if totals.failed else 'PASS'}")
     return 1 if totals.failed else 0
 
 

@@ -97,9 +97,9 @@ def _votes_at_once(*arguments: Any) -> Any:
     return dataclasses.replace(decision, recovering=False) if isinstance(decision, Join) else decision
 
 
-def _ignores_silence(name: str, own: Any, answers: dict[str, Any], program: Any) -> Any:
-    heard = {other: answer for other, answer in answers.items() if not isinstance(answer, str)}
-    return decide(name, own, heard if 2 * len(heard) >= len(answers) else answers, program)
+def _ignores_silence(name: str, own: Any, responses: dict[str, Any], program: Any) -> Any:
+    heard = {other: response for other, response in responses.items() if not isinstance(response, str)}
+    return decide(name, own, heard if 2 * len(heard) >= len(responses) else responses, program)
 
 
 RULES: dict[str, Callable[[], Patches]] = {

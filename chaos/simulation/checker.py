@@ -21,7 +21,7 @@ from raftreg.state.tables import View, read_head
 CLOCK_OFF_MAX_US = 2 * 3600 * 1_000_000
 ROUNDING_S = 1e-6  # events at the same virtual time have no order
 # The values of a write's result that must be the same when the request is repeated.
-_FIRST = ("uuid", "number", "version", "revision", "first", "last")
+_REPEATED_VALUES = ("uuid", "number", "version", "revision", "first", "last")
 # Refusals of a correct request: another client has deleted the image, or a new epoch lacks it.
 _REFUSED = {"update": ("image_deleted", "image_not_found"), "delete": ("image_deleted", "image_not_found")}
 
@@ -77,7 +77,7 @@ class Timeline:
     def rewind(self, index: int) -> int:
         """Discard the entries after `index`, and return the last remaining revision."""
         for known in (self.entries, self.digests):
-            for later in [one for one in known if one > index]:
+            for later in [known_index for known_index in known if known_index > index]:
                 del known[later]
         return self.model.rewind(index)
 
@@ -177,7 +177,7 @@ class Checker:
     def answer(self, operation: Operation, revision: int, now_s: float, result: dict[str, Any]) -> None:
         """Record and check the acknowledgement of a write. A repeated acknowledgement must match the first."""
         if operation.answered is not None:
-            self._answer_again(operation, result)
+            self._check_repeated(operation, result)
             return
         if result.get("uuid") != operation.details.get("uuid"):
             raise Violation(f"{operation.client} got image {result.get('uuid')} for {operation.details.get('uuid')}")
@@ -190,9 +190,9 @@ class Checker:
         if not self._written or revision > self._written[-1][1]:
             self._written.append((now_s, revision))
 
-    def _answer_again(self, operation: Operation, result: dict[str, Any]) -> None:
+    def _check_repeated(self, operation: Operation, result: dict[str, Any]) -> None:
         self.repeated += 1
-        first, again = ([answer.get(name) for name in _FIRST] for answer in (operation.result, result))
+        first, again = ([response.get(name) for name in _REPEATED_VALUES] for response in (operation.result, result))
         if first != again:
             raise Violation(f"{operation.client} repeated its {operation.kind} and got {again}, at first {first}")
 
@@ -228,7 +228,9 @@ class Checker:
 
     def _check_age(self, operation: Operation, at_s: float, age_s: float, claim: str) -> None:
         revision = operation.revision or 0
-        needed = max((r for at, r in self._written if at < at_s - age_s - ROUNDING_S), default=0)
+        needed = max(
+            (written for written_at, written in self._written if written_at < at_s - age_s - ROUNDING_S), default=0
+        )
         if revision < needed:
             raise Violation(
                 f"{operation.client} read revision {revision}, {claim} {age_s:.2f} s old at {at_s:.2f}, "

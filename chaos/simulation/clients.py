@@ -122,12 +122,12 @@ class ApiClient(Caller):
 
     async def _write(self, kind: str, commands: list[Document], details: list[Document]) -> list[Document | None]:
         """Propose the commands of one request, each with its own key; returns the result of each, or None."""
-        for command, one in zip(commands, details, strict=True):
+        for command, detail in zip(commands, details, strict=True):
             self._count += 1
             # All clients choose the same keys.
             command |= {"actor": self._actor, "key": f"job-{self._count:06}"}
-            one["request"] = request_of(command)
-        operations = [self.world.checker.ask(self.name, kind, self.world.now, **one) for one in details]
+            detail["request"] = request_of(command)
+        operations = [self.world.checker.ask(self.name, kind, self.world.now, **detail) for detail in details]
         self._sent.append((commands, operations))
         return await self._propose(commands, operations)
 
@@ -149,17 +149,17 @@ class ApiClient(Caller):
             await self._propose(*self.world.random.choice(self._sent))
 
     async def _create(self) -> None:
-        made = [str(uuid.UUID(int=self.world.random.getrandbits(128), version=4)) for _ in range(self._batch())]
-        details = [{"uuid": one, "name": f"{self.name} {self._count}"} for one in made]
+        image_ids = [str(uuid.UUID(int=self.world.random.getrandbits(128), version=4)) for _ in range(self._batch())]
+        details = [{"uuid": image_id, "name": f"{self.name} {self._count}"} for image_id in image_ids]
         commands = [
-            {"op": "create_image", "uuid": one["uuid"], "attributes": {"name": one["name"], "owner": "demo"}}
-            for one in details
+            {"op": "create_image", "uuid": detail["uuid"], "attributes": {"name": detail["name"], "owner": "demo"}}
+            for detail in details
         ]
-        for one, ok in zip(made, await self._write("create", commands, details), strict=True):
+        for image_id, ok in zip(image_ids, await self._write("create", commands, details), strict=True):
             if ok is not None:
-                self._own.append(one)
+                self._own.append(image_id)
                 if len(self._hot) < HOT_IMAGES_MAX:
-                    self._hot.append(one)
+                    self._hot.append(image_id)
 
     def _batch(self) -> int:
         return self.world.random.choice((1, 1, 2, 3))
@@ -204,9 +204,9 @@ class ApiClient(Caller):
         operation = self.world.checker.ask(self.name, "read", self.world.now, **more)
         peer = self.world.random.choice(self.world.peers).name
         try:
-            answer = await self.ask("read", body, peer=peer, deadline_s=ATTEMPT_S * 2)
+            response = await self.ask("read", body, peer=peer, deadline_s=ATTEMPT_S * 2)
         except errors.RegistryError:
             return
         self.world.checker.answer_read(
-            operation, answer["revision"], answer["at_s"], level, answer["staleness_s"], answer
+            operation, response["revision"], response["at_s"], level, response["staleness_s"], response
         )

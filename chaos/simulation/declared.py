@@ -38,7 +38,7 @@ _LINK_FAULTS = (faults.flap, faults.half_open, faults.delay, faults.delay)
 _WIPE_RATE = 0.005
 _KILL_RATE = 0.01
 _LINK_RATE = 0.02
-_MEND_RATE = 0.1
+_REPAIR_RATE = 0.1
 
 
 class DeclaredProcess(RegistryProcess):
@@ -65,9 +65,9 @@ class DeclaredProcess(RegistryProcess):
         else:
             self.begin()
             self.fatal_reason = None
-            self.spawn(self._found(own))
+            self.spawn(self._bootstrap(own))
 
-    async def _found(self, own: Empty) -> None:
+    async def _bootstrap(self, own: Empty) -> None:
         config = self.config
         connections = Connections(config.limits)
         founding = Founding(self.name, own, config.raft_peers, Holder(config.tls), connections, REGISTRY)  # type: ignore[arg-type]
@@ -102,7 +102,7 @@ class DeclaredSchedule(Schedule):
             for peer in self.world.peers:
                 peer.start()
             for _ in range(FOUNDING_EVENTS):
-                self._founding_step()
+                self._bootstrap_step()
             self._heal()
             for peer in self.world.peers:
                 self._empty(peer)
@@ -117,7 +117,7 @@ class DeclaredSchedule(Schedule):
         self._stores.pop(peer.name, None)
         self.world.note(f"{peer.name} gets an empty disk")
 
-    def _founding_step(self) -> None:
+    def _bootstrap_step(self) -> None:
         world = self.world
         draw = self.random.random()
         world.steps += 1
@@ -133,17 +133,17 @@ class DeclaredSchedule(Schedule):
             world.note(f"{victim.name} is killed")
         elif draw < _WIPE_RATE + _KILL_RATE + _LINK_RATE:
             self.random.choice(_LINK_FAULTS)(self)
-        elif draw > 1 - _MEND_RATE:
-            self._mend()
+        elif draw > 1 - _REPAIR_RATE:
+            self._repair_one()
         elif streams := world.network.deliverable():
             world.deliver(self.random.choice(streams), 1)
         elif due := world.due():
             world.run(self.random.choice(due))
         else:
             world.pass_time(world.until_next_timer())
-        self._check_founding()
+        self._check_bootstrap()
 
-    def _check_founding(self) -> None:
+    def _check_bootstrap(self) -> None:
         for failure in self.world.failures:
             raise Violation(f"unhandled exception {failure!r}") from failure
         for peer in self.world.peers:

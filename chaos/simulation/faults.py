@@ -127,11 +127,11 @@ def partition(schedule: Schedule) -> bool:
 def isolation(schedule: Schedule) -> bool:
     """Block all incoming traffic of one voter (often the leader), all its outgoing traffic, or both."""
     leaders = schedule.world.leaders() if schedule.random.random() < 0.5 else []
-    lonely = schedule.random.choice(leaders or schedule.world.voters).name
-    others = [name for name in schedule.world.processes if name != lonely]
-    deaf = {(other, lonely) for other in others}
-    mute = {(lonely, other) for other in others}
-    schedule.block(schedule.random.choice((deaf, mute, deaf | mute)))
+    victim = schedule.random.choice(leaders or schedule.world.voters).name
+    others = [name for name in schedule.world.processes if name != victim]
+    incoming = {(other, victim) for other in others}
+    outgoing = {(victim, other) for other in others}
+    schedule.block(schedule.random.choice((incoming, outgoing, incoming | outgoing)))
     return True
 
 

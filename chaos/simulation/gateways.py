@@ -61,7 +61,7 @@ class RegistryClient(Client):
         self._gateway = gateway
         self._config = config
 
-    async def _ask(self, commands: list[Document], deadline_s: float | None = None) -> list[Result]:
+    async def _propose_commands(self, commands: list[Document], deadline_s: float | None = None) -> list[Result]:
         method = "propose-in-session" if commands[0]["op"] in self.IN_SESSION else "propose"
         results: list[Result] = await self._gateway.ask(
             method, {"commands": commands}, deadline_s=deadline_s or LIMITS.uplink_deadline_s
@@ -70,7 +70,7 @@ class RegistryClient(Client):
 
     async def _propose(self, command: Document) -> Any:
         command["actor"] = {"zone": self._config.zone, "gateway": self._config.gateway}
-        (result,) = await self._ask([command])
+        (result,) = await self._propose_commands([command])
         if "error" in result:
             raise errors.refusal(result["error"])
         return result["ok"]
@@ -108,7 +108,7 @@ class RegistryClient(Client):
             {"op": "session_operation", "actor": actor, "gateway": gateway, "session": session, **operation}
             for operation in operations
         ]
-        return await self._ask(commands, deadline_s)
+        return await self._propose_commands(commands, deadline_s)
 
 
 def new_uuid() -> uuid.UUID:
@@ -195,22 +195,22 @@ class GatewayProcess(Caller):
         self.idle = True
 
     async def _create(self) -> None:
-        made = str(uuid.UUID(int=self.world.random.getrandbits(128), version=4))
-        image = await self.role.images.create(REQUEST, made, {"name": made}, {}, [])
-        self.acknowledged[made] = image["number"]
+        image_id = str(uuid.UUID(int=self.world.random.getrandbits(128), version=4))
+        image = await self.role.images.create(REQUEST, image_id, {"name": image_id}, {}, [])
+        self.acknowledged[image_id] = image["number"]
 
-    def _one(self) -> str | None:
+    def _random_image(self) -> str | None:
         known = sorted(set(self.acknowledged) - self.deleted - self.forgotten)
         return self.world.random.choice(known) if known else None
 
     async def _rename(self) -> None:
-        if (target := self._one()) is not None:
+        if (target := self._random_image()) is not None:
             await self.role.images.update(REQUEST, target, Changes({"name": f"{target} renamed"}, []))
 
     async def _delete(self) -> None:
         if len(self.acknowledged) <= 6:
             return
-        if (target := self._one()) is not None:
+        if (target := self._random_image()) is not None:
             await self.role.images.delete(REQUEST, target)
             self.deleted.add(target)
 
@@ -229,19 +229,23 @@ class GatewayProcess(Caller):
         parked = [row["write"] for row in self.role.db.queue.parked(self.role.store.read())]
         parked_creates = {write["uuid"] for write in parked if write["command"]["op"] == "create_image"}
         parked_deletes = {write["uuid"] for write in parked if write["command"]["op"] == "delete_image"}
-        for made, number in self.acknowledged.items():
-            image = queries.get_image(view, {"uuid": made})
+        for image_id, number in self.acknowledged.items():
+            image = queries.get_image(view, {"uuid": image_id})
             if image is None:
-                if made not in parked_creates | self.forgotten | self.deleted:
+                if image_id not in parked_creates | self.forgotten | self.deleted:
                     raise Violation(
-                        f"lost: image {made}, acknowledged by {self.name}, is neither registered nor parked"
+                        f"lost: image {image_id}, acknowledged by {self.name}, is neither registered nor parked"
                     )
                 continue
-            if number is not None and image["number"] != number and made not in self.forgotten:
+            if number is not None and image["number"] != number and image_id not in self.forgotten:
                 raise Violation(
-                    f"image {made} was acknowledged by {self.name} as number {number}, but is {image['number']}"
+                    f"image {image_id} was acknowledged by {self.name} as number {number}, but is {image['number']}"
                 )
-            if made in self.deleted and not image.get("deleted") and made not in parked_deletes | self.forgotten:
-                raise Violation(f"image {made} still exists, although {self.name} acknowledged its deletion")
-            if owners.setdefault(image["number"], made) != made:
-                raise Violation(f"number {image['number']} belongs to {owners[image['number']]} and to {made}")
+            if (
+                image_id in self.deleted
+                and not image.get("deleted")
+                and image_id not in parked_deletes | self.forgotten
+            ):
+                raise Violation(f"image {image_id} still exists, although {self.name} acknowledged its deletion")
+            if owners.setdefault(image["number"], image_id) != image_id:
+                raise Violation(f"number {image['number']} belongs to {owners[image['number']]} and to {image_id}")

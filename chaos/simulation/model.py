@@ -43,7 +43,7 @@ class Model:
             if "ok" not in result or result["ok"].get("replayed"):
                 continue
             if (request := request_of(command)) is not None:
-                self._once(request, index)
+                self._record_once(request, index)
             ok = result["ok"]
             if command["op"] == "session_operation":
                 command = unpack(command["payload"])
@@ -56,7 +56,7 @@ class Model:
             if ok.get("revision", 0) > self._revisions[-1][1]:
                 self._revisions.append((index, ok["revision"]))
 
-    def _once(self, request: tuple[Any, ...], index: int) -> None:
+    def _record_once(self, request: tuple[Any, ...], index: int) -> None:
         if request in self._applied:
             raise Defect(f"request {request} was applied twice: by the entries {self._applied[request]} and {index}")
         self._applied[request] = index

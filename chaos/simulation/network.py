@@ -70,9 +70,9 @@ class Stream:
         while self.chunks and self.chunks[0] is not _END and len(taken) < chunks:
             taken.append(self.chunks.popleft())
         if cut is not None and len(taken[-1]) > 1:
-            at = cut(len(taken[-1]))
-            self.chunks.appendleft(taken[-1][at:])
-            taken[-1] = taken[-1][:at]
+            offset = cut(len(taken[-1]))
+            self.chunks.appendleft(taken[-1][offset:])
+            taken[-1] = taken[-1][:offset]
         data = b"".join(taken)
         self.size -= len(data)
         return data

@@ -33,15 +33,15 @@ class Operator(Caller):
         self.begin()
 
     def remove(self, peer: RegistryProcess) -> None:
-        self._work(self._do("remove", peer))
+        self._start_change(self._request_change("remove", peer))
 
     def move(self, peer: RegistryProcess) -> None:
-        self._work(self._move(peer))
+        self._start_change(self._move(peer))
 
     def add(self, peer: RegistryProcess, instead_of: RegistryProcess | None = None) -> None:
-        self._work(self._add(peer, instead_of))
+        self._start_change(self._add(peer, instead_of))
 
-    def _work(self, change: Any) -> None:
+    def _start_change(self, change: Any) -> None:
         self.idle = False
 
         async def work() -> None:
@@ -50,7 +50,7 @@ class Operator(Caller):
 
         self.spawn(work())
 
-    async def _do(self, action: str, peer: RegistryProcess, **more: str) -> Any:
+    async def _request_change(self, action: str, peer: RegistryProcess, **more: str) -> Any:
         """Request a membership change, retrying while the registry is unavailable. Return the result; None if
         refused.
         """
@@ -64,18 +64,20 @@ class Operator(Caller):
                 return None
 
     async def _add(self, peer: RegistryProcess, instead_of: RegistryProcess | None) -> bool:
-        like = await self._do("add", peer, raft=peer.config.raft_listen, api=peer.config.api_peers[peer.name])
-        if like is None:
+        invitation = await self._request_change(
+            "add", peer, raft=peer.config.raft_listen, api=peer.config.api_peers[peer.name]
+        )
+        if invitation is None:
             return False
-        peer.join(*like)
-        promoted = await self._do("promote", peer) is not None
+        peer.join(*invitation)
+        promoted = await self._request_change("promote", peer) is not None
         if promoted and instead_of is not None:
-            return await self._do("remove", instead_of) is not None
+            return await self._request_change("remove", instead_of) is not None
         return promoted
 
     async def _move(self, peer: RegistryProcess) -> bool:
         address = peer.next_address()
-        moved = await self._do("move", peer, raft=address, api=peer.config.api_peers[peer.name]) is not None
+        moved = await self._request_change("move", peer, raft=address, api=peer.config.api_peers[peer.name]) is not None
         if moved:
             peer.listen_at(address)
         return moved

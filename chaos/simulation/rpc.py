@@ -40,7 +40,7 @@ class Call:
         self._method = method
         self._body = body
         self.answered: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        self._life = server.loop
+        self._server_loop = server.loop
         self._result: Any = None
         self._arrived = self.ready = False
 
@@ -75,7 +75,7 @@ class Call:
         """Deliver the request to the peer, or the response to the client. The call fails if the peer has crashed
         since.
         """
-        if not self.server.serves or self.server.loop is not self._life:
+        if not self.server.serves or self.server.loop is not self._server_loop:
             self.lose()
         elif not self._arrived:
             self._arrived = True
@@ -128,8 +128,8 @@ async def _propose_in_session(server: RegistryProcess, body: Document) -> list[R
         await reads.barrier("linearizable")
         beyond = first["highest_sequence"] + 1
     else:
-        found = queries.get_session(reads.view(), first["session"])
-        beyond = first["sequence"] + (len(window(found)) if found else 0)
+        session = queries.get_session(reads.view(), first["session"])
+        beyond = first["sequence"] + (len(window(session)) if session else 0)
     if queries.is_passed(reads.view(), first["session"], beyond):
         raise errors.SessionDiverged(f"the session has reached operation {beyond}")
     return await _propose(server, body)
@@ -157,12 +157,12 @@ async def _changes(server: RegistryProcess, body: Document) -> list[Document]:
 
 async def _heartbeat(server: RegistryProcess, body: Document) -> Document:
     assert server.leases is not None
-    answer = await server.leases.heartbeat(body["zone"], body["gateway"], body["level"])
+    response = await server.leases.heartbeat(body["zone"], body["gateway"], body["level"])
     reads = server.running.reads
     view = reads.view()
     staleness = reads.freshness()["staleness_s"]
     state = {"epoch": server.running.store.identity.epoch, "revision": queries.revision(view), "staleness_s": staleness}
-    return answer | {"state": None if staleness is None else state}
+    return response | {"state": None if staleness is None else state}
 
 
 async def _read(server: RegistryProcess, body: Document) -> Document:

@@ -149,8 +149,8 @@ class Schedule:
         self.outcome = Outcome(seed)
         self._batch_bytes = engine.APPEND_BATCH_BYTES
         engine.APPEND_BATCH_BYTES = self.mix.shape.append_batch_bytes
-        watching = self.mix.observers if observers is None else observers
-        names = tuple(f"O{number}" for number in range(1, watching + 1))
+        observer_count = self.mix.observers if observers is None else observers
+        names = tuple(f"O{number}" for number in range(1, observer_count + 1))
         spares = tuple("ABCDEFG"[voters : voters + SPARES]) if changes_voters else ()
         self.world.add_peers(tuple("ABCDEFG"[:voters]), names, self.mix.shape, spares, self.machine)
         self.operator = Operator(self.world)
@@ -161,7 +161,7 @@ class Schedule:
         if changes_voters:
             self.world.processes[self.operator.name] = self.operator
         self._election_clock_rate = ELECTION_CLOCK_RATE / len(self.world.peers)
-        self._mending: list[Callable[[], None]] = []
+        self._repairs: list[Callable[[], None]] = []
         self._replaced: set[str] = set()
         self._behind: set[str] = set()  # voters whose new disk has not caught up
         self._recovering: set[str] = set()
@@ -182,7 +182,7 @@ class Schedule:
                 self.step()
             outcome.under_faults = self.world.checker.acknowledged
             self._heal()
-            self._work_in_peace()
+            self._write_after_healing()
             self._converge()
             self._check_final_state()
             if outcome.seed % DISKS_LOST_EVERY == 0 and VOTER_CHANGE not in self.mix.kinds:
@@ -219,9 +219,9 @@ class Schedule:
         draw = self.random.random()
         world.steps += 1
         if draw < self.mix.fault_rate and not self._is_stalled():
-            self._fault()
+            self._inject_fault()
         elif draw < self.mix.fault_rate + self.mix.mend_rate:
-            self._mend()
+            self._repair_one()
         else:
             self._event()
         self._check()
@@ -251,7 +251,7 @@ class Schedule:
         else:
             world.pass_time(world.until_next_timer())
 
-    def _fault(self) -> None:
+    def _inject_fault(self) -> None:
         kinds = self.mix.kinds
         if self.world.steps > STEPS // 2 and len(self.outcome.faults) < KINDS_MIN:
             # The drawn kinds are impossible.
@@ -260,11 +260,11 @@ class Schedule:
         if FAULTS[kind](self):
             self.outcome.faults[kind] += 1
 
-    def _mend(self) -> None:
+    def _repair_one(self) -> None:
         """Repair a link or a disk, or start a stopped peer."""
         down = [peer for peer in self.world.peers if not peer.alive]
-        if self._mending and (not down or self.random.random() < 0.5):
-            self._mending.pop(self.random.randrange(len(self._mending)))()
+        if self._repairs and (not down or self.random.random() < 0.5):
+            self._repairs.pop(self.random.randrange(len(self._repairs)))()
         elif down:
             peer = self.random.choice(down)
             peer.start()
@@ -294,8 +294,8 @@ class Schedule:
         self.mend_later(unblock, first=short)
         self.world.note("nothing passes " + ", ".join(f"{a}->{b}" for a, b in sorted(new)))
 
-    def mend_later(self, mend: Callable[[], None], *, first: bool = False) -> None:
-        self._mending.insert(0 if first else len(self._mending), mend)
+    def mend_later(self, repair: Callable[[], None], *, first: bool = False) -> None:
+        self._repairs.insert(0 if first else len(self._repairs), repair)
 
     def may_lose(self, victim: RegistryProcess) -> bool:
         """Return whether the victim may lose its disk: a majority must keep its data, in every membership in use."""
@@ -415,9 +415,9 @@ class Schedule:
         """
         for worker in self.workers:
             worker.stopping = True
-        self._until(self._has_converged, "converge")
+        self._run_until(self._has_converged, "converge")
 
-    def _work_in_peace(self) -> None:
+    def _write_after_healing(self) -> None:
         """Check that the healed cluster accepts writes: first with all disks slow, if the schedule had that fault."""
         for client in self.clients:
             client.hurried = True
@@ -435,24 +435,24 @@ class Schedule:
 
     def _take_writes(self, more: int) -> None:
         wanted = self.world.checker.acknowledged + more
-        self._until(lambda: self.world.checker.acknowledged >= wanted, "take writes")
+        self._run_until(lambda: self.world.checker.acknowledged >= wanted, "take writes")
 
-    def _until(self, done: Callable[[], bool], what: str) -> None:
+    def _run_until(self, done: Callable[[], bool], goal: str) -> None:
         for _ in range(ROUNDS_MAX):
             if done():
                 return
             self._fair_round()
-        self._stuck(f"{what} although no fault was active")
+        self._stuck(f"{goal} although no fault was active")
 
-    def _stuck(self, what: str) -> NoReturn:
+    def _stuck(self, goal: str) -> NoReturn:
         self.outcome.stuck = True
-        raise Violation(f"the cluster did not {what}: {self._positions()}")
+        raise Violation(f"the cluster did not {goal}: {self._positions()}")
 
     def _heal(self) -> None:
         self.world.note("everything is mended")
-        for mend in self._mending:
-            mend()
-        self._mending.clear()
+        for repair in self._repairs:
+            repair()
+        self._repairs.clear()
         for process in self.world.processes.values():
             process.paused_until = 0.0
         for peer in self.world.peers:
@@ -533,7 +533,7 @@ class Schedule:
                 raise Violation("a leader was elected although most voters have lost their disks")
             return all(voter.peer and WAY_OUT in " ".join(voter.errors()) for voter in voters)
 
-        self._until(name_the_way_out, f"name `{WAY_OUT}`")
+        self._run_until(name_the_way_out, f"name `{WAY_OUT}`")
 
     @property
     def workers(self) -> list[Caller]:

@@ -185,8 +185,8 @@ class World:
         violation.
         """
         raft = None if about is None else about.raft
-        seen = () if raft is None else (raft.is_leader, raft.recovering, raft.term, raft.journal.last_index)
-        line = (self.steps, self.now, event, seen)
+        raft_state = () if raft is None else (raft.is_leader, raft.recovering, raft.term, raft.journal.last_index)
+        line = (self.steps, self.now, event, raft_state)
         self._trace.append(line)
         self._events = hash((self._events, line))
 
@@ -197,10 +197,10 @@ class World:
     def trace_lines(self) -> list[str]:
         """Return the last events as lines of text."""
         lines = []
-        for step, at, event, seen in self._trace:
+        for step, moment, event, raft_state in self._trace:
             became = ""
-            if seen:
-                leads, recovers, term, last_index = seen
+            if raft_state:
+                leads, recovers, term, last_index = raft_state
                 if leads:
                     role = "leads in"
                 elif recovers:
@@ -208,7 +208,7 @@ class World:
                 else:
                     role = "in"
                 became = f"   [{role} term {term}, log up to {last_index}]"
-            lines.append(f"{step:>6} {at - START_S:9.2f} s  {event}{became}")
+            lines.append(f"{step:>6} {moment - START_S:9.2f} s  {event}{became}")
         return lines
 
     def due(self) -> list[Process]:
@@ -225,9 +225,9 @@ class World:
 
     def deliver(self, stream: Stream, chunks: int, *, torn: bool = False) -> None:
         cut = (lambda length: self.random.randrange(1, length)) if torn else None
-        what = self.network.deliver(stream, chunks, cut)
+        delivered = self.network.deliver(stream, chunks, cut)
         stream.target.run()
-        self.note(f"{stream.source.name} -> {stream.target.name} #{stream.number}: {what}", stream.target)
+        self.note(f"{stream.source.name} -> {stream.target.name} #{stream.number}: {delivered}", stream.target)
 
     def movable(self) -> list[Call]:
         self.calls = [call for call in self.calls if not call.over]
@@ -254,9 +254,9 @@ class World:
 
     def call(self, client: Process, server: RegistryProcess, method: str, body: dict[str, Any]) -> Call:
         """Put an API request in transit, and return the call. It arrives when the schedule passes it to `move`."""
-        made = Call(client, server, method, body)
-        self.calls.append(made)
-        return made
+        call = Call(client, server, method, body)
+        self.calls.append(call)
+        return call
 
     def pass_time(self, seconds: float) -> None:
         self.now += seconds

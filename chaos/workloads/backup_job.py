@@ -37,36 +37,38 @@ class BackupRequests:
         self._persist = partial(api.persist, patience_s=BACKUP_TIMEOUT_S, retried=retried)
         self.longest_pause_s = 0.0
 
-    async def create(self, client: str, one: str, fields: Mapping[str, str], **noted: str) -> None:
-        body = {"id": one, "disk_format": "raw", "container_format": "bare", **fields}
-        create = self._persist("POST", "/v2/images", one, lambda image: image is not None, json=body)
-        await self._noted(client, "create", {"uuid": one, "gateway": self._gateway, **noted}, create)
+    async def create(self, client: str, image_id: str, fields: Mapping[str, str], **recorded: str) -> None:
+        body = {"id": image_id, "disk_format": "raw", "container_format": "bare", **fields}
+        create = self._persist("POST", "/v2/images", image_id, lambda image: image is not None, json=body)
+        await self._record(client, "create", {"uuid": image_id, "gateway": self._gateway, **recorded}, create)
 
-    async def upload(self, client: str, one: str, data: bytes) -> None:
-        asked = {"uuid": one, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
+    async def upload(self, client: str, image_id: str, data: bytes) -> None:
+        request_values = {"uuid": image_id, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
         # The `openstack` command also sends the size. Without it, a retry may be mistaken for a truncated retry.
         headers = {**OCTETS, "X-OpenStack-Image-Size": str(len(data))}
-        upload = self._persist("PUT", f"/v2/images/{one}/file", one, _is_active, data=data, headers=headers)
-        await self._noted(client, "upload", asked, upload)
+        upload = self._persist("PUT", f"/v2/images/{image_id}/file", image_id, _is_active, data=data, headers=headers)
+        await self._record(client, "upload", request_values, upload)
 
-    async def delete(self, client: str, one: str, **options: Any) -> None:
-        delete = self._persist("DELETE", f"/v2/images/{one}", one, lambda image: image is None, **options)
-        await self._noted(client, "delete", {"uuid": one, "gateway": self._gateway}, delete)
+    async def delete(self, client: str, image_id: str, **options: Any) -> None:
+        delete = self._persist("DELETE", f"/v2/images/{image_id}", image_id, lambda image: image is None, **options)
+        await self._record(client, "delete", {"uuid": image_id, "gateway": self._gateway}, delete)
 
     async def newest_first(self, **filters: str) -> list[str]:
         """List the UUIDs of the matching images, newest first, as Nova does for a rotation. This is not recorded."""
         query = {**filters, "sort_key": "created_at", "sort_dir": "desc"}
         return [image["id"] for image in (await self._persist("GET", "/v2/images", "", None, params=query))["images"]]
 
-    async def _noted(self, client: str, kind: str, asked: dict[str, Any], request: Awaitable[Image]) -> None:
+    async def _record(self, client: str, kind: str, request_values: dict[str, Any], request: Awaitable[Image]) -> None:
         """Await a request, record it in the history, and update `longest_pause_s` with its duration."""
-        operation = self._history.invoke(client, kind, **asked)
+        operation = self._history.invoke(client, kind, **request_values)
         began = time.monotonic()
         try:
             image = await request
         except TimeoutError:
             self._history.info(operation)
-            raise ImagesApiError(f"the {kind} of {asked['uuid']} did not succeed in {BACKUP_TIMEOUT_S} s") from None
+            raise ImagesApiError(
+                f"the {kind} of {request_values['uuid']} did not succeed in {BACKUP_TIMEOUT_S} s"
+            ) from None
         except ImagesApiError:
             self._history.fail(operation)
             raise
@@ -101,7 +103,7 @@ class BackupJob(BackupRequests):
         self.uuids: list[str] = []
         self._next = 0
         self._allowed = 0
-        self._moved = asyncio.Condition()
+        self._progressed = asyncio.Condition()
 
     async def run(self) -> None:
         """Make all backups. If a request is refused or times out, raises ImagesApiError in an ExceptionGroup."""
@@ -111,48 +113,48 @@ class BackupJob(BackupRequests):
 
     async def allow(self, number: int, *, last: bool = False) -> None:
         """Let the job begin `number` backups in all; with `last`, the job ends there."""
-        async with self._moved:
+        async with self._progressed:
             if last:
                 self.count = number
             self._allowed = min(number, self.count)
-            self._moved.notify_all()
+            self._progressed.notify_all()
 
     async def reached(self, number: int, timeout_s: float) -> None:
         """Wait until `number` backups are done. Raises TimeoutError if none ends for `timeout_s`."""
-        async with self._moved:
+        async with self._progressed:
             while self.done < number:
                 before = self.done
                 try:
                     async with asyncio.timeout(timeout_s):
                         while self.done == before:
-                            await self._moved.wait()
+                            await self._progressed.wait()
                 except TimeoutError:
                     raise TimeoutError(f"no backup has ended for {timeout_s:g} s, after {before} of {number}") from None
 
     async def _client(self, name: str) -> None:
         while (number := await self._take()) is not None:
             await self._back_up(name, number)
-            async with self._moved:
+            async with self._progressed:
                 self.done += 1
-                self._moved.notify_all()
+                self._progressed.notify_all()
             self._on_done(self.done)
 
     async def _take(self) -> int | None:
         """Wait until another backup is allowed and return its number; None when all have begun."""
-        async with self._moved:
-            await self._moved.wait_for(lambda: self._next < self._allowed or self._next >= self.count)
+        async with self._progressed:
+            await self._progressed.wait_for(lambda: self._next < self._allowed or self._next >= self.count)
             if self._next >= self.count:
                 return None
             self._next += 1
-            self._moved.notify_all()
+            self._progressed.notify_all()
             return self._next
 
     async def _back_up(self, client: str, number: int) -> None:
         chance = random.Random(f"{self._seed}.{number}")
-        one = str(uuid.UUID(int=chance.getrandbits(128), version=4))
-        await self.create(client, one, {"name": f"backup-{number:04}", "image_type": "snapshot"})
-        await self.upload(client, one, backup_data(chance))
-        self.uuids.append(one)
+        image_id = str(uuid.UUID(int=chance.getrandbits(128), version=4))
+        await self.create(client, image_id, {"name": f"backup-{number:04}", "image_type": "snapshot"})
+        await self.upload(client, image_id, backup_data(chance))
+        self.uuids.append(image_id)
 
 
 def backup_data(chance: random.Random) -> bytes:

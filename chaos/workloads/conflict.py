@@ -25,33 +25,33 @@ class Conflict(Workload):
     def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
         gateways = site.cluster.gateways
         return [
-            self._write_both(site, home, gateways[place - 1], f"conflict-{home}") for place, home in enumerate(gateways)
+            self._write_both(site, home, gateways[index - 1], f"conflict-{home}") for index, home in enumerate(gateways)
         ]
 
     async def _write_both(self, site: Site, home: str, other: str, process: str) -> None:
         chance = site.chance(process)
         async with (
             ZoneClient(site.cluster, home, site.history, f"{process}-home") as at_home,
-            ZoneClient(site.cluster, other, site.history, f"{process}-abroad") as abroad,
+            ZoneClient(site.cluster, other, site.history, f"{process}-abroad") as remote,
         ):
             while await site.pace():
-                made: list[str] = []
-                await create(at_home, new_uuid(chance), made)
-                for one in made:
-                    await self._write_one(site, at_home, abroad, one, chance)
+                created: list[str] = []
+                await create(at_home, new_uuid(chance), created)
+                for uuid in created:
+                    await self._write_one(site, at_home, remote, uuid, chance)
 
     async def _write_one(
-        self, site: Site, home: ZoneClient, abroad: ZoneClient, one: str, chance: random.Random
+        self, site: Site, home: ZoneClient, remote: ZoneClient, uuid: str, chance: random.Random
     ) -> None:
         for number in range(WRITES_PER_IMAGE):
             if not await site.pace():
                 return
             name = f"{number}-{chance.getrandbits(24):06x}"
             if chance.random() < 0.5:
-                await rename(home, one, f"home-{name}")
+                await rename(home, uuid, f"home-{name}")
             elif number > WRITES_PER_IMAGE // 2 and chance.random() < 0.1:
-                await abroad.noted("delete", {"uuid": one}, "DELETE", f"/v2/images/{one}", promised=False)
+                await remote.noted("delete", {"uuid": uuid}, "DELETE", f"/v2/images/{uuid}", promised=False)
             else:
-                await rename(abroad, one, f"abroad-{name}", promised=False)
+                await rename(remote, uuid, f"abroad-{name}", promised=False)
             if chance.random() < 0.3:
-                await show(home, one)
+                await show(home, uuid)

@@ -28,7 +28,7 @@ class Data(Workload):
 
     def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
         gateways = site.cluster.gateways
-        return [self._client(site, home, gateways[place - 1]) for place, home in enumerate(gateways)]
+        return [self._client(site, home, gateways[index - 1]) for index, home in enumerate(gateways)]
 
     async def _client(self, site: Site, home: str, other: str) -> None:
         process = f"data-{home}"
@@ -36,7 +36,7 @@ class Data(Workload):
         stored = self._stored.setdefault(home, [])
         async with (
             ZoneClient(site.cluster, home, site.history, process) as at_home,
-            ZoneClient(site.cluster, other, site.history, process) as abroad,
+            ZoneClient(site.cluster, other, site.history, process) as remote,
         ):
             while await site.pace() and len(stored) < config.IMAGES_WITH_DATA_MAX:
                 drawn = chance.random()
@@ -45,53 +45,56 @@ class Data(Workload):
                 elif drawn < 0.8:
                     await download(at_home, chance.choice(stored))
                 else:
-                    await download(abroad, chance.choice(stored), promised=False)
+                    await download(remote, chance.choice(stored), promised=False)
 
     async def _store(self, zone: ZoneClient, chance: random.Random, stored: list[str]) -> None:
-        made: list[str] = []
-        await create(zone, new_uuid(chance), made)
-        for one in made:
+        created: list[str] = []
+        await create(zone, new_uuid(chance), created)
+        for uuid in created:
             data = chance.randbytes(chance.randint(BYTES_MIN, BYTES_MAX))
-            if await upload(zone, one, data):
-                stored.append(one)
+            if await upload(zone, uuid, data):
+                stored.append(uuid)
 
     async def finish(self, site: Site) -> None:
         """Read every image once more in another zone than its home."""
         gateways = site.cluster.gateways
-        for place, home in enumerate(gateways):
-            async with ZoneClient(site.cluster, gateways[place - 1], site.history, "data-reader") as abroad:
-                for one in self._stored.get(home, ()):
-                    await arrived(abroad, one)
-                    await download(abroad, one, promised=False)
+        for index, home in enumerate(gateways):
+            async with ZoneClient(site.cluster, gateways[index - 1], site.history, "data-reader") as remote:
+                for uuid in self._stored.get(home, ()):
+                    await arrived(remote, uuid)
+                    await download(remote, uuid, promised=False)
 
 
 async def upload(zone: ZoneClient, uuid: str, data: bytes) -> bool:
     """Send an image's data, and return whether they were acknowledged."""
-    asked = {"uuid": uuid, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
-    return await zone.noted("upload", asked, "PUT", f"/v2/images/{uuid}/file", data=data, headers=OCTETS) is not None
+    request_values = {"uuid": uuid, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
+    return (
+        await zone.noted("upload", request_values, "PUT", f"/v2/images/{uuid}/file", data=data, headers=OCTETS)
+        is not None
+    )
 
 
-async def download(zone: ZoneClient, one: str, *, promised: bool = True) -> Answer | None:
+async def download(zone: ZoneClient, uuid: str, *, promised: bool = True) -> Answer | None:
     """Download an image's data, and record their hash. Returns None unless the status is 200.
 
     A zone that doesn't know of the data yet returns 204. `promised`: the request must succeed even in a partitioned
     zone.
     """
-    path = f"/v2/images/{one}/file"
-    return await zone.noted("download", {"uuid": one}, "GET", path, _checksum, good=(200,), promised=promised)
+    path = f"/v2/images/{uuid}/file"
+    return await zone.noted("download", {"uuid": uuid}, "GET", path, _checksum, good=(200,), promised=promised)
 
 
-async def arrived(zone: ZoneClient, one: str) -> None:
+async def arrived(zone: ZoneClient, uuid: str) -> None:
     """Wait until the zone serves the image's data. Raises TimeoutError after RECOVERY_MAX_S."""
     async with asyncio.timeout(config.RECOVERY_MAX_S):
         while True:
             try:
-                if (await zone.ask("GET", f"/v2/images/{one}/file")).status == 200:
+                if (await zone.ask("GET", f"/v2/images/{uuid}/file")).status == 200:
                     return
             except (aiohttp.ClientError, TimeoutError):
                 pass
             await asyncio.sleep(config.CLIENT_PACE_S)
 
 
-def _checksum(answer: Answer) -> Values:
-    return {"sha512": hashlib.sha512(answer.body).hexdigest(), "size": len(answer.body)}
+def _checksum(response: Answer) -> Values:
+    return {"sha512": hashlib.sha512(response.body).hexdigest(), "size": len(response.body)}

@@ -70,8 +70,8 @@ class Feed(Workload):
 
 async def stretch(site: Site, consumer: Consumer, client: Client, head: int | None) -> None:
     """Read the changefeed for FEED_STRETCH_S or up to revision `head`, and record the changes as one operation."""
-    asked = {"consumer": consumer.name, "after": consumer.cursor, "wanted": consumer.owner}
-    operation = site.history.invoke(consumer.name, "feed", **asked)
+    request_values = {"consumer": consumer.name, "after": consumer.cursor, "wanted": consumer.owner}
+    operation = site.history.invoke(consumer.name, "feed", **request_values)
     changes: list[ImageChange] = []
     messages = client.changes(consumer.cursor, wanted=consumer.wanted)
     try:

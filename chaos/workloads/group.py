@@ -61,24 +61,26 @@ class GroupLife(Workload):
                     await _use(zone, chance, alive)
 
     async def _add(self, zone: ZoneClient, chance: random.Random, alive: list[str], waiting: deque[str]) -> None:
-        made: list[str] = []
-        await create(zone, new_uuid(chance), made)
-        for one in made:
+        created: list[str] = []
+        await create(zone, new_uuid(chance), created)
+        for uuid in created:
             data = chance.randbytes(chance.randint(BYTES_MIN, BYTES_MAX))
-            asked = {"uuid": one, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
+            request_values = {"uuid": uuid, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
             if chance.random() < 0.5:
-                alive.append(one)
-                if await zone.noted("upload", asked, "PUT", f"/v2/images/{one}/file", data=data, headers=OCTETS):
-                    await download(zone, one)
+                alive.append(uuid)
+                if await zone.noted(
+                    "upload", request_values, "PUT", f"/v2/images/{uuid}/file", data=data, headers=OCTETS
+                ):
+                    await download(zone, uuid)
             else:
-                waiting.append(one)
-                asked = asked | {"staged": "stage"}
-                self._staged[one] = asked
-                await zone.noted("upload", asked, "PUT", f"/v2/images/{one}/stage", data=data, headers=OCTETS)
+                waiting.append(uuid)
+                request_values = request_values | {"staged": "stage"}
+                self._staged[uuid] = request_values
+                await zone.noted("upload", request_values, "PUT", f"/v2/images/{uuid}/stage", data=data, headers=OCTETS)
 
-    async def _import(self, zone: ZoneClient, one: str) -> None:
-        asked = self._staged[one] | {"staged": "import"}
-        await zone.noted("upload", asked, "POST", f"/v2/images/{one}/import", good=(202,), json=IMPORT)
+    async def _import(self, zone: ZoneClient, uuid: str) -> None:
+        request_values = self._staged[uuid] | {"staged": "import"}
+        await zone.noted("upload", request_values, "POST", f"/v2/images/{uuid}/import", good=(202,), json=IMPORT)
 
     async def finish(self, site: Site) -> None:
         """Import what is still staged, and wait for all imports."""
@@ -89,23 +91,23 @@ class GroupLife(Workload):
     async def _import_the_rest(self, zone: ZoneClient) -> None:
         async def is_done() -> bool:
             busy = {image["id"]: image["status"] for image in await zone.images() if image["id"] in self._staged}
-            for one in [one for one, status in busy.items() if status == "uploading"]:
-                await self._import(zone, one)
+            for uuid in [uuid for uuid, status in busy.items() if status == "uploading"]:
+                await self._import(zone, uuid)
             return {"uploading", "importing"}.isdisjoint(busy.values())
 
         await until(is_done, config.RECOVERY_MAX_S)
 
 
 async def _use(zone: ZoneClient, chance: random.Random, alive: list[str]) -> None:
-    one = chance.choice(alive)
+    uuid = chance.choice(alive)
     drawn = chance.random()
     if drawn < 0.45:
-        await rename(zone, one, f"name-{chance.getrandbits(32):08x}")
-        await show(zone, one)
+        await rename(zone, uuid, f"name-{chance.getrandbits(32):08x}")
+        await show(zone, uuid)
     elif drawn < 0.7:
         # Whatever the response, the client does not use the image again.
-        alive.remove(one)
-        await zone.noted("delete", {"uuid": one}, "DELETE", f"/v2/images/{one}")
-        await show(zone, one)
+        alive.remove(uuid)
+        await zone.noted("delete", {"uuid": uuid}, "DELETE", f"/v2/images/{uuid}")
+        await show(zone, uuid)
     else:
-        await download(zone, one, promised=False)  # its import may be under way, or its upload have failed
+        await download(zone, uuid, promised=False)  # its import may be under way, or its upload have failed

@@ -47,9 +47,9 @@ class Ids(Workload):
         while await site.pace():
             for client in chance.choices(clients, k=BURST_CALLS):
                 call = _allocate(client, None, chance.randint(1, NUMBERS_AT_ONCE_MAX))
-                patience_s = chance.uniform(0, CANCEL_MAX_S) if chance.random() < CANCELLED else None
+                timeout_s = chance.uniform(0, CANCEL_MAX_S) if chance.random() < CANCELLED else None
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(patience_s):
+                    async with asyncio.timeout(timeout_s):
                         await RegistryClient(client, site.history, process).noted("allocate", {}, call)
 
     async def _threads(self, site: Site) -> None:

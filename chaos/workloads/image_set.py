@@ -26,45 +26,45 @@ class ImageSet(Workload):
 
     async def _client(self, site: Site, gateway: str, process: str) -> None:
         chance = site.chance(process)
-        made = list[str]()
+        created = list[str]()
         async with ZoneClient(site.cluster, gateway, site.history, process) as zone:
-            while await site.pace() and len(made) < config.IMAGES_PER_CLIENT_MAX:
-                await self._step(zone, chance, made)
+            while await site.pace() and len(created) < config.IMAGES_PER_CLIENT_MAX:
+                await self._step(zone, chance, created)
 
-    async def _step(self, zone: ZoneClient, chance: random.Random, made: list[str]) -> None:
+    async def _step(self, zone: ZoneClient, chance: random.Random, created: list[str]) -> None:
         drawn = chance.random()
-        if drawn < 0.6 or not made:
-            await create(zone, new_uuid(chance), made)
+        if drawn < 0.6 or not created:
+            await create(zone, new_uuid(chance), created)
         elif drawn < 0.9:
-            await show(zone, chance.choice(made))
+            await show(zone, chance.choice(created))
         else:
-            await zone.noted("list", {}, "GET", "/v2/images?limit=20", lambda answer: {"count": _count(answer)})
+            await zone.noted("list", {}, "GET", "/v2/images?limit=20", lambda response: {"count": _count(response)})
 
 
-async def create(zone: ZoneClient, one: str, made: list[str]) -> None:
-    """Create an image and append its UUID to `made` if that was acknowledged."""
-    body = {"id": one, "name": f"image {one}", "disk_format": "raw", "container_format": "bare"}
-    if await zone.noted("create", {"uuid": one}, "POST", "/v2/images", number, json=body):
-        made.append(one)
+async def create(zone: ZoneClient, uuid: str, created: list[str]) -> None:
+    """Create an image and append its UUID to `created` if that was acknowledged."""
+    body = {"id": uuid, "name": f"image {uuid}", "disk_format": "raw", "container_format": "bare"}
+    if await zone.noted("create", {"uuid": uuid}, "POST", "/v2/images", number, json=body):
+        created.append(uuid)
 
 
-async def show(zone: ZoneClient, one: str) -> Answer | None:
+async def show(zone: ZoneClient, uuid: str) -> Answer | None:
     """Get an image's metadata and record the read. A 404 counts as a success; a failed request returns None."""
-    return await zone.noted("get", {"uuid": one}, "GET", f"/v2/images/{one}", shown, good=(200, 404))
+    return await zone.noted("get", {"uuid": uuid}, "GET", f"/v2/images/{uuid}", shown, good=(200, 404))
 
 
-def number(answer: Answer) -> Values:
+def number(response: Answer) -> Values:
     """Extract the image number from the response to a create, for the history."""
-    return {"number": answer.document()["os_glance_v1_id"]}
+    return {"number": response.document()["os_glance_v1_id"]}
 
 
-def shown(answer: Answer) -> Values:
+def shown(response: Answer) -> Values:
     """Extract for the history whether a read found the image, and if so its number and name."""
-    if answer.status == 404:
+    if response.status == 404:
         return {"found": False}
-    image = answer.document()
+    image = response.document()
     return {"found": True, "number": image["os_glance_v1_id"], "attributes": {"name": image["name"]}}
 
 
-def _count(answer: Answer) -> int:
-    return len(answer.document()["images"])
+def _count(response: Answer) -> int:
+    return len(response.document()["images"])

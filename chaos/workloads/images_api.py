@@ -77,18 +77,18 @@ class ImagesApi:
         """Send one request without retries, and return the response, whatever its status."""
         if self._http is None:
             raise RuntimeError("the ImagesApi client is not open; use it in `async with`")
-        async with self._http.request(method, self.url + path, **options) as answer:
-            return Answer(answer.status, answer.headers, await answer.read())
+        async with self._http.request(method, self.url + path, **options) as response:
+            return Answer(response.status, response.headers, await response.read())
 
     async def expect(self, status: int, method: str, path: str, **options: Any) -> Answer:
         """Send one request and return the response. Raises ImagesApiError unless it has the given `status`."""
-        answer = await self.ask(method, path, **options)
-        if answer.status != status:
-            raise self._refusal(method, path, answer)
-        return answer
+        response = await self.ask(method, path, **options)
+        if response.status != status:
+            raise self._refusal(method, path, response)
+        return response
 
-    def _refusal(self, method: str, path: str, answer: Answer) -> ImagesApiError:
-        return ImagesApiError(f"{method} {self.url}{path} returned {answer.status}: {answer.body[:300]!r}")
+    def _refusal(self, method: str, path: str, response: Answer) -> ImagesApiError:
+        return ImagesApiError(f"{method} {self.url}{path} returned {response.status}: {response.body[:300]!r}")
 
     async def persist(
         self,
@@ -107,36 +107,36 @@ class ImagesApi:
         Without `is_done`, a conflict (409) at the next attempt counts as success. Raises ImagesApiError for a refusal,
         and TimeoutError after `patience_s`.
         """
-        unanswered = False
+        may_have_applied = False
         async with asyncio.timeout(patience_s):
             while True:
                 try:
-                    if unanswered and is_done is not None:
+                    if may_have_applied and is_done is not None:
                         image = await self._image(uuid)
                         if is_done(image):
                             return image or {}
-                    answer = await self.ask(method, path, **options)
+                    response = await self.ask(method, path, **options)
                 except (aiohttp.ClientError, TimeoutError, OSError):
-                    unanswered = True
+                    may_have_applied = True
                 else:
-                    in_conflict = answer.status == 409 and unanswered
-                    if answer.status < 300:
-                        return dict(answer.document())
+                    in_conflict = response.status == 409 and may_have_applied
+                    if response.status < 300:
+                        return dict(response.document())
                     if in_conflict and is_done is None:
                         return {}
-                    if answer.status not in retried and not in_conflict:
-                        raise self._refusal(method, path, answer)
-                    unanswered |= answer.is_indefinite
+                    if response.status not in retried and not in_conflict:
+                        raise self._refusal(method, path, response)
+                    may_have_applied |= response.is_indefinite
                 await asyncio.sleep(RETRY_PAUSE_S)
 
     async def _image(self, uuid: str) -> Image | None:
         """Return the image, or None if it does not exist. Any other status raises TimeoutError, so that `persist`
         retries.
         """
-        answer = await self.ask("GET", f"/v2/images/{uuid}")
-        if answer.status not in (200, 404):
+        response = await self.ask("GET", f"/v2/images/{uuid}")
+        if response.status not in (200, 404):
             raise TimeoutError
-        return None if answer.status == 404 else dict(answer.document())
+        return None if response.status == 404 else dict(response.document())
 
     async def document(self, path: str, **options: Any) -> dict[str, Any]:
         """GET a JSON document. Raises ImagesApiError."""

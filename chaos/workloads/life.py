@@ -28,8 +28,8 @@ class Life(Workload):
     def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
         gateways = site.cluster.gateways
         return [
-            self._client(site, home, gateways[place - 1], f"life-{home}-{number}")
-            for place, home in enumerate(gateways)
+            self._client(site, home, gateways[index - 1], f"life-{home}-{number}")
+            for index, home in enumerate(gateways)
             for number in range(CLIENTS_PER_ZONE)
         ]
 
@@ -38,47 +38,49 @@ class Life(Workload):
         alive = list[str]()
         async with (
             ZoneClient(site.cluster, home, site.history, process) as at_home,
-            ZoneClient(site.cluster, other, site.history, process) as abroad,
+            ZoneClient(site.cluster, other, site.history, process) as remote,
         ):
             while await site.pace():
                 if len(alive) < IMAGES_AT_ONCE:
                     await create(at_home, new_uuid(chance), alive)
                 else:
-                    await self._step(at_home, abroad, chance, alive)
+                    await self._step(at_home, remote, chance, alive)
 
-    async def _step(self, home: ZoneClient, abroad: ZoneClient, chance: random.Random, alive: list[str]) -> None:
-        one = chance.choice(alive)
+    async def _step(self, home: ZoneClient, remote: ZoneClient, chance: random.Random, alive: list[str]) -> None:
+        uuid = chance.choice(alive)
         drawn = chance.random()
         if drawn < 0.4:
-            await rename(home, one, f"name-{chance.getrandbits(32):08x}")
+            await rename(home, uuid, f"name-{chance.getrandbits(32):08x}")
         elif drawn < 0.5:
             # Whatever the response, the client does not use the image again.
-            alive.remove(one)
-            await home.noted("delete", {"uuid": one}, "DELETE", f"/v2/images/{one}")
+            alive.remove(uuid)
+            await home.noted("delete", {"uuid": uuid}, "DELETE", f"/v2/images/{uuid}")
         elif drawn < 0.8:
-            await show(home, one)
+            await show(home, uuid)
         else:
-            await look_abroad(home, abroad, one)
+            await look_abroad(home, remote, uuid)
 
 
-async def rename(zone: ZoneClient, one: str, name: str, *, promised: bool = True) -> None:
+async def rename(zone: ZoneClient, uuid: str, name: str, *, promised: bool = True) -> None:
     """Rename an image, and record the update. `promised`: the request must succeed even in a partitioned zone."""
     patch = [{"op": "replace", "path": "/name", "value": name}]
-    asked = {"uuid": one, "set": {"name": name}}
-    await zone.noted("update", asked, "PATCH", f"/v2/images/{one}", promised=promised, json=patch, headers=PATCH)
+    request_values = {"uuid": uuid, "set": {"name": name}}
+    await zone.noted(
+        "update", request_values, "PATCH", f"/v2/images/{uuid}", promised=promised, json=patch, headers=PATCH
+    )
 
 
-async def look_abroad(home: ZoneClient, abroad: ZoneClient, one: str) -> None:
+async def look_abroad(home: ZoneClient, remote: ZoneClient, uuid: str) -> None:
     """Read an image in its home zone, and then in another zone at the same revision or later.
 
     The other zone may refuse while it lags.
     """
-    seen = await show(home, one)
+    seen = await show(home, uuid)
     revision = seen.headers.get(REVISION, "none") if seen else "none"
     if revision == "none":
         return
-    asked = {"uuid": one, "after": revision}
+    request_values = {"uuid": uuid, "after": revision}
     headers = {REVISION: revision}
-    await abroad.noted(
-        "get", asked, "GET", f"/v2/images/{one}", shown, good=(200, 404), promised=False, headers=headers
+    await remote.noted(
+        "get", request_values, "GET", f"/v2/images/{uuid}", shown, good=(200, 404), promised=False, headers=headers
     )

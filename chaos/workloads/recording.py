@@ -43,7 +43,7 @@ class ZoneClient(ImagesApi):
     async def noted(
         self,
         kind: str,
-        asked: Values,
+        request_values: Values,
         method: str,
         path: str,
         values: Callable[[Answer], Values] = lambda _: {},
@@ -54,35 +54,38 @@ class ZoneClient(ImagesApi):
     ) -> Answer | None:
         """Send a request and record it in the history. Return the response if its status is in `good`, or else None.
 
-        `asked` has the request's values to record, and `values` extracts those of the response. `promised`: the zone
+        `request_values` are recorded for the request, and `values` extracts those of the response. `promised`: the zone
         must serve the request even while it is partitioned.
         """
         where = {"gateway": self.gateway} | ({"zone": self.zone} if promised else {})
-        operation = self._history.invoke(self.process, kind, **asked, **where)
+        operation = self._history.invoke(self.process, kind, **request_values, **where)
         try:
-            answer = await self.ask(method, path, **options)
+            response = await self.ask(method, path, **options)
         except aiohttp.ClientConnectorError:
             self._history.fail(operation, code="connection refused", gave_up=time.monotonic())
             return None
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             self._history.info(operation, code=type(error).__name__, gave_up=time.monotonic())
             return None
-        if answer.status not in good:
-            note = self._history.info if answer.is_indefinite else self._history.fail
-            note(operation, code=answer.status, gave_up=time.monotonic())
+        if response.status not in good:
+            record = self._history.info if response.is_indefinite else self._history.fail
+            record(operation, code=response.status, gave_up=time.monotonic())
             return None
-        self._history.ok(operation, **values(answer), **_freshness(answer))
-        return answer
+        self._history.ok(operation, **values(response), **_freshness(response))
+        return response
 
 
-def _freshness(answer: Answer) -> Values:
+def _freshness(response: Answer) -> Values:
     """Extract the gateway's state, revision and staleness from the response headers."""
-    found: Values = {"state": answer.headers.get("X-Zonegw-State"), "revision": answer.headers.get("X-Zonegw-Revision")}
+    freshness: Values = {
+        "state": response.headers.get("X-Zonegw-State"),
+        "revision": response.headers.get("X-Zonegw-Revision"),
+    }
     try:
-        found["staleness_s"] = float(answer.headers.get("X-Zonegw-Staleness", "unknown"))
+        freshness["staleness_s"] = float(response.headers.get("X-Zonegw-Staleness", "unknown"))
     except ValueError:
-        return found
-    return found
+        return freshness
+    return freshness
 
 
 class RegistryClient:
@@ -93,17 +96,17 @@ class RegistryClient:
         self.process = process
         self._history = history
 
-    async def noted(self, kind: str, asked: Values, call: Awaitable[Values]) -> Values | None:
+    async def noted(self, kind: str, request_values: Values, call: Awaitable[Values]) -> Values | None:
         """Await a call and record it as an operation; returns its values if it was acknowledged."""
-        operation = self._history.invoke(self.process, kind, **asked)
+        operation = self._history.invoke(self.process, kind, **request_values)
         try:
-            answered = await call
+            response_values = await call
         except errors.RegistryError as error:
-            note = self._history.fail if error.definite else self._history.info
-            note(operation, code=error.code)
+            record = self._history.fail if error.definite else self._history.info
+            record(operation, code=error.code)
             return None
         except asyncio.CancelledError:
             self._history.info(operation, code="cancelled")
             raise
-        self._history.ok(operation, **answered)
-        return answered
+        self._history.ok(operation, **response_values)
+        return response_values

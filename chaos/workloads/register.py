@@ -32,11 +32,11 @@ class Register(Workload):
         async with site.client() as client:
             registry = RegistryClient(client, site.history, "registers")
             for number in range(REGISTERS):
-                one = new_uuid(chance)
-                self._registers.append(one)
+                uuid = new_uuid(chance)
+                self._registers.append(uuid)
                 value = f"first-{number}"
-                asked = {"uuid": one, "value": value}
-                await registry.noted("write", asked, _create(client, one, value))
+                request_values = {"uuid": uuid, "value": value}
+                await registry.noted("write", request_values, _create(client, uuid, value))
 
     def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
         bound = [site.client(name) for name in site.cluster.peers]
@@ -56,32 +56,32 @@ class Register(Workload):
                 await self._step(registry, chance, reads_only)
 
     async def _step(self, registry: RegistryClient, chance: random.Random, reads_only: bool) -> None:
-        one = chance.choice(self._registers)
+        uuid = chance.choice(self._registers)
         client = registry.client
-        seen = await registry.noted("read", {"uuid": one}, _read(client, one))
+        seen = await registry.noted("read", {"uuid": uuid}, _read(client, uuid))
         if reads_only:
             return
         value = f"{registry.process}-{chance.getrandbits(40):010x}"
         if seen is not None and chance.random() < 0.7:
-            asked = {"uuid": one, "base": seen["version"], "value": value}
-            await registry.noted("cas", asked, _set(client, one, value, seen["version"]))
+            request_values = {"uuid": uuid, "base": seen["version"], "value": value}
+            await registry.noted("cas", request_values, _set(client, uuid, value, seen["version"]))
         elif chance.random() < 0.3:
-            await registry.noted("write", {"uuid": one, "value": value}, _set(client, one, value, None))
+            await registry.noted("write", {"uuid": uuid, "value": value}, _set(client, uuid, value, None))
 
 
-async def _create(client: Client, one: str, value: str) -> Values:
+async def _create(client: Client, uuid: str, value: str) -> Values:
     attributes = {"name": value, "disk_format": "raw", "container_format": "bare", "owner": "demo"}
-    image = await client.create_image(uuid=one, attributes=attributes)
+    image = await client.create_image(uuid=uuid, attributes=attributes)
     return _written(image, value)
 
 
-async def _read(client: Client, one: str) -> Values:
-    image = await client.get_image(one)
+async def _read(client: Client, uuid: str) -> Values:
+    image = await client.get_image(uuid)
     return {"version": image["version"], "value": image["name"]}
 
 
-async def _set(client: Client, one: str, value: str, base: int | None) -> Values:
-    image = await client.update_image(one, {"name": value}, base_version=base)
+async def _set(client: Client, uuid: str, value: str, base: int | None) -> Values:
+    image = await client.update_image(uuid, {"name": value}, base_version=base)
     return _written(image, value)
 
 

@@ -34,33 +34,35 @@ class RegistryImages(Workload):
         chance = site.chance(f"images-{number}")
         peers = site.cluster.peers
         async with site.client() as free, site.client(peers[number % len(peers)]) as bound:
-            one = RegistryClient(free, site.history, f"images-{number}-free")
+            creator = RegistryClient(free, site.history, f"images-{number}-free")
             other = RegistryClient(bound, site.history, f"images-{number}-bound")
             while await site.pace():
-                await self._life(site, one, other, chance)
+                await self._life(site, creator, other, chance)
 
-    async def _life(self, site: Site, one: RegistryClient, other: RegistryClient, chance: random.Random) -> None:
+    async def _life(self, site: Site, creator: RegistryClient, other: RegistryClient, chance: random.Random) -> None:
         uuid = new_uuid(chance)
         attributes = {"name": f"first of {uuid}", "disk_format": "raw", "container_format": "bare", "owner": PROJECT}
-        asked = {"uuid": uuid, "attributes": {"name": attributes["name"]}}
-        await write(one, chance, "create", asked, "POST", "images", {"uuid": uuid, "attributes": attributes})
+        request_values = {"uuid": uuid, "attributes": {"name": attributes["name"]}}
+        await write(
+            creator, chance, "create", request_values, "POST", "images", {"uuid": uuid, "attributes": attributes}
+        )
         for _ in range(WRITES):
             if not await site.pace():
                 return
-            await asyncio.gather(self._step(one, uuid, chance), self._step(other, uuid, chance))
-        gone = write(one, chance, "delete", {"uuid": uuid}, "DELETE", f"images/{uuid}", None)
-        await asyncio.gather(gone, look(other, uuid))
+            await asyncio.gather(self._step(creator, uuid, chance), self._step(other, uuid, chance))
+        delete = write(creator, chance, "delete", {"uuid": uuid}, "DELETE", f"images/{uuid}", None)
+        await asyncio.gather(delete, look(other, uuid))
 
     async def _step(self, registry: RegistryClient, uuid: str, chance: random.Random) -> None:
         seen = await look(registry, uuid)
         if chance.random() < 0.5:
             return
         name = f"{registry.process} {chance.getrandbits(40):010x}"
-        asked: Values = {"uuid": uuid, "set": {"name": name}}
+        request_values: Values = {"uuid": uuid, "set": {"name": name}}
         body: Values = {"set": {"name": name}}
         if seen and seen.get("version") and chance.random() < 0.5:
-            asked["base"] = body["base_version"] = seen["version"]
-        await write(registry, chance, "update", asked, "PATCH", f"images/{uuid}", body)
+            request_values["base"] = body["base_version"] = seen["version"]
+        await write(registry, chance, "update", request_values, "PATCH", f"images/{uuid}", body)
 
 
 async def look(registry: RegistryClient, uuid: str) -> Values | None:
@@ -69,22 +71,28 @@ async def look(registry: RegistryClient, uuid: str) -> Values | None:
 
 
 async def write(
-    registry: RegistryClient, chance: random.Random, kind: str, asked: Values, method: str, path: str, body: Any
+    registry: RegistryClient,
+    chance: random.Random,
+    kind: str,
+    request_values: Values,
+    method: str,
+    path: str,
+    body: Any,
 ) -> None:
     """Send and record one write, and sometimes repeat it with the same idempotency key."""
     key = new_key()
     for _ in range(2 if chance.random() < REPEATED else 1):
-        await registry.noted(kind, asked | {"key": key}, _written(registry.client, method, path, body, key))
+        await registry.noted(kind, request_values | {"key": key}, _send_write(registry.client, method, path, body, key))
 
 
-async def _written(client: Client, method: str, path: str, body: Any, key: str) -> Values:
+async def _send_write(client: Client, method: str, path: str, body: Any, key: str) -> Values:
     """Send a write with an idempotency key, and return the values of its result for the history.
 
     This uses a raw request, because the client's own methods return the current image instead of the key's result.
     """
     ok = await client.request(method, path, body=body, key=key)
-    answered = {name: ok[name] for name in ("number", "version") if ok.get(name) is not None}
-    return {**answered, "committed": f"{FIRST_EPOCH}.{ok['revision']}"}
+    response_values = {name: ok[name] for name in ("number", "version") if ok.get(name) is not None}
+    return {**response_values, "committed": f"{FIRST_EPOCH}.{ok['revision']}"}
 
 
 async def _read(client: Client, uuid: str) -> Values:

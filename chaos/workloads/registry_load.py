@@ -51,7 +51,7 @@ class RegistryLoad:
         self._kinds = kinds
         self._acknowledged_at: list[float] = []
         self._stop = asyncio.Event()
-        self._moved = asyncio.Condition()
+        self._progressed = asyncio.Condition()
         self._tasks: list[asyncio.Task[None]] = []
 
     async def __aenter__(self) -> RegistryLoad:
@@ -72,13 +72,17 @@ class RegistryLoad:
         """
         while not self._acknowledged_at or self._acknowledged_at[-1] <= moment:
             await self._wait(len(self._acknowledged_at) + 1, timeout_s)
-        return next(at for at in self._acknowledged_at if at > moment)
+        return next(acknowledged_at for acknowledged_at in self._acknowledged_at if acknowledged_at > moment)
 
     def longest_pause_s(self, began: float, ended: float) -> float:
         """Return the longest time without an acknowledgement, in seconds, between two moments of the monotonic
         clock.
         """
-        within = [began, *(at for at in self._acknowledged_at if began < at < ended), ended]
+        within = [
+            began,
+            *(acknowledged_at for acknowledged_at in self._acknowledged_at if began < acknowledged_at < ended),
+            ended,
+        ]
         return max(after - before for before, after in itertools.pairwise(within))
 
     async def check(self) -> tuple[Result, list[Operation]]:
@@ -95,8 +99,8 @@ class RegistryLoad:
         for ended in (task for task in self._tasks if task.done()):
             ended.result()
         try:
-            async with asyncio.timeout(timeout_s), self._moved:
-                await self._moved.wait_for(lambda: len(self._acknowledged_at) >= goal)
+            async with asyncio.timeout(timeout_s), self._progressed:
+                await self._progressed.wait_for(lambda: len(self._acknowledged_at) >= goal)
         except TimeoutError:
             raise AssertionError(
                 f"{len(self._acknowledged_at)} of {goal} operations were acknowledged in {timeout_s} s; "
@@ -110,9 +114,9 @@ class RegistryLoad:
             registry = RegistryClient(client, self.history, f"client-{number}")
             while not self._stop.is_set():
                 if await self._operation(registry, chance, own) is not None:
-                    async with self._moved:
+                    async with self._progressed:
                         self._acknowledged_at.append(time.monotonic())
-                        self._moved.notify_all()
+                        self._progressed.notify_all()
 
     async def _operation(self, registry: RegistryClient, chance: random.Random, own: list[str]) -> Values | None:
         """Send and record one random write. Return its result if it was acknowledged, or else None."""
@@ -124,11 +128,11 @@ class RegistryLoad:
             own.append(new_uuid(chance))
             return await registry.noted("create", {"uuid": own[-1]}, _create(client, own[-1]))
         if kind == "update":
-            one = chance.choice(own)
+            uuid = chance.choice(own)
             changes = {"name": f"name-{chance.getrandbits(32)}"}
-            return await registry.noted(kind, {"uuid": one, "set": changes}, _update(client, one, changes))
-        one = own.pop(chance.randrange(len(own)))
-        return await registry.noted(kind, {"uuid": one}, _delete(client, one))
+            return await registry.noted(kind, {"uuid": uuid, "set": changes}, _update(client, uuid, changes))
+        uuid = own.pop(chance.randrange(len(own)))
+        return await registry.noted(kind, {"uuid": uuid}, _delete(client, uuid))
 
 
 async def _allocate(client: Client, count: int) -> Values:
@@ -152,5 +156,5 @@ async def _delete(client: Client, uuid: str) -> Values:
 
 def disordered_ids(operations: Sequence[Operation]) -> list[str]:
     """Return a description of the first ID allocation that is not above all earlier ones; an empty list without one."""
-    found = linearizability.check(operations, IdAllocation(), allocation)
-    return [finding.sentence() for finding in found.having(linearizability.VIOLATION)]
+    result = linearizability.check(operations, IdAllocation(), allocation)
+    return [finding.sentence() for finding in result.having(linearizability.VIOLATION)]

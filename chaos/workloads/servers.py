@@ -37,10 +37,10 @@ from zonegw.servers.work import Outcome
 # The retention period: longer than a fault, but short enough to expire during a run.
 KEEP_S = 8
 # The retention periods that a server's rule may have; None: the rule is deleted.
-_WITHOUT_DELAY = (0,)
-_WITH_DELAY = (KEEP_S,)
+_WITHOUT_RETENTION = (0,)
+_WITH_RETENTION = (KEEP_S,)
 _CHANGING = (KEEP_S, 0, None)
-_RULES = (_WITHOUT_DELAY, _WITH_DELAY, _CHANGING)
+_RULES = (_WITHOUT_RETENTION, _WITH_RETENTION, _CHANGING)
 # What a server does before its zone is lost. _UNCOPIED rotates while no data can be copied. _CUT_OFF rotates while its
 # zone is also partitioned from the registry. _SHORT_LIVED stays safe; only this kind is ever given up (all its backups
 # are deleted) and replaced by a new server.
@@ -56,7 +56,7 @@ _PROPERTIES = ("image_type", "backup_type", "instance_uuid")
 
 
 @dataclass
-class _Seen:
+class _Observations:
     """The workload's observations of the registry's server report and of the target zone's disks.
 
     `backups` maps the SHA-512 of uploaded data to the backup's UUID. `ever_safe` and `ever_newest` accumulate over all
@@ -76,11 +76,11 @@ class _Server:
     `id` is the current server, and `backups` are its undeleted backups, the oldest first.
     """
 
-    def __init__(self, site: Site, seen: _Seen, name: str, delays: Sequence[int | None], end: str) -> None:
+    def __init__(self, site: Site, seen: _Observations, name: str, retentions: Sequence[int | None], end: str) -> None:
         self._site = site
         self._seen = seen
         self._name = name
-        self._delays = delays
+        self._retentions = retentions
         self.end = end
         self._target = site.cluster.gateways[0]
         self._home = site.cluster.gateways[-1]
@@ -102,13 +102,13 @@ class _Server:
                 await self._fail_to_back_up()
             elif drawn < 0.4:
                 await self._tamper()
-            elif drawn < 0.6 and len(self._delays) > 1:
-                await self.set_rule(self._chance.choice(self._delays))
+            elif drawn < 0.6 and len(self._retentions) > 1:
+                await self.set_rule(self._chance.choice(self._retentions))
             elif drawn > 0.8 and self.end == _SHORT_LIVED:
                 await self.give_up()
 
     async def protect(self) -> None:
-        await self.set_rule(self._delays[0])
+        await self.set_rule(self._retentions[0])
 
     async def set_rule(self, keep_s: int | None) -> None:
         """Set the server's replication rule with this retention period, or delete the rule for None.
@@ -142,11 +142,11 @@ class _Server:
         That includes backups that Nova's rotation would miss, because they have lost a property.
         """
         async with self._at_home() as nova:
-            one = await self._create(nova)
+            backup = await self._create(nova)
             data = backup_data(self._chance)
-            self._seen.backups[hashlib.sha512(data).hexdigest()] = one
-            await nova.upload(self._name, one, data)
-            self.backups.append(one)
+            self._seen.backups[hashlib.sha512(data).hexdigest()] = backup
+            await nova.upload(self._name, backup, data)
+            self.backups.append(backup)
             newest, *_ = await nova.newest_first(**self._properties())
             for other in self.backups:
                 if other != newest:
@@ -165,20 +165,20 @@ class _Server:
         """
         cluster = self._site.cluster
         chance = self._chance
-        one = self.backups[-1]
+        backup = self.backups[-1]
         store = cluster.zone_of(self._target)
-        image = f"/v2/images/{one}"
+        image = f"/v2/images/{backup}"
         patch = json.dumps([{"op": "remove", "path": f"/{chance.choice(_PROPERTIES)}"}])
         copy = {"method": {"name": "copy-image"}, "stores": [store]}
         attempts: list[tuple[str, str, str, Values]] = [
-            ("stores-delete", "DELETE", f"/v2/stores/{store}/{one}", {}),
+            ("stores-delete", "DELETE", f"/v2/stores/{store}/{backup}", {}),
             ("strip", "PATCH", image, {"data": patch, "headers": PATCH}),
             ("copy-image", "POST", f"{image}/import", {"json": copy}),
         ]
         kind, method, path, options = chance.choice(attempts)
         gateway = chance.choice((self._home, self._target))
         async with ZoneClient(cluster, gateway, self._site.history, self._name, token=self._any_token(gateway)) as zone:
-            await zone.noted(kind, {"uuid": one}, method, path, good=(200, 202, 204), **options)
+            await zone.noted(kind, {"uuid": backup}, method, path, good=(200, 202, 204), **options)
 
     async def give_up(self) -> None:
         """Delete all the server's backups, after trying to shorten their retention period, and switch to a new
@@ -186,16 +186,16 @@ class _Server:
         """
         history = self._site.history
         await self._tamper()
-        if len(self._delays) > 1:
+        if len(self._retentions) > 1:
             await self.set_rule(self._chance.choice((0, None)))
         history.ok(history.invoke(self._name, GIVE_UP, server=self.id))
         async with self._at_home() as nova:
-            for one in self.backups:
-                await nova.delete(self._name, one, headers={"X-Auth-Token": self._any_token(self._home)})
+            for backup in self.backups:
+                await nova.delete(self._name, backup, headers={"X-Auth-Token": self._any_token(self._home)})
         self.given_up[self.id] = self.backups[-1]
         self.id = new_uuid(self._chance)
         self.backups = []
-        if len(self._delays) > 1:
+        if len(self._retentions) > 1:
             await self.protect()
 
     async def restore(self, planned: dict[str, str]) -> None:
@@ -209,8 +209,8 @@ class _Server:
             return
         await self._read(backup, BY_UUID, backup)
         if backup not in self.backups:
-            made = await asyncio.to_thread(cluster.zonegw, self._target, "data", "undelete", backup, "--json")
-            await self._read(backup, UNDELETED, json.loads(made)["image"])
+            output = await asyncio.to_thread(cluster.zonegw, self._target, "data", "undelete", backup, "--json")
+            await self._read(backup, UNDELETED, json.loads(output)["image"])
 
     async def _read(self, backup: str, way: str, image: str) -> None:
         history = self._site.history
@@ -220,9 +220,11 @@ class _Server:
             history.ok(operation, sha512=(await zone.download(image))[0])
 
     async def _create(self, nova: BackupRequests) -> str:
-        one = new_uuid(self._chance)
-        await nova.create(self._name, one, {"name": self._name, **self._properties()}, server=self.id, rule=self._name)
-        return one
+        backup = new_uuid(self._chance)
+        await nova.create(
+            self._name, backup, {"name": self._name, **self._properties()}, server=self.id, rule=self._name
+        )
+        return backup
 
     def _properties(self) -> dict[str, str]:
         return dict(zip(_PROPERTIES, ("backup", self._name, self.id), strict=True))
@@ -242,21 +244,21 @@ class Servers(Workload):
     name: ClassVar[str] = "servers"
 
     def __init__(self) -> None:
-        self._seen = _Seen()
+        self._seen = _Observations()
         self._servers: list[_Server] = []
 
     async def prepare(self, site: Site) -> None:
         if len(site.cluster.gateways) > 1:
             kinds = enumerate(product(_RULES, _ENDS))
             self._servers = [_Server(site, self._seen, f"server-{number}", *kind) for number, kind in kinds]
-        await _all(server.protect() for server in self._servers)
+        await _run_all(server.protect() for server in self._servers)
 
     def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
         return [self._live(site)] if self._servers else []
 
     async def _live(self, site: Site) -> None:
         async with self._sampled(site):
-            await _all(server.live() for server in self._servers)
+            await _run_all(server.live() for server in self._servers)
 
     async def finish(self, site: Site) -> None:
         """Make all servers safe, delete all backups of some, and wait until the target zone has removed their
@@ -268,15 +270,21 @@ class Servers(Workload):
         short_lived = self._with_end(_SHORT_LIVED)
         async with self._sampled(site):
             await self._make_safe(self._servers)
-            await _all(server.give_up() for server in short_lived)
+            await _run_all(server.give_up() for server in short_lived)
             await self._make_safe(short_lived)
-            ended = {one: last for server in short_lived for one, last in server.given_up.items()}
+            ended = {server_id: last for server in short_lived for server_id, last in server.given_up.items()}
             # If the registry never had a server's last backup, it can't tell its delete from a loss. An operator can.
             async with site.cluster.client(config.RECOVERY_MAX_S) as registry:
-                for one in (one for one in ended.keys() & seen.copies.keys() if ended[one] not in seen.ever_newest):
-                    await registry.forget_servers([{"server": one, "project": PROJECT}])
+                for server_id in (
+                    server_id
+                    for server_id in ended.keys() & seen.copies.keys()
+                    if ended[server_id] not in seen.ever_newest
+                ):
+                    await registry.forget_servers([{"server": server_id, "project": PROJECT}])
             with contextlib.suppress(TimeoutError):  # the checker names what is left
-                await _until(lambda: all(seen.on_disks.isdisjoint(seen.ever_safe.get(one, ())) for one in ended))
+                await _wait_until(
+                    lambda: all(seen.on_disks.isdisjoint(seen.ever_safe.get(server_id, ())) for server_id in ended)
+                )
 
     async def destroy(self, site: Site) -> None:
         """Destroy the home zone at the worst moment, and then restore the servers in the target zone.
@@ -292,22 +300,22 @@ class Servers(Workload):
         to_registry = [link for link in cluster.wiring.links_of_zone(zone) if link.startswith("registry-")]
         async with self._sampled(site):
             await asyncio.to_thread(cluster.links.cut, data_link)
-            await _all(server.back_up() for server in self._with_end(_UNCOPIED))
+            await _run_all(server.back_up() for server in self._with_end(_UNCOPIED))
             await asyncio.to_thread(cluster.links.cut, to_registry)
             for _ in range(_ROTATIONS_CUT_OFF):
-                await _all(server.back_up() for server in self._with_end(_CUT_OFF))
+                await _run_all(server.back_up() for server in self._with_end(_CUT_OFF))
             await asyncio.to_thread(cluster.links.heal, to_registry)
             await asyncio.to_thread(cluster.kill, *cluster.wiring.processes_of(target))
             await asyncio.to_thread(cluster.restart, *cluster.wiring.processes_of(target))
             if troubles := await asyncio.to_thread(cluster.settle, config.DRAIN_MAX_S):
                 raise ClusterError("; ".join(troubles))
             await asyncio.sleep(KEEP_S + 2 * config.DELETIONS_LOOK_S)  # let all retention periods expire
-            burn = site.history.invoke(self.name, BURN)
+            disaster = site.history.invoke(self.name, BURN)
             await asyncio.to_thread(cluster.kill, *cluster.wiring.processes_of(home))
-            site.history.ok(burn)
+            site.history.ok(disaster)
         await self._sample_disks(site)
         planned = await self._plan(site)
-        await _all(server.restore(planned) for server in self._servers)
+        await _run_all(server.restore(planned) for server in self._servers)
 
     async def _plan(self, site: Site) -> dict[str, str]:
         """Return and record, for each server, the backup that `zonegw server restore` would choose in the target
@@ -339,10 +347,10 @@ class Servers(Workload):
         return [server for server in self._servers if server.end == end]
 
     async def _make_safe(self, servers: Sequence[_Server]) -> None:
-        await _all(server.protect() for server in servers)
-        await _all(server.back_up() for server in servers)
+        await _run_all(server.protect() for server in servers)
+        await _run_all(server.back_up() for server in servers)
         try:
-            await _until(lambda: all(server.is_safe for server in servers))
+            await _wait_until(lambda: all(server.is_safe for server in servers))
         except TimeoutError:
             unsafe = [server.id for server in servers if not server.is_safe]
             raise ClusterError(f"the registry did not report these servers as safe in time: {unsafe}") from None
@@ -368,10 +376,10 @@ class Servers(Workload):
 
     async def _report(self, registry: RegistryClient) -> Values:
         servers = (await registry.client.servers(limit=1000))["servers"]
-        copies = {one["server"]: one["copy"]["uuid"] for one in servers if one["copy"]}
+        copies = {row["server"]: row["copy"]["uuid"] for row in servers if row["copy"]}
         self._seen.copies = copies
-        self._seen.ever_newest |= {one["newest"]["uuid"] for one in servers if one["newest"]}
-        safe = [one["server"] for one in servers if one["state"] == "safe"]
+        self._seen.ever_newest |= {row["newest"]["uuid"] for row in servers if row["newest"]}
+        safe = [row["server"] for row in servers if row["state"] == "safe"]
         for server in safe:
             self._seen.ever_safe.setdefault(server, set()).add(copies[server])
         return {"safe": safe, "copies": copies}
@@ -383,21 +391,23 @@ class Servers(Workload):
         """
         wiring = site.cluster.wiring
         seen = self._seen
-        directories = [wiring.gateway_dir(one) / "data" for one in wiring.processes_of(site.cluster.gateways[0])] * 2
+        directories = [wiring.gateway_dir(name) / "data" for name in wiring.processes_of(site.cluster.gateways[0])] * 2
         operation = site.history.invoke("servers-disks", DISKS)
-        found = await asyncio.to_thread(lambda: {sha for one in directories for sha in disks.checksums(one).values()})
-        seen.on_disks = {seen.backups[sha] for sha in found if sha in seen.backups}
+        hashes = await asyncio.to_thread(
+            lambda: {sha for directory in directories for sha in disks.checksums(directory).values()}
+        )
+        seen.on_disks = {seen.backups[sha] for sha in hashes if sha in seen.backups}
         site.history.ok(operation, backups=sorted(seen.on_disks))
 
 
-async def _all(work: Iterable[Coroutine[Any, Any, None]]) -> None:
+async def _run_all(work: Iterable[Coroutine[Any, Any, None]]) -> None:
     """Run the coroutines concurrently until all have ended, and then raise their errors as an ExceptionGroup."""
     ends = await asyncio.gather(*work, return_exceptions=True)
     if failures := [end for end in ends if isinstance(end, Exception)]:
         raise ExceptionGroup("clients of the servers workload have failed", failures)
 
 
-async def _until(holds: Callable[[], bool]) -> None:
+async def _wait_until(holds: Callable[[], bool]) -> None:
     """Poll until `holds` returns true. Raises TimeoutError after DRAIN_MAX_S."""
     async with asyncio.timeout(config.DRAIN_MAX_S):
         while not holds():  # noqa: ASYNC110 - other processes

@@ -23,7 +23,7 @@ class Sharing(Workload):
 
     def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
         gateways = site.cluster.gateways
-        return [self._client(site, home, gateways[place - 1]) for place, home in enumerate(gateways)]
+        return [self._client(site, home, gateways[index - 1]) for index, home in enumerate(gateways)]
 
     async def _client(self, site: Site, home: str, other: str) -> None:
         process = f"sharing-{home}"
@@ -43,29 +43,29 @@ class Sharing(Workload):
 
     async def _step(self, owner: ZoneClient, guest: ZoneClient, chance: random.Random, images: list[str]) -> None:
         """Read a random image as the guest, or occasionally share or unshare it. An unshared image is then dropped."""
-        one = chance.choice(images)
+        uuid = chance.choice(images)
         drawn = chance.random()
-        if drawn < 0.15 and one not in self._shared:
-            self._shared.add(one)
+        if drawn < 0.15 and uuid not in self._shared:
+            self._shared.add(uuid)
             member = {"member": GUEST_PROJECT}
-            await owner.noted("share", tenant(one), "POST", f"/v2/images/{one}/members", json=member)
-        elif drawn < 0.25 and one in self._shared:
-            images.remove(one)
-            await owner.noted("unshare", tenant(one), "DELETE", f"/v2/images/{one}/members/{GUEST_PROJECT}")
-            await look(guest, one)
+            await owner.noted("share", tenant(uuid), "POST", f"/v2/images/{uuid}/members", json=member)
+        elif drawn < 0.25 and uuid in self._shared:
+            images.remove(uuid)
+            await owner.noted("unshare", tenant(uuid), "DELETE", f"/v2/images/{uuid}/members/{GUEST_PROJECT}")
+            await look(guest, uuid)
         else:
-            await look(guest, one)
+            await look(guest, uuid)
 
 
-async def look(guest: ZoneClient, one: str) -> None:
+async def look(guest: ZoneClient, uuid: str) -> None:
     """Read an image as another tenant."""
-    await guest.noted("spy", tenant(one), "GET", f"/v2/images/{one}", _found, good=(200, 404))
+    await guest.noted("spy", tenant(uuid), "GET", f"/v2/images/{uuid}", _found, good=(200, 404))
 
 
-def tenant(one: str) -> Values:
+def tenant(uuid: str) -> Values:
     """Return the values that the history records for a sharing request: the image, and the guest tenant."""
-    return {"uuid": one, "tenant": GUEST_PROJECT}
+    return {"uuid": uuid, "tenant": GUEST_PROJECT}
 
 
-def _found(answer: Answer) -> Values:
-    return {"found": answer.status == 200}
+def _found(response: Answer) -> Values:
+    return {"found": response.status == 200}

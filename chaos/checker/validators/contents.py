@@ -16,10 +16,10 @@ def check_updates(result: Result, history: ImageHistory, row: Image | None) -> N
     In the registry's final `row`, each updated attribute must have the value of a write that may have been the last.
     """
     updates = history.acknowledged("update")
-    versioned = [u for u in updates if u.answered.get("version") is not None]
-    for rank, one in enumerate(versioned):
+    versioned = [operation for operation in updates if operation.answered.get("version") is not None]
+    for rank, update in enumerate(versioned):
         for other in versioned[rank + 1 :]:
-            before, after = (one, other) if one.precedes(other) else (other, one)
+            before, after = (update, other) if update.precedes(other) else (other, update)
             if before.precedes(after) and before.answered["version"] >= after.answered["version"]:
                 result.reject(
                     "out_of_order",
@@ -28,7 +28,7 @@ def check_updates(result: Result, history: ImageHistory, row: Image | None) -> N
                 )
     if row is None:
         return
-    newest = max((u.answered["version"] for u in versioned), default=0)
+    newest = max((operation.answered["version"] for operation in versioned), default=0)
     if row.get("version", newest) < newest:
         result.reject("lost", f"image {history.uuid} is at version {row['version']}, but {newest} was acknowledged")
     _check_last_values(result, history, row)
@@ -39,13 +39,15 @@ def _check_last_values(result: Result, history: ImageHistory, row: Image) -> Non
     for update in history.possible("update"):
         for attribute, value in (update.asked.get("set") or {}).items():
             writes[attribute].append((update, value))
-    for attribute, made in writes.items():
-        acknowledged = [update for update, _ in made if update.acknowledged]
-        last = [value for update, value in made if not any(update.precedes(later) for later in acknowledged)]
-        present = _attribute(row, attribute)
-        if acknowledged and present not in last:
+    for attribute, attribute_writes in writes.items():
+        acknowledged = [update for update, _ in attribute_writes if update.acknowledged]
+        allowed = [
+            value for update, value in attribute_writes if not any(update.precedes(later) for later in acknowledged)
+        ]
+        actual = _attribute(row, attribute)
+        if acknowledged and actual not in allowed:
             result.reject(
-                "lost", f"image {history.uuid}: {attribute} is {present!r}, but the last write was one of {last}"
+                "lost", f"image {history.uuid}: {attribute} is {actual!r}, but the last write was one of {allowed}"
             )
 
 

@@ -19,18 +19,20 @@ SETTLED = "settled"
 
 def check_dedup(operations: Sequence[Operation], histories: Mapping[str, ImageHistory]) -> list[Check]:
     """Check the final phases of the dedup workload. Returns no checks for a run without that workload."""
-    checks = [_restored(one, histories) for one in operations if one.kind == ALONE]
-    for wait in (one for one in operations if one.kind == SETTLED and one.acknowledged):
+    checks = [_check_served_locally(operation, histories) for operation in operations if operation.kind == ALONE]
+    for wait in (operation for operation in operations if operation.kind == SETTLED and operation.acknowledged):
         check = Check(wait.asked["promise"], "data")
         checks.append(check)
         check.verify(not wait.answered["exceptions"], "; ".join(wait.answered["exceptions"]), wait.number)
     return checks
 
 
-def _restored(alone: Operation, histories: Mapping[str, ImageHistory]) -> Check:
+def _check_served_locally(alone: Operation, histories: Mapping[str, ImageHistory]) -> Check:
     check = Check("each zone serves every acknowledged backup by itself", "data")
     for history in histories.values():
-        if history.acknowledged("upload") and all(one.number > alone.number for one in history.possible("delete")):
+        if history.acknowledged("upload") and all(
+            delete.number > alone.number for delete in history.possible("delete")
+        ):
             downloads = [download for download in history.acknowledged("download") if download.number > alone.number]
             served = {download.value("gateway") for download in downloads}
             for gateway in alone.asked["gateways"]:

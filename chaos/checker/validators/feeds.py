@@ -27,7 +27,7 @@ def check_feeds(operations: Iterable[Operation], changes: Sequence[ImageChange])
     for operation in operations:
         if operation.kind == "feed" and operation.acknowledged:
             by_consumer[operation.asked["consumer"]].append(operation)
-    _rising(check, "the feed read after the run", changes, 0, ())
+    _check_increasing(check, "the feed read after the run", changes, 0, ())
     ordered = sorted(changes, key=_revision)
     for consumer, stretches in by_consumer.items():
         _check_consumer(check, consumer, stretches, ordered)
@@ -35,32 +35,38 @@ def check_feeds(operations: Iterable[Operation], changes: Sequence[ImageChange])
 
 
 def _check_consumer(check: Check, consumer: str, stretches: list[Operation], ordered: Sequence[ImageChange]) -> None:
-    came: int | None = None
+    previous_end: int | None = None
     for stretch in stretches:
         after = _position(stretch.asked["after"])
         until = _position(stretch.answered["until"])
-        if came is not None and after != came:
-            check.reject(f"{consumer} resumed at {after} instead of {came}", stretch.number)
-        got = stretch.answered["changes"]
-        _rising(check, consumer, got, after, (stretch.number,))
+        if previous_end is not None and after != previous_end:
+            check.reject(f"{consumer} resumed at {after} instead of {previous_end}", stretch.number)
+        received = stretch.answered["changes"]
+        _check_increasing(check, consumer, received, after, (stretch.number,))
         first, end = (bisect_right(ordered, position, key=_revision) for position in (after, until))
         _check_complete(check, stretch, ordered[first:end])
-        came = until
+        previous_end = until
 
 
-def _rising(check: Check, whose: str, changes: Sequence[ImageChange], after: int, operations: Sequence[int]) -> None:
+def _check_increasing(
+    check: Check, reader: str, changes: Sequence[ImageChange], after: int, operations: Sequence[int]
+) -> None:
     last = after
     for change in changes:
         if change["revision"] <= last:
-            check.reject(f"{whose}: revision {change['revision']} came after {last}", *operations)
+            check.reject(f"{reader}: revision {change['revision']} came after {last}", *operations)
         last = max(last, change["revision"])
 
 
-def _check_complete(check: Check, stretch: Operation, passed: Iterable[ImageChange]) -> None:
-    """Check that one read of the changefeed returned exactly the changes of `passed` that match its filter."""
+def _check_complete(check: Check, stretch: Operation, in_range: Iterable[ImageChange]) -> None:
+    """Check that one read of the changefeed returned exactly the changes of `in_range` that match its filter."""
     wanted = stretch.asked.get("wanted")
-    expected = {c["revision"]: _content(c) for c in passed if wanted in (None, c.get("owner")) or c.get("public")}
-    got = {c["revision"]: _content(c) for c in stretch.answered["changes"]}
+    expected = {
+        change["revision"]: _content(change)
+        for change in in_range
+        if wanted in (None, change.get("owner")) or change.get("public")
+    }
+    got = {change["revision"]: _content(change) for change in stretch.answered["changes"]}
     consumer = stretch.asked["consumer"]
     for revision in expected.keys() - got.keys():
         check.reject(f"{consumer} did not get revision {revision}", stretch.number)

@@ -45,22 +45,24 @@ def check_groups(
     """Check the listings, downloads, files and parked writes of each group. Returns no checks without groups."""
     if not groups:
         return []
-    same = Check("each gateway of a group lists what the registry has", "P5")
+    listings = Check("each gateway of a group lists what the registry has", "P5")
     served = Check("each gateway of a group serves all image data", "data")
     copies = Check("files have their copies, and none is left over", "data")
-    kept = Check("failovers park no write and lose no session", "P5")
+    failovers = Check("failovers park no write and lose no session", "P5")
     visible = Check("uploads can be read through the balancer at once", "P7")
-    is_restored = any(one.kind == "fault" and one.asked.get("name") == "restore" for one in operations)
+    is_restored = any(
+        operation.kind == "fault" and operation.asked.get("name") == "restore" for operation in operations
+    )
     for group in groups:
-        _check_listings(same, group, registry)
+        _check_listings(listings, group, registry)
         _check_downloads(served, group, registry)
         check_files(copies, group["zone"], group["files"], registry)
-        _check_parked(kept, group, histories)
+        _check_parked(failovers, group, histories)
         if not is_restored:  # a restored registry has forgotten the end of every session
-            kept.verify(not group["sessions_lost"], f"{group['zone']} has lost {group['sessions_lost']} sessions")
+            failovers.verify(not group["sessions_lost"], f"{group['zone']} has lost {group['sessions_lost']} sessions")
         for history in histories.values():
             _check_visible(visible, group["gateway"], history)
-    return [same, served, copies, kept, visible]
+    return [listings, served, copies, failovers, visible]
 
 
 def _check_listings(check: Check, group: GroupEvidence, registry: Sequence[Image]) -> None:
@@ -115,7 +117,11 @@ def _check_parked(check: Check, group: GroupEvidence, histories: Mapping[str, Im
     """Check that a group parked writes only for images that were also written from outside the group."""
     for write in group["parked"]:
         history = histories.get(write["uuid"], ImageHistory(write["uuid"]))
-        writers = {one.value("gateway") for kind in ("create", "update", "delete") for one in history.possible(kind)}
+        writers = {
+            operation.value("gateway")
+            for kind in ("create", "update", "delete")
+            for operation in history.possible(kind)
+        }
         check.verify(
             bool(writers - {group["gateway"]}),
             f"{group['zone']} has parked {write['op']} of image {write['uuid']} ({write['reason']}) without a conflict",
@@ -126,13 +132,15 @@ def _check_visible(check: Check, gateway: str, history: ImageHistory) -> None:
     """Check that no download through the group returns 204 (no data) or 404 after an acknowledged upload there, unless
     the image may have been deleted.
     """
-    uploads = [one for one in history.acknowledged("upload") if not one.asked.get("staged")]
+    uploads = [upload for upload in history.acknowledged("upload") if not upload.asked.get("staged")]
     for read in history.by_kind.get("download", ()):
-        before = [one for one in uploads if one.precedes(read) and one.value("gateway") == gateway]
+        before = [upload for upload in uploads if upload.precedes(read) and upload.value("gateway") == gateway]
         if not before or read.value("gateway") != gateway:
             continue
         if read.acknowledged:
             check.verified += 1
-        elif read.answered.get("code") in (204, 404) and all(read.precedes(one) for one in history.possible("delete")):
+        elif read.answered.get("code") in (204, 404) and all(
+            read.precedes(delete) for delete in history.possible("delete")
+        ):
             sentence = f"image {history.uuid}: {gateway} responded with {read.answered['code']} after the upload"
             check.reject(sentence, before[0].number, read.number)

@@ -53,16 +53,16 @@ def check_night(operations: Sequence[Operation], night: NightEvidence) -> list[C
             )
             served.reject(sentence, request.number)
 
-    met = Check("each fault is injected during uploads", "P9")
+    overlap = Check("each fault is injected during uploads", "P9")
     for fault in faults:
-        if any(one.invoked < fault.invoked < _end(one) for one in uploads):
-            met.verified += 1
+        if any(upload.invoked < fault.invoked < _end(upload) for upload in uploads):
+            overlap.verified += 1
         else:
-            met.unknown.append(f"no upload was running when the fault {fault.asked['name']} was injected")
+            overlap.unknown.append(f"no upload was running when the fault {fault.asked['name']} was injected")
 
-    calm = Check("load alone causes no election", "P9")
+    elections = Check("load alone causes no election", "P9")
     for phase, count in night["elections"].items():
-        calm.verify(count == 0, f"elections without a fault during the {phase}: {count}")
+        elections.verify(count == 0, f"elections without a fault during the {phase}: {count}")
 
     memory = Check("a gateway needs at most 1 GiB of memory", "P9")
     for name, peak in night["peak_bytes"].items():
@@ -82,28 +82,32 @@ def check_night(operations: Sequence[Operation], night: NightEvidence) -> list[C
             0 < between <= limit,
             f"gateways exchanged {between:,} bytes; without image data, 1 to {limit:,} are expected",
         )
-    return [served, met, calm, memory, direct]
+    return [served, overlap, elections, memory, direct]
 
 
 def figures(operations: Sequence[Operation], night: NightEvidence) -> dict[str, str]:
     """Summarize the night workload's requests, elections, memory and traffic for the report, as text by subject."""
-    found = {}
+    summary = {}
     faults = _faults(operations)
     for kind in _REQUESTS:
-        asked = [one for one in operations if one.kind == kind]
-        took = [one.completed - one.invoked for one in asked if one.acknowledged]
-        failed = Counter(_code(one) for one in asked if not one.acknowledged and not _is_excused(one, faults, night))
-        found[f"{kind}s"] = (
-            f"{len(took)} served, the slowest in {max(took, default=0):.1f} s; "
-            f"{len(asked) - len(took) - failed.total()} excused by a kill; {failed.total()} failed"
+        requests = [request for request in operations if request.kind == kind]
+        durations = [request.completed - request.invoked for request in requests if request.acknowledged]
+        failed = Counter(
+            _code(request)
+            for request in requests
+            if not request.acknowledged and not _is_excused(request, faults, night)
+        )
+        summary[f"{kind}s"] = (
+            f"{len(durations)} served, the slowest in {max(durations, default=0):.1f} s; "
+            f"{len(requests) - len(durations) - failed.total()} excused by a kill; {failed.total()} failed"
             + "".join(f", {count} with {code}" for code, count in failed.most_common())
         )
-    found["elections without a fault"] = ", ".join(f"{phase} {count}" for phase, count in night["elections"].items())
-    found["peak memory"] = ", ".join(f"{name} {peak / 2**20:.0f} MiB" for name, peak in night["peak_bytes"].items())
+    summary["elections without a fault"] = ", ".join(f"{phase} {count}" for phase, count in night["elections"].items())
+    summary["peak memory"] = ", ".join(f"{name} {peak / 2**20:.0f} MiB" for name, peak in night["peak_bytes"].items())
     if (between := night["bytes_between_gateways"]) is not None:
-        sent = sum(one.asked["size"] for one in _uploads(operations, night) if one.acknowledged)
-        found["between the gateways"] = f"{between / 2**20:.2f} MiB while {sent / 2**20:.0f} MiB were uploaded"
-    return found
+        sent = sum(request.asked["size"] for request in _uploads(operations, night) if request.acknowledged)
+        summary["between the gateways"] = f"{between / 2**20:.2f} MiB while {sent / 2**20:.0f} MiB were uploaded"
+    return summary
 
 
 def _is_excused(request: Operation, faults: Sequence[Operation], night: NightEvidence) -> bool:
@@ -111,19 +115,23 @@ def _is_excused(request: Operation, faults: Sequence[Operation], night: NightEvi
 
     A definite refusal is never acceptable, because it comes from a running gateway.
     """
-    own = night["sent_to"].get(request.asked["uuid"])
-    if request.kind != "upload" or request.outcome == FAIL or own is None:
+    gateway = night["sent_to"].get(request.asked["uuid"])
+    if request.kind != "upload" or request.outcome == FAIL or gateway is None:
         return False
-    kills = (fault for fault in faults if fault.asked.get("killed") == own)
+    kills = (fault for fault in faults if fault.asked.get("killed") == gateway)
     return any(request.invoked < kill.completed and kill.invoked < _end(request) for kill in kills)
 
 
 def _faults(operations: Sequence[Operation]) -> list[Operation]:
-    return [one for one in operations if one.kind == "fault"]
+    return [operation for operation in operations if operation.kind == "fault"]
 
 
 def _uploads(operations: Sequence[Operation], night: NightEvidence) -> list[Operation]:
-    return [one for one in operations if one.kind == "upload" and one.value("gateway") == night["gateway"]]
+    return [
+        operation
+        for operation in operations
+        if operation.kind == "upload" and operation.value("gateway") == night["gateway"]
+    ]
 
 
 def _end(request: Operation) -> float:

@@ -24,7 +24,9 @@ def check_uniqueness(result: Result, operations: Sequence[Operation], registry: 
     for number, holders in owners.items():
         if len(holders) > 1:
             result.reject("duplicate_numbers", f"number {number} was given to {', '.join(sorted(holders))}")
-    creates = (o.value("uuid") for o in operations if o.kind == "create" and o.acknowledged)
+    creates = (
+        operation.value("uuid") for operation in operations if operation.kind == "create" and operation.acknowledged
+    )
     for what, uuids in (("in the registry", map(uuid_of, registry)), ("acknowledged as created", creates)):
         for uuid, times in Counter(uuids).items():
             if times > 1:
@@ -37,14 +39,14 @@ def _add_allocated(result: Result, owners: dict[int, set[str]], operations: Iter
     The ranges are not expanded: once sorted, each must end before the next begins.
     """
     ranges = sorted(
-        (o.answered["first"], o.answered["last"], o.number)
-        for o in operations
-        if o.acknowledged and o.kind == "allocate"
+        (allocation.answered["first"], allocation.answered["last"], allocation.number)
+        for allocation in operations
+        if allocation.acknowledged and allocation.kind == "allocate"
     )
-    for (_, last, one), (first, _, other) in pairwise(ranges):
+    for (_, last, lower), (first, _, higher) in pairwise(ranges):
         if first <= last:
             result.reject(
-                "duplicate_numbers", f"numbers {first} to {last} were allocated by operations {one} and {other}"
+                "duplicate_numbers", f"numbers {first} to {last} were allocated by operations {lower} and {higher}"
             )
     numbers = sorted(owners)
     position = 0

@@ -25,12 +25,12 @@ def check_cut_off(operations: Iterable[Operation]) -> Check:
     cuts = [fault for fault in faults if fault.asked.get("cut")]
     stops = [fault for fault in faults if fault.asked.get("down")]
     for operation in all_operations:
-        if operation.kind in PROMISED and _is_cut_off(operation, cuts) and not _is_down(operation, stops):
-            _check_answer(check, operation)
+        if operation.kind in PROMISED and _is_partitioned(operation, cuts) and not _is_down(operation, stops):
+            _check_response(check, operation)
     return check
 
 
-def _is_cut_off(operation: Operation, cuts: Iterable[Operation]) -> bool:
+def _is_partitioned(operation: Operation, cuts: Iterable[Operation]) -> bool:
     """Return whether the zone was isolated during the whole operation."""
     zone = operation.value("zone")
     return any(
@@ -55,7 +55,7 @@ def _ended(operation: Operation) -> float:
     return float(operation.answered.get("gave_up", operation.completed))
 
 
-def _check_answer(check: Check, operation: Operation) -> None:
+def _check_response(check: Check, operation: Operation) -> None:
     request = f"{operation.kind} (operation {operation.number}) in {operation.value('zone')}, which was partitioned"
     took = _ended(operation) - operation.invoked
     if not operation.acknowledged:

@@ -15,12 +15,12 @@ def check_digests(digests_of: Mapping[str, Mapping[str, str]], expected: Iterabl
     no index with another, the check is undecided.
     """
     check = Check("all peers hold the same state", "P1")
-    at: dict[str, dict[str, str]] = defaultdict(dict)
+    by_index: dict[str, dict[str, str]] = defaultdict(dict)
     for name, digests in digests_of.items():
         for index, digest in digests.items():
-            at[index][name] = digest
+            by_index[index][name] = digest
     compared: set[str] = set()
-    for index, digests in at.items():
+    for index, digests in by_index.items():
         if len(digests) > 1:
             compared |= digests.keys()
             listed = ", ".join(f"{name} {digest[:12]}" for name, digest in sorted(digests.items()))

@@ -19,48 +19,52 @@ def check_privacy(histories: Mapping[str, ImageHistory]) -> Check:
     """Check every read by another tenant against the shares at that time."""
     check = Check("other tenants see only shared images", "P8")
     for history in histories.values():
-        for look in history.acknowledged("spy"):
-            _check_look(check, history, look)
+        for read in history.acknowledged("spy"):
+            _check_read(check, history, read)
     return check
 
 
-def _check_look(check: Check, history: ImageHistory, look: Operation) -> None:
-    tenant = look.asked["tenant"]
-    found = look.answered.get("found")
+def _check_read(check: Check, history: ImageHistory, read: Operation) -> None:
+    tenant = read.asked["tenant"]
+    found = read.answered.get("found")
     shares = [share for share in history.possible("share") if share.asked["tenant"] == tenant]
     ends = [end for end in history.possible("unshare") if end.asked["tenant"] == tenant] + history.possible("delete")
     if found:
         check.verify(
-            _may_see(shares, ends, look),
-            f"image {history.uuid} is not shared with {tenant}, but {look.value('gateway')} shows it",
-            *(one.number for one in (*shares[-1:], *ends[-1:], look)),
+            _may_see(shares, ends, read),
+            f"image {history.uuid} is not shared with {tenant}, but {read.value('gateway')} shows it",
+            *(operation.number for operation in (*shares[-1:], *ends[-1:], read)),
         )
-    elif _must_see(shares, ends, look):
+    elif _must_see(shares, ends, read):
         check.reject(
-            f"image {history.uuid} was shared with {tenant}, but {look.value('gateway')} does not show it",
+            f"image {history.uuid} was shared with {tenant}, but {read.value('gateway')} does not show it",
             shares[-1].number,
-            look.number,
+            read.number,
         )
     else:
         check.verified += 1
 
 
-def _may_see(shares: list[Operation], ends: list[Operation], look: Operation) -> bool:
+def _may_see(shares: list[Operation], ends: list[Operation], read: Operation) -> bool:
     """Return whether the tenant's read may show the image.
 
     It may if a share began before the read ended, and no later unshare or delete (`ends`) at the read's gateway was
     acknowledged before the read.
     """
-    here = [end for end in ends if end.acknowledged and end.value("gateway") == look.value("gateway")]
-    over = [end for end in here if end.precedes(look)]
-    return any(share.invoked < look.completed and not any(share.precedes(end) for end in over) for share in shares)
+    here = [end for end in ends if end.acknowledged and end.value("gateway") == read.value("gateway")]
+    over = [end for end in here if end.precedes(read)]
+    return any(share.invoked < read.completed and not any(share.precedes(end) for end in over) for share in shares)
 
 
-def _must_see(shares: list[Operation], ends: list[Operation], look: Operation) -> bool:
+def _must_see(shares: list[Operation], ends: list[Operation], read: Operation) -> bool:
     """Return whether the tenant's read must show the image.
 
     It must if a share at the same gateway was acknowledged before the read, and no unshare or delete (`ends`) began
     before the read ended.
     """
-    here = [s for s in shares if s.acknowledged and s.value("gateway") == look.value("gateway") and s.precedes(look)]
-    return bool(here) and not any(end.invoked < look.completed for end in ends)
+    here = [
+        share
+        for share in shares
+        if share.acknowledged and share.value("gateway") == read.value("gateway") and share.precedes(read)
+    ]
+    return bool(here) and not any(end.invoked < read.completed for end in ends)

@@ -71,11 +71,15 @@ def merged(operations: Iterable[Operation]) -> list[Operation]:
     The merged operation lasts from the first invocation to the first acknowledgement. Operations without a key are
     unchanged.
     """
-    found: dict[Any, Operation] = {}
+    by_key: dict[Any, Operation] = {}
     for operation in operations:
         key = operation.asked.get("key") or operation.number
-        first = found.setdefault(key, operation)
+        first = by_key.setdefault(key, operation)
         if first is not operation:
-            best = min(first, operation, key=lambda one: (not one.acknowledged, not one.possible, one.completed))
-            found[key] = replace(best, number=first.number, invoked=min(first.invoked, operation.invoked))
-    return list(found.values())
+            best = min(
+                first,
+                operation,
+                key=lambda attempt: (not attempt.acknowledged, not attempt.possible, attempt.completed),
+            )
+            by_key[key] = replace(best, number=first.number, invoked=min(first.invoked, operation.invoked))
+    return list(by_key.values())

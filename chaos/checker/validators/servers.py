@@ -43,9 +43,11 @@ class _Backups:
             is_relevant = operation.acknowledged if operation.kind in (REPORT, DISKS) else operation.possible
             if is_relevant:
                 self.by_kind[operation.kind].append(operation)
-        self.created = {one.asked["uuid"]: one for one in self.by_kind["create"] if "server" in one.asked}
-        self.deleted = {one.asked["uuid"]: one for one in reversed(self.by_kind["delete"])}
-        self.given_up = {one.asked["server"]: one for one in self.by_kind[GIVE_UP]}
+        self.created = {
+            operation.asked["uuid"]: operation for operation in self.by_kind["create"] if "server" in operation.asked
+        }
+        self.deleted = {operation.asked["uuid"]: operation for operation in reversed(self.by_kind["delete"])}
+        self.given_up = {operation.asked["server"]: operation for operation in self.by_kind[GIVE_UP]}
         self.named: dict[str, dict[str, Operation]] = defaultdict(dict)
         for report in self.by_kind[REPORT]:
             for server in report.answered["safe"]:
@@ -57,16 +59,16 @@ class _Backups:
 
     def newest_on(self, disks: Operation) -> dict[str, int]:
         """Return, for each server, the `rank` of its newest backup in one listing of the target zone's disks."""
-        found = sorted(disks.answered["backups"], key=self.rank)
-        return {self.created[one].asked["server"]: self.rank(one) for one in found}
+        oldest_first = sorted(disks.answered["backups"], key=self.rank)
+        return {self.created[backup].asked["server"]: self.rank(backup) for backup in oldest_first}
 
     def least_keep_s(self, backup: str, until: float) -> float:
         """Return the shortest retention period that the backup's rule may have had between its creation and `until`."""
         create = self.created[backup]
-        own = [one for one in self.by_kind[SET_RULE] if one.asked["rule"] == create.asked["rule"]]
-        earlier = [one for one in own if one.precedes(create)]
-        later = [one for one in own if not one.precedes(create) and one.invoked < until]
-        return float(min(one.asked["keep_s"] for one in (*earlier[-1:], *later)))
+        rule_changes = [change for change in self.by_kind[SET_RULE] if change.asked["rule"] == create.asked["rule"]]
+        earlier = [change for change in rule_changes if change.precedes(create)]
+        later = [change for change in rule_changes if not change.precedes(create) and change.invoked < until]
+        return float(min(change.asked["keep_s"] for change in (*earlier[-1:], *later)))
 
 
 def check_servers(operations: Sequence[Operation]) -> list[Check]:
@@ -77,13 +79,20 @@ def check_servers(operations: Sequence[Operation]) -> list[Check]:
     run = _Backups(operations)
     if not run.by_kind[SET_RULE]:
         return []
-    return [_restored(run), _agreed(run), _always_there(run), _delayed(run), _removed(run), _met(run)]
+    return [
+        _check_restored(run),
+        _check_planner_agrees(run),
+        _check_always_copied(run),
+        _check_retention(run),
+        _check_removed(run),
+        _check_critical_case(run),
+    ]
 
 
-def _restored(run: _Backups) -> Check:
+def _check_restored(run: _Backups) -> Check:
     check = Check("safe servers are restored after the loss of their zone", "P12")
-    stored = {one.asked["uuid"]: one.asked["sha512"] for one in run.by_kind["upload"]}
-    reads = {(one.asked["server"], one.asked["way"]): one for one in run.by_kind[RESTORE] if one.acknowledged}
+    stored = {upload.asked["uuid"]: upload.asked["sha512"] for upload in run.by_kind["upload"]}
+    reads = {(read.asked["server"], read.asked["way"]): read for read in run.by_kind[RESTORE] if read.acknowledged}
     for server in sorted(run.named.keys() - run.given_up.keys()):
         named = max(run.named[server], key=run.rank)
         was_safe = f"server {server} was safe with {named}"
@@ -103,7 +112,7 @@ def _restored(run: _Backups) -> Check:
     return check
 
 
-def _agreed(run: _Backups) -> Check:
+def _check_planner_agrees(run: _Backups) -> Check:
     check = Check("the planner chooses the recovery points that the report names", "P12")
     for plan in (operation for operation in run.by_kind[PLAN] if operation.acknowledged):
         for report in [operation for operation in run.by_kind[REPORT] if operation.precedes(plan)][-1:]:
@@ -115,7 +124,7 @@ def _agreed(run: _Backups) -> Check:
     return check
 
 
-def _always_there(run: _Backups) -> Check:
+def _check_always_copied(run: _Backups) -> Check:
     """Check that, once a server was reported safe, the target zone always had the reported backup or a later one.
 
     The home zone may be lost at any time. If all of a server's backups are deleted on purpose, this must hold for the
@@ -142,7 +151,7 @@ def _always_there(run: _Backups) -> Check:
     return check
 
 
-def _delayed(run: _Backups) -> Check:
+def _check_retention(run: _Backups) -> Check:
     """Check that the copy of a deleted backup stayed in the target zone for its rule's retention period.
 
     Changes to the rule or the image after a report has named the backup must not shorten that period.
@@ -155,7 +164,11 @@ def _delayed(run: _Backups) -> Check:
         if not keep_s:
             continue
         delete = run.deleted[backup]
-        due = (one for one in run.by_kind[DISKS] if report.precedes(one) and one.completed < delete.invoked + keep_s)
+        due = (
+            disks
+            for disks in run.by_kind[DISKS]
+            if report.precedes(disks) and disks.completed < delete.invoked + keep_s
+        )
         if without := next((disks for disks in due if backup not in disks.answered["backups"]), None):
             after = f"{without.completed - delete.invoked:.1f} s after its delete"
             check.reject(f"backup {backup} has a retention period of {keep_s:g} s, but was gone {after}", delete.number)
@@ -164,7 +177,7 @@ def _delayed(run: _Backups) -> Check:
     return check
 
 
-def _removed(run: _Backups) -> Check:
+def _check_removed(run: _Backups) -> Check:
     check = Check("the copies of a server that is given up are removed", "P12")
     for disks in run.by_kind[DISKS][-1:]:
         for server in run.given_up.keys() & run.named.keys():
@@ -177,7 +190,7 @@ def _removed(run: _Backups) -> Check:
     return check
 
 
-def _met(run: _Backups) -> Check:
+def _check_critical_case(run: _Backups) -> Check:
     """Check that the run tested the critical case: when the home zone was destroyed, some safe server had only backups
     in the target zone that rotation had already deleted.
 
@@ -185,12 +198,12 @@ def _met(run: _Backups) -> Check:
     """
     check = Check("the zone is lost between a rotation and a copy", "P12")
     for burn in run.by_kind[BURN]:
-        for disks in [one for one in run.by_kind[DISKS] if burn.precedes(one)][:1]:
+        for disks in [listing for listing in run.by_kind[DISKS] if burn.precedes(listing)][:1]:
             newest = run.newest_on(disks)
             for server in run.named.keys() - run.given_up.keys():
-                own = [one for one, create in run.created.items() if create.asked["server"] == server]
-                living = [run.rank(one) for one in own if one not in run.deleted]
-                check.verified += newest.get(server, 0) < min(living, default=0)
+                own = [backup for backup, create in run.created.items() if create.asked["server"] == server]
+                undeleted = [run.rank(backup) for backup in own if backup not in run.deleted]
+                check.verified += newest.get(server, 0) < min(undeleted, default=0)
     if not check.verified:
         check.reject("no safe server was between its rotation and the next copy when the zone was destroyed")
     return check

@@ -40,8 +40,8 @@ def check_monotonic(operations: Iterable[Operation]) -> Check:
                 f"operation {operation.number} requested revision {after} or later, and got {revision}",
                 operation.number,
             )
-    for gateway, found in by_gateway.items():
-        rising(check, found, _revision, f"gateway {gateway} returned revision")
+    for gateway, responses in by_gateway.items():
+        rising(check, responses, _revision, f"gateway {gateway} returned revision")
     return check
 
 
@@ -86,8 +86,8 @@ def check_own_writes(histories: Mapping[str, ImageHistory]) -> Check:
 def _check_found(check: Check, history: ImageHistory, read: Operation) -> None:
     gateway = read.value("gateway")
     found = read.answered.get("found", True)
-    created = _own(history, "create", read)
-    deleted = _own(history, "delete", read)
+    created = _earlier_writes(history, "create", read)
+    deleted = _earlier_writes(history, "delete", read)
     maybe_deleted = any(not read.precedes(delete) for delete in history.possible("delete"))
     if created and not deleted and not maybe_deleted:
         check.verify(
@@ -107,14 +107,14 @@ def _check_found(check: Check, history: ImageHistory, read: Operation) -> None:
 
 def _check_attributes(check: Check, history: ImageHistory, read: Operation) -> None:
     seen = read.answered.get("attributes") or {}
-    own = _own(history, "update", read)
+    own = _earlier_writes(history, "update", read)
     for name, value in seen.items():
-        writes = [u for u in own if name in (u.asked.get("set") or {})]
+        writes = [update for update in own if name in (update.asked.get("set") or {})]
         if not writes:
             continue
-        last = [u for u in writes if not any(u.precedes(later) for later in writes)]
-        others = [u for u in history.possible("update") if u not in writes and not read.precedes(u)]
-        allowed = [u.asked["set"][name] for u in last + others if name in (u.asked.get("set") or {})]
+        last = [update for update in writes if not any(update.precedes(later) for later in writes)]
+        others = [update for update in history.possible("update") if update not in writes and not read.precedes(update)]
+        allowed = [update.asked["set"][name] for update in last + others if name in (update.asked.get("set") or {})]
         check.verify(
             value in allowed,
             f"image {history.uuid}: {read.value('gateway')} shows {name} {value!r} after {allowed} was written there",
@@ -123,7 +123,7 @@ def _check_attributes(check: Check, history: ImageHistory, read: Operation) -> N
         )
 
 
-def _own(history: ImageHistory, kind: str, read: Operation) -> list[Operation]:
+def _earlier_writes(history: ImageHistory, kind: str, read: Operation) -> list[Operation]:
     """Return the writes of this `kind` that the read's gateway acknowledged before the read began."""
     gateway = read.value("gateway")
     return [write for write in history.acknowledged(kind) if write.value("gateway") == gateway and write.precedes(read)]

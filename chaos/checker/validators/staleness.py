@@ -60,14 +60,14 @@ def check_staleness(operations: Iterable[Operation]) -> Check:
 
 
 def _commits(operations: Iterable[Operation]) -> _Commits:
-    found = sorted(
+    commits = sorted(
         (operation.completed, revision, operation.number)
         for operation in operations
         if operation.acknowledged and (revision := revision_of(operation.answered.get("committed"))) is not None
     )
     ends: list[float] = []
     highest: list[tuple[Revision, int]] = []
-    for end, revision, number in found:
+    for end, revision, number in commits:
         ends.append(end)
         highest.append(max((revision, number), highest[-1]) if highest else (revision, number))
     return _Commits(ends, highest)

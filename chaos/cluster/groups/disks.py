@@ -24,12 +24,12 @@ def _files(data_dir: Path) -> list[Path]:
 
 def checksums(data_dir: Path) -> dict[str, str]:
     """Return the SHA-512 of every file in a gateway's data store, by data key."""
-    found = {}
+    hashes = {}
     for file in _files(data_dir):
         with contextlib.suppress(FileNotFoundError):
             state = file.stat()
-            found[file.name] = _sha512(file, (state.st_ino, state.st_size, state.st_ctime_ns))
-    return found
+            hashes[file.name] = _sha512(file, (state.st_ino, state.st_size, state.st_ctime_ns))
+    return hashes
 
 
 @functools.cache
@@ -53,5 +53,5 @@ def with_too_few_copies(leader: Path, data_dirs: Iterable[Path], copies: int) ->
     with committed_state(replica_directory(leader)) as reader:
         kept = [unpack(row)["key"] for _, row in _rows(reader.view(), "staged")]
         kept += [key.decode() for key, _ in _rows(reader.view(), owners.TABLE)]
-    there = Counter(file.name for data_dir in data_dirs for file in data_dir.glob("data/??/*"))
-    return [key for key in kept if there[key] < copies]
+    copy_counts = Counter(file.name for data_dir in data_dirs for file in data_dir.glob("data/??/*"))
+    return [key for key in kept if copy_counts[key] < copies]

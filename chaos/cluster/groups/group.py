@@ -99,7 +99,9 @@ class Group:
             return bool(found)
 
         if not wait_until(leads, timeout_s, config.LOOK_S):
-            raise ClusterError(f"no gateway of {self.gateway} is the leader after {timeout_s:.0f} s. {self._endings()}")
+            raise ClusterError(
+                f"no gateway of {self.gateway} is the leader after {timeout_s:.0f} s. {self._describe_exits()}"
+            )
         return found[0]
 
     def is_whole(self) -> bool:
@@ -120,13 +122,13 @@ class Group:
         """Wait until the group is healthy (`is_whole`). Raises ClusterError on timeout, or at once if a process
         ends.
         """
-        if not wait_until(lambda: bool(self._endings()) or self.is_whole(), timeout_s, config.LOOK_S):
+        if not wait_until(lambda: bool(self._describe_exits()) or self.is_whole(), timeout_s, config.LOOK_S):
             views = {peer: self.view(peer) for peer in self.peers}
             raise ClusterError(
                 f"group {self.gateway} is not healthy after {timeout_s:.0f} s: {views}; "
                 f"the balancer uses {self.balancer.serving()}"
             )
-        if endings := self._endings():
+        if endings := self._describe_exits():
             raise ClusterError(endings)
 
     def wait_refilled(self, timeout_s: float = WAIT_MAX_S) -> None:
@@ -139,6 +141,6 @@ class Group:
         if not wait_until(lambda: not lacking(), timeout_s, config.LOOK_S):
             raise ClusterError(f"data of {self.gateway} have too few copies after {timeout_s:.0f} s: {lacking()[:5]}")
 
-    def _endings(self) -> str:
+    def _describe_exits(self) -> str:
         processes = [*(self._processes[peer] for peer in self.peers), self.balancer.process]
         return "\n".join(process.ending() for process in processes if process.exit_status is not None)

@@ -43,8 +43,8 @@ class TcpBalancer:
     async def _check(self, http: aiohttp.ClientSession, number: int) -> None:
         while True:
             try:
-                async with http.get(f"http://{os.environ[f'IMAGES_{number}']}/healthcheck") as answer:
-                    is_healthy = answer.ok
+                async with http.get(f"http://{os.environ[f'IMAGES_{number}']}/healthcheck") as response:
+                    is_healthy = response.ok
             except (aiohttp.ClientError, TimeoutError):
                 is_healthy = False
             self._failed_checks[number] = 0 if is_healthy else self._failed_checks[number] + 1
@@ -59,14 +59,14 @@ class TcpBalancer:
         with contextlib.closing(writer):
             for number in [number for number in self._order if self._failed_checks[number] < FAILED_CHECKS_MAX]:
                 try:
-                    answers, requests = await asyncio.open_connection(*split(os.environ[f"{kind}_{number}"]))
+                    responses, requests = await asyncio.open_connection(*split(os.environ[f"{kind}_{number}"]))
                 except OSError:
                     continue
-                await asyncio.gather(_carry(reader, requests), _carry(answers, writer))
+                await asyncio.gather(_forward(reader, requests), _forward(responses, writer))
                 return
 
 
-async def _carry(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     with contextlib.closing(writer), contextlib.suppress(OSError):
         while data := await reader.read(config.PROXY_CHUNK_BYTES_MAX):
             writer.write(data)

@@ -24,7 +24,7 @@ class Namespace:
     """A new network namespace that has only loopback. Raises OSError without the right to create one."""
 
     def __init__(self) -> None:
-        with _returning():
+        with _restoring_namespace():
             _call_libc("unshare", _CLONE_NEWNET)
             configure("link set lo up")
             self._file = _OF_THIS_THREAD.open("rb")
@@ -33,7 +33,7 @@ class Namespace:
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
         """Move this thread into the namespace. Sockets, threads and processes that the block creates stay there."""
-        with _returning():
+        with _restoring_namespace():
             _call_libc("setns", self._file.fileno(), _CLONE_NEWNET)
             yield
 
@@ -87,7 +87,7 @@ def configure(*commands: str) -> None:
 
 
 @contextlib.contextmanager
-def _returning() -> Iterator[None]:
+def _restoring_namespace() -> Iterator[None]:
     """Move this thread back to its present namespace after the block."""
     with _OF_THIS_THREAD.open("rb") as original:
         try:

@@ -118,7 +118,7 @@ class Relay:
             time.sleep(_TICK_S)
 
     def _until_next_arrival_ms(self) -> float | None:
-        arrivals = [at for at in (self._up.next_arrival, self._down.next_arrival) if at is not None]
+        arrivals = [arrival for arrival in (self._up.next_arrival, self._down.next_arrival) if arrival is not None]
         return 1000 * max(0.0, min(arrivals) - time.monotonic()) if arrivals else None
 
     def _read_packets(self, device: int, channel: Channel) -> None:

@@ -95,9 +95,9 @@ def isolation(schedule: GroupSchedule) -> bool:
     if victim is None:
         return False
     others = [name for name in schedule.world.processes if name != victim.name]
-    deaf = {(other, victim.name) for other in others}
-    mute = {(victim.name, other) for other in others}
-    schedule.block(schedule.random.choice((deaf, mute, deaf | mute)))
+    incoming = {(other, victim.name) for other in others}
+    outgoing = {(victim.name, other) for other in others}
+    schedule.block(schedule.random.choice((incoming, outgoing, incoming | outgoing)))
     return True
 
 
@@ -105,9 +105,9 @@ def zone_cut(schedule: GroupSchedule) -> bool:
     """Partition the zone from the registry, or block only the registry's responses, for as long as several faults
     last.
     """
-    answers = {(schedule.registry.name, peer.name) for peer in schedule.peers}
-    requests = {(b, a) for a, b in answers}
-    schedule.block(schedule.random.choice((answers, answers | requests)), times=4)
+    responses = {(schedule.registry.name, peer.name) for peer in schedule.peers}
+    requests = {(b, a) for a, b in responses}
+    schedule.block(schedule.random.choice((responses, responses | requests)), times=4)
     return True
 
 
@@ -169,11 +169,11 @@ def replaced_peer(schedule: GroupSchedule) -> bool:
 def recover(schedule: GroupSchedule) -> bool:
     """Lose all peers but one gateway, which continues alone as after `zonegw recover`. The others are added again."""
     members = schedule.members()
-    able = [peer for peer in members if not peer.is_witness and not peer.lacks_data]
-    if schedule.operator.plan or not able or not schedule.clients.history.is_exact:
+    candidates = [peer for peer in members if not peer.is_witness and not peer.lacks_data]
+    if schedule.operator.plan or not candidates or not schedule.clients.history.is_exact:
         return False
-    schedule.random.shuffle(able)
-    survivor = min(able, key=lambda peer: peer.raft.journal.last_index if peer.raft else 0)  # the worst choice
+    schedule.random.shuffle(candidates)
+    survivor = min(candidates, key=lambda peer: peer.raft.journal.last_index if peer.raft else 0)  # the worst choice
     for peer in schedule.peers:
         peer.crash()
         peer.is_member = peer is survivor

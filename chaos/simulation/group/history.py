@@ -160,13 +160,15 @@ class History:
                 versions[change["uuid"]].append(change.get("image"))
         if not self.is_exact:
             return
-        for uuid, found in versions.items():
+        for uuid, registered in versions.items():
             known = self.known(uuid)
-            self._check_versions(uuid, filter(None, found))
-            if found:
-                last = next(filter(None, reversed(found)))
-                self._check_present("the registry", uuid, Known(known.writes, known.is_gone and bool(found[-1])), last)
-            is_missing = found[-1] is None if found else bool(known.writes)
+            self._check_versions(uuid, filter(None, registered))
+            if registered:
+                last = next(filter(None, reversed(registered)))
+                self._check_present(
+                    "the registry", uuid, Known(known.writes, known.is_gone and bool(registered[-1])), last
+                )
+            is_missing = registered[-1] is None if registered else bool(known.writes)
             if is_missing:
                 self._check_deleted("the registry", uuid)
 

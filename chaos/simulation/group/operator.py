@@ -42,7 +42,7 @@ class Operator:
         """Advance the plan: process the result of the last attempt, and start the next attempt if one is due."""
         if self._attempt is not None:
             if self._attempt.done():
-                self._take(self._attempt.result())
+                self._handle_result(self._attempt.result())
             elif not self._attempt.get_loop().is_closed():
                 return
             self._attempt = None
@@ -52,12 +52,12 @@ class Operator:
         leader = self._world.random.choice(leaders)
         (action, peer) = self.plan[0]
         if action != "await":
-            self._attempt = leader.loop.create_task(self._try(leader, action, peer))
-        elif self._votes(leader, peer):
-            self._take(True)
+            self._attempt = leader.loop.create_task(self._try_change(leader, action, peer))
+        elif self._is_voter(leader, peer):
+            self._handle_result(True)
 
     @staticmethod
-    def _votes(leader: GroupPeer, peer: GroupPeer) -> bool:
+    def _is_voter(leader: GroupPeer, peer: GroupPeer) -> bool:
         """Return whether the leader's committed membership has this incarnation of the peer as a voter.
 
         The name is not enough, because a deposed leader may still know a removed voter of that name.
@@ -65,7 +65,7 @@ class Operator:
         members = leader.running.raft.members.committed
         return peer.name in members.voters and members.incarnation(peer.name) == peer.incarnation
 
-    def _take(self, result: PeerRecord | bool) -> None:
+    def _handle_result(self, result: PeerRecord | bool) -> None:
         if result is False:
             self._next_at = self._world.now + PAUSE_S
             return
@@ -78,7 +78,7 @@ class Operator:
         self._world.note(f"the operator has completed: {action} {peer.name}")
 
     @staticmethod
-    async def _try(leader: GroupPeer, action: str, peer: GroupPeer) -> PeerRecord | bool:
+    async def _try_change(leader: GroupPeer, action: str, peer: GroupPeer) -> PeerRecord | bool:
         """Try once to add or remove a peer. Return the invitation of an added peer, or else whether the attempt
         succeeded.
         """

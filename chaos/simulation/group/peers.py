@@ -152,7 +152,7 @@ class GroupPeer(Caller):
         self.disk_is_full = False
         self.written: dict[bytes, str] = {}
         self.lacks_data = False  # its disk was wiped, and the others have not filled it yet
-        self._ended: str | None = None
+        self._fatal_reason: str | None = None
         self._is_removed = False
 
     def _config_in(self, directory: Path) -> Config:
@@ -177,7 +177,7 @@ class GroupPeer(Caller):
 
     def start(self) -> None:
         self.begin()
-        self._ended = None
+        self._fatal_reason = None
         self._is_removed = False
         try:
             with self.world.inside(self), self.loop.running():
@@ -232,7 +232,7 @@ class GroupPeer(Caller):
         return Uplink(self.config, FollowingClient(self, self.config), was_up=self.world.random.random() < 0.5)
 
     def _fatal(self, reason: str) -> None:
-        self._ended = self._ended or reason
+        self._fatal_reason = self._fatal_reason or reason
         self.loop.halt()
 
     def commit(self, commit: Callable[[], None]) -> None:
@@ -244,12 +244,12 @@ class GroupPeer(Caller):
 
     def run(self) -> None:
         super().run()
-        if self.alive and self._ended is not None:
-            is_explained = self.commit_fails and DiskFailure.__name__ in self._ended
+        if self.alive and self._fatal_reason is not None:
+            is_explained = self.commit_fails and DiskFailure.__name__ in self._fatal_reason
             self.crash()
-            self.world.note(f"{self.name} ended itself: {self._ended}")
+            self.world.note(f"{self.name} ended itself: {self._fatal_reason}")
             if not is_explained:
-                raise Violation(f"{self.name} exited without an injected disk failure: {self._ended}")
+                raise Violation(f"{self.name} exited without an injected disk failure: {self._fatal_reason}")
         elif self.alive and self._is_removed:
             self.crash()
             self.is_member = False

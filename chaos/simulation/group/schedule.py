@@ -161,11 +161,11 @@ class GroupSchedule:
         history = self.clients.history
         try:
             self._begin()
-            self._suffer()
+            self._inject_faults()
             outcome.under_faults = history.acknowledged
             self._heal()
             self._take_writes()
-            self._until(self._has_converged, "converge")
+            self._run_until(self._has_converged, "converge")
             self._check_final_state()
         except Violation as violation:
             outcome.violation = str(violation)
@@ -186,7 +186,7 @@ class GroupSchedule:
         founder.found()
         self.begin_with(founder, others)
         if not self.mix.grows:
-            self._until(lambda: not self.operator.plan, "grow")
+            self._run_until(lambda: not self.operator.plan, "grow")
 
     async def _raise_level(self) -> None:
         """Raise the registry to the highest feature level.
@@ -207,7 +207,7 @@ class GroupSchedule:
         self._leaders.clear()
         self.operator.add(*others)
 
-    def _suffer(self) -> None:
+    def _inject_faults(self) -> None:
         self._is_faulty = True
         self._request()
         for _ in range(FAULTS_PER_SCHEDULE):
@@ -247,7 +247,7 @@ class GroupSchedule:
                 self.later(min(REQUEST_GAPS_S), request)
 
         request()
-        self._until(is_done, "serve requests")
+        self._run_until(is_done, "serve requests")
 
     def _run_for(self, seconds: float) -> None:
         """Run events for `seconds` of simulated time, or until GAP_WRITES more writes were acknowledged.
@@ -260,12 +260,12 @@ class GroupSchedule:
         while self.world.now < end and history.acknowledged < enough:
             self._step()
 
-    def _until(self, done: Callable[[], bool], what: str) -> None:
+    def _run_until(self, done: Callable[[], bool], goal: str) -> None:
         end = self.world.now + PROGRESS_MAX_S
         while not done():
             if self.world.now > end:
                 self.outcome.stuck = True
-                raise Violation(f"the group did not {what} although no fault was active: {self._positions()}")
+                raise Violation(f"the group did not {goal} although no fault was active: {self._positions()}")
             self._step()
 
     # -- one event ------------------------------------------------------------------------------------------------

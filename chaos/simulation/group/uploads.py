@@ -195,16 +195,16 @@ class Uploads:
                 continue
             image: Any = queries.get_image(registry, {"uuid": uuid}) or {"locations": [], "version": 0}
             staged = rows.row("staged", bytes.fromhex(uuid.replace("-", "")))
-            has = [at["key"] for at in (*image["locations"], *filter(None, [staged]))]
-            if len(has) > 1 or image["version"] > 2:
+            keys = [location["key"] for location in (*image["locations"], *filter(None, [staged]))]
+            if len(keys) > 1 or image["version"] > 2:
                 raise Violation(
-                    f"image {uuid} got more than one upload: it has the keys {has} in version {image['version']}"
+                    f"image {uuid} got more than one upload: it has the keys {keys} in version {image['version']}"
                 )
-            if sent.is_taken not in (None, key in has):
+            if sent.is_taken not in (None, key in keys):
                 raise Violation(
-                    f"upload {name} was {'acknowledged' if sent.is_taken else 'refused'}, but its image has keys {has}"
+                    f"upload {name} was {'acknowledged' if sent.is_taken else 'refused'}, but its image has keys {keys}"
                 )
-            if (key in has) == (rows.get("garbage", key.encode()) is not None):
+            if (key in keys) == (rows.get("garbage", key.encode()) is not None):
                 raise Violation(f"the data of upload {name} are both its image's and garbage, or neither")
-            if (owners.owner(rows, key) == uuid) != (key in has and staged is None):
+            if (owners.owner(rows, key) == uuid) != (key in keys and staged is None):
                 raise Violation(f"the ledger has the wrong owner for the data of upload {name}")

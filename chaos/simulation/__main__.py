@@ -128,7 +128,7 @@ def _run(jobs: list[Job], options: argparse.Namespace, totals: Totals) -> None:
 
 
 def _print_table(totals: Totals, seconds: float) -> None:
-    table = Table("what", "how many", title=f"{totals.schedules} schedules in {seconds:.0f} s")
+    table = Table("counter", "total", title=f"{totals.schedules} schedules in {seconds:.0f} s")
     rows = [
         ("events", totals.steps),
         ("writes acknowledged under faults", totals.under_faults),

@@ -147,7 +147,7 @@ def lost_request(schedule: Schedule) -> bool:
     call = schedule.draw(schedule.world.calls)
     if call is None:
         return False
-    schedule.world.note(f"lost: {call}")
+    schedule.world.note(f"a call is lost: {call}")
     call.lose()
     call.client.run()
     return True
@@ -159,7 +159,7 @@ def pause(schedule: Schedule) -> bool:
     if victim is None:
         return False
     victim.paused_until = schedule.world.now + schedule.random.choice(PAUSE_S)
-    schedule.world.note(f"{victim.name} stands still until {victim.paused_until - 1000:.2f} s")
+    schedule.world.note(f"{victim.name} is paused until {victim.paused_until - 1000:.2f} s")
     return True
 
 

@@ -292,7 +292,7 @@ class Schedule:
             network.blocked -= new
 
         self.mend_later(unblock, first=short)
-        self.world.note("nothing passes " + ", ".join(f"{a}->{b}" for a, b in sorted(new)))
+        self.world.note("traffic is blocked: " + ", ".join(f"{a}->{b}" for a, b in sorted(new)))
 
     def mend_later(self, repair: Callable[[], None], *, first: bool = False) -> None:
         self._repairs.insert(0 if first else len(self._repairs), repair)
@@ -449,7 +449,7 @@ class Schedule:
         raise Violation(f"the cluster did not {goal}: {self._positions()}")
 
     def _heal(self) -> None:
-        self.world.note("everything is mended")
+        self.world.note("all faults are healed")
         for repair in self._repairs:
             repair()
         self._repairs.clear()

@@ -283,6 +283,6 @@ class World:
         """
         explained = peer.commit_fails
         peer.crash()
-        self.note(f"{peer.name} ended itself: {reason}")
+        self.note(f"{peer.name} exited with a fatal error: {reason}")
         if not explained:
             raise Violation(f"{peer.name} exited without an injected disk failure: {reason}")

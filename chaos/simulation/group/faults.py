@@ -45,7 +45,7 @@ def pause(schedule: GroupSchedule) -> bool:
         return False
     seconds = schedule.duration_s()
     victim.paused_until = schedule.world.now + seconds
-    schedule.world.note(f"{victim.name} stands still for {seconds} s")
+    schedule.world.note(f"{victim.name} is paused for {seconds} s")
     return True
 
 

@@ -247,7 +247,7 @@ class GroupPeer(Caller):
         if self.alive and self._fatal_reason is not None:
             is_explained = self.commit_fails and DiskFailure.__name__ in self._fatal_reason
             self.crash()
-            self.world.note(f"{self.name} ended itself: {self._fatal_reason}")
+            self.world.note(f"{self.name} exited with a fatal error: {self._fatal_reason}")
             if not is_explained:
                 raise Violation(f"{self.name} exited without an injected disk failure: {self._fatal_reason}")
         elif self.alive and self._is_removed:

@@ -223,7 +223,7 @@ class GroupSchedule:
             self._run_for(self.random.choice(FAULT_GAPS_S))
 
     def _heal(self) -> None:
-        self.world.note("everything is mended")
+        self.world.note("all faults are healed")
         self._is_faulty = False
         while self._agenda:
             heapq.heappop(self._agenda)[2]()
@@ -370,13 +370,13 @@ class GroupSchedule:
         def unblock() -> None:
             self._blocks.remove(links)
             self.world.network.blocked = set().union(*self._blocks)
-            self.world.note(f"open again: {named}")
+            self.world.note(f"traffic is unblocked: {named}")
 
         named = ", ".join(f"{a}->{b}" for a, b in sorted(links))
         self._blocks.append(links)
         self.world.network.blocked |= links
         self.later(times * self.duration_s(), unblock)
-        self.world.note(f"nothing passes {named}")
+        self.world.note(f"traffic is blocked: {named}")
 
     def _start(self, peer: GroupPeer) -> None:
         self._starting.discard(peer.name)

@@ -81,7 +81,7 @@ async def run(
     *,
     made_by: Callable[..., ClusterUnderTest] = ClusterUnderTest,
 ) -> Ran:
-    """Carry out a plan. Raises ClusterError if the cluster can't start, be healed, or be read at the end.
+    """Carry out a chaos run and check it. Raises ClusterError if the cluster can't start, be healed, or be read.
 
     `made_by` creates the cluster. Tests of the suite pass one with a defect, which the run must find.
     """

@@ -1,4 +1,4 @@
-"""All checks of a run, on its history and its final state.
+"""Runs all checks on the history and the final state of a chaos run.
 
 python -m chaos.checker.checks DIRECTORY      check the files of a run again (history.jsonl, evidence.json)
 """

@@ -65,7 +65,7 @@ class Finding:
 
 @dataclass
 class Linearizability:
-    """The findings for all keys of a history."""
+    """The result of a history's linearizability check, with one finding for each object."""
 
     findings: list[Finding] = field(default_factory=list)
 

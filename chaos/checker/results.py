@@ -1,4 +1,4 @@
-"""Results of checks: counts, and a sentence for each violation."""
+"""Results of checks: counts, and a description of each violation."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Image = Mapping[str, Any]
 
 @dataclass
 class Result:
-    """The result of `check_acknowledged`. Counts are of images unless stated otherwise."""
+    """The result of comparing acknowledged writes with the final state: counts of images, and violations by kind."""
 
     acknowledged: int = 0
     unknown: int = 0
@@ -38,7 +38,7 @@ class Result:
 
     @property
     def violations(self) -> int:
-        """The number of violations, including those without a stored sentence."""
+        """The number of violations, including those whose description was not kept."""
         return (
             self.lost
             + self.duplicate_numbers
@@ -115,6 +115,6 @@ class Check:
 
 
 def overall(checks: Sequence[Check]) -> str:
-    """Return a run's verdict: the worst result of its checks. Checks without cases are ignored, unless all are so."""
+    """Return a run's verdict: the worst result of its checks. A check without cases counts only if no check has any."""
     results = {check.result for check in checks}
     return next((result for result in (FAIL, UNKNOWN, PASS) if result in results), NOTHING)

@@ -378,7 +378,7 @@ class Cluster:
 
     @property
     def zones(self) -> dict[str, Zone]:
-        """The Images API of each zone: one gateway, or the balancer of a group."""
+        """The URL and tokens of each zone's Images API, which a single gateway or a group's balancer serves."""
         return {
             zone: Zone(
                 f"http://{self.wiring.listen(f'images-{gateway}')}",

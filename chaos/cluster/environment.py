@@ -48,7 +48,7 @@ def clean(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def clean_own() -> None:
-    """Remove from this process's environment what `clean` drops."""
+    """Remove from this process's environment the variables that could change our programs' behaviour."""
     for name in set(os.environ) - set(clean(os.environ)):
         del os.environ[name]
 

@@ -126,7 +126,7 @@ class Links:
         self._change("cutting", names, partial(self._set, enabled=mode != "reset", swallowed=swallowed))
 
     def heal(self, names: Names) -> None:
-        """Undo every cut, delay and throttle. Connections that lost bytes end; new ones work."""
+        """Undo every cut, delay and throttle of the named links. Connections that lost bytes end; new ones work."""
         self._change("healing", names, partial(self._set, enabled=True, swallowed=(), unshaped=True))
 
     def broken(self) -> list[str]:

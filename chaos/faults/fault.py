@@ -21,7 +21,9 @@ class Aim:
 
 
 class Fault(ABC):
-    """One way to break a cluster. An object is used for one injection.
+    """The base class of faults: `aim` chooses a target, `inject` breaks it, and `heal` repairs it.
+
+    An object is used for one injection.
 
     All methods but `observe` block and run in a thread. `heal` undoes exactly what `inject` did, also after a failed
     `inject`. It may return before started processes are ready.

@@ -1,4 +1,4 @@
-"""A full disk: a small file system that is filled, or a preloaded library that reports a full disk."""
+"""The full-disk fault, which fills a small file system, or else makes a preloaded library report no free space."""
 
 from __future__ import annotations
 

@@ -461,7 +461,7 @@ class Fuzzer:
         return {"op": "atomic", "operations": operations * (count // 6) if count > 6 else operations}
 
     def command(self) -> Document:
-        """Generate a command of a random type, without the mutations of `spoilt`."""
+        """Generate a command of a random type, regardless of the types that this history favours."""
         command: Document = getattr(self, self.random.choice(_MAKERS))()
         return command
 

@@ -95,7 +95,7 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         return self._timers[0][0] if self._timers else float("inf")
 
     def interrupt(self) -> None:
-        """End `drain` after the present callback, which has blocked the process."""
+        """Make `drain` return after the current callback, to simulate that the callback blocks the process."""
         self._interrupted = True
 
     def halt(self) -> None:

@@ -20,7 +20,7 @@ _END = b""  # in a stream: closed by the writer
 
 
 class Stream:
-    """One direction of a connection."""
+    """One direction of a simulated TCP connection: the bytes in transit, and their reader."""
 
     def __init__(self, number: int, source: Process, target: Process) -> None:
         self.number = number

@@ -18,7 +18,7 @@ PROBE = "probe"
 
 
 def check_availability(operations: Sequence[Operation]) -> Check:
-    """Reject each expectation during which no probe of its service succeeded for longer than allowed."""
+    """Check that during each gray fault, no probed service went without a success for longer than allowed."""
     check = Check("healthy parts serve while others are impaired", "P9")
     probes = [operation for operation in operations if operation.kind == PROBE]
     for operation in operations:

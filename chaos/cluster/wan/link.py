@@ -47,7 +47,7 @@ _IFF_NO_PI = 0x1000
 
 
 class WanLink:
-    """A site's namespace and its link, which is up at first. `seed` decides which packets are lost.
+    """An emulated wide-area link to a site's network namespace. It is up at first, and `seed` draws its losses.
 
     The caller must have left the host's network, as tests and `namespaces.private_network` do. A change is in force
     when its method returns. Threads may share a link. All methods raise ClusterError.
@@ -153,7 +153,7 @@ class WanLink:
 
 @contextlib.contextmanager
 def _tun_device(name: str) -> Iterator[int]:
-    """Create a device in this thread's namespace. It exists until the last copy of the descriptor is closed."""
+    """Create a TUN device in this thread's namespace. It exists until the last copy of the descriptor is closed."""
     descriptor = os.open(namespaces.TUN_DEVICE, os.O_RDWR | os.O_NONBLOCK)
     try:
         fcntl.ioctl(descriptor, _TUNSETIFF, struct.pack("16sH22x", name.encode(), _IFF_TUN | _IFF_NO_PI))

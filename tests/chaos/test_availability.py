@@ -45,7 +45,7 @@ def test_pauses_up_to_the_limit_pass() -> None:
 def test_a_longer_pause_fails_the_run(successes: Iterable[float], pause_s: int) -> None:
     operations = during_fault(successes).operations
     (violation,) = check_availability(operations).shown
-    assert f"gray: writes: none for {pause_s}.0 s" in violation.sentence
+    assert f"gray: writes: no success for {pause_s}.0 s" in violation.sentence
     assert overall(check_run(operations, Evidence())) == FAIL
 
 

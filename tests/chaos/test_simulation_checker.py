@@ -191,7 +191,7 @@ def test_an_image_that_skips_a_version_is_found(checker: Checker, life: Life) ->
     applied(checker, life, create("one"))
     renaming = {"op": "update_image", "image": {"uuid": uuid_of("one")}, "set": {"name": "second"}}
     life.do(renaming)
-    with pytest.raises(Violation, match="update_image made it"):
+    with pytest.raises(Violation, match="update_image wrongly made it"):
         applied(checker, life, renaming, 2)
 
 
@@ -273,14 +273,14 @@ def test_a_lost_write_is_found(checker: Checker, life: Life) -> None:
 def test_an_image_under_another_number_is_found(checker: Checker, life: Life) -> None:
     ok = life.ok(create("one"))
     acknowledged(checker, "create", 1, {**ok, "number": ok["number"] + 1}, uuid=uuid_of("one"), name="one")
-    with pytest.raises(Violation, match="was acknowledged as 2, and is 1"):
+    with pytest.raises(Violation, match="was acknowledged as number 2, but is 1"):
         checker.nothing_lost(life.view)
 
 
 def test_a_lost_update_is_found(checker: Checker, life: Life) -> None:
     ok = created(checker, life, "one")
     acknowledged(checker, "update", 7, {**ok, "version": 2}, uuid=uuid_of("one"), name="new")
-    with pytest.raises(Violation, match="was acknowledged in version 2, is in 1"):
+    with pytest.raises(Violation, match="was acknowledged in version 2, but has version 1"):
         checker.nothing_lost(life.view)
 
 

@@ -23,7 +23,7 @@ from raftreg.client.configured import CONFIG_VARIABLE
 from raftreg.config import ConfigError
 from raftreg.protocol import wire
 from raftreg.service import typed_values
-from raftreg.service.printing import HelpFormatter, plain, print_table
+from raftreg.service.printing import CommandParser, HelpFormatter, plain, print_table
 
 Answer = TypeVar("Answer")
 DONE, FAILED, WRONG_USAGE, OUTCOME_UNKNOWN, CURSOR_GONE, AT_RISK = range(6)
@@ -51,19 +51,6 @@ def explained(examples: str) -> dict[str, Any]:
     statuses += _SERVERS_STATUS if re.search("server (list|show)", examples) else ""
     statuses += _DISTRIBUTION_STATUS if "image distribution" in examples else ""
     return {"epilog": f"examples:\n{examples}\n{statuses}\n", "formatter_class": HelpFormatter}
-
-
-class CommandParser(argparse.ArgumentParser):
-    """The parser of a subcommand, which reports surplus arguments with its own usage.
-
-    By default, argparse passes them up to the top-level parser, whose usage lacks the subcommand's options.
-    """
-
-    def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
-        arguments, surplus = super().parse_known_args(args, namespace)
-        if surplus:
-            self.error(f"unrecognized arguments: {' '.join(surplus)}")
-        return arguments, surplus
 
 
 class _Verb(CommandParser):

@@ -20,7 +20,6 @@ from raftreg.cli.connection import (
     OUTCOME_UNKNOWN,
     UNREACHABLE_ADVICE,
     WRONG_USAGE,
-    CommandParser,
     WrongUsage,
     add_command,
     explained,
@@ -28,7 +27,7 @@ from raftreg.cli.connection import (
 from raftreg.config import ConfigError
 from raftreg.offline.init import InitError
 from raftreg.service.causes import cause_of
-from raftreg.service.printing import grouped_help, parsed
+from raftreg.service.printing import CommandParser, grouped_help, parsed
 from raftreg.storage.errors import StoreError
 
 _EXAMPLES = """\

@@ -145,6 +145,19 @@ def _wrapped(text: str, width: int) -> list[str]:
     return lines or [""]
 
 
+class CommandParser(argparse.ArgumentParser):
+    """The parser of a subcommand, which reports surplus arguments with its own usage.
+
+    By default, argparse passes them up to the top-level parser, whose usage lacks the subcommand's options.
+    """
+
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
+        arguments, surplus = super().parse_known_args(args, namespace)
+        if surplus:
+            self.error(f"unrecognized arguments: {' '.join(surplus)}")
+        return arguments, surplus
+
+
 def parsed(top: argparse.ArgumentParser, words: Sequence[str]) -> argparse.Namespace:
     """Parse a command line, with a clear error if an option comes before the command.
 

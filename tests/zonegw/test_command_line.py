@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import errno
 import os
 import subprocess
 import sys
@@ -12,8 +13,12 @@ from pathlib import Path
 
 import pytest
 
+from raftreg.credentials.certificates import create_authority
+from raftreg.offline.joining import Token
 from tests.harness.gateway import Zone, running, settings
+from zonegw.cli import init
 from zonegw.cli.main import _status_table, main, parser
+from zonegw.identity.static_tokens import TokenFile
 
 
 def commands(above: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
@@ -101,3 +106,78 @@ async def test_a_cut_off_database_is_named_and_not_taken_for_a_new_one(
         # The table that `parked list` reads can be undamaged.
         assert done[verbs].returncode in (1, 2) or (verbs == "parked list" and done[verbs].stdout)
     assert sentence in done["serve"].stderr
+
+
+CREATE_TOKEN = ("token", "create", "--user", "u", "--project", "p")
+CUSTOM_ROLES = """
+[policy]
+publicize_image = "role:Publisher and not role:intern"
+
+[[property_protections]]
+pattern = ".*"
+create = ["billing"]
+read = ["@"]
+update = ["!"]
+delete = ["!"]
+"""
+
+
+@pytest.mark.parametrize(
+    ("role", "warning"),
+    [
+        ("membr", "'membr'; did you mean member?"),
+        ("reader,publsher", "'publsher'; did you mean publisher?"),
+        ("x", "admin, billing, intern, manager, member, publisher, reader, service"),
+        *((role, "") for role in ("Member", "manager", "service", "publisher", "intern", "billing", "admin,billing")),
+    ],
+)
+def test_a_token_with_an_unknown_role_is_created_with_a_warning(
+    role: str, warning: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    settings(tmp_path, more=CUSTOM_ROLES)
+    assert main([*CREATE_TOKEN, "--role", role, "--config", str(tmp_path)]) == 0
+    output = capsys.readouterr()
+    assert TokenFile(tmp_path / "tokens.json").find(output.out.strip()) is not None
+    assert warning in output.err
+    assert output.err.count("zonegw: warning: ") == (1 if warning else 0)
+
+
+def test_without_a_configuration_roles_are_compared_with_the_standard_ones(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    files = ["--file", str(tmp_path / "tokens.json"), "--config", str(tmp_path / "missing.toml")]
+    assert main([*CREATE_TOKEN, "--role", "membr", *files]) == 0
+    assert "did you mean member?" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("has_option", [False, True])
+def test_init_names_the_option_config_if_the_default_directory_is_not_writable(
+    has_option: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def refuse(path: Path, **_options: object) -> None:  # file modes would not stop root
+        raise PermissionError(errno.EACCES, "Permission denied", str(path))
+
+    file = tmp_path.resolve() / "etc/zonegw/zonegw.toml"
+    token = Token.make(create_authority("test"), [])
+    monkeypatch.delenv("ZONEGW_CONFIG", raising=False)
+    monkeypatch.setattr(init, "PACKAGED_CONFIG", file)
+    options = ["--config", str(file)] if has_option else []
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "mkdir", refuse)
+        assert main(["init", "--join", str(token), *options]) == 1
+    message = capsys.readouterr().err
+    assert f"{file.parent}: Permission denied" in message
+    assert ("--config FILE" in message) is not has_option
+
+
+@pytest.mark.parametrize("command", ["version", "token list", "data orphan list"])
+@pytest.mark.parametrize("surplus", ["100", "--surplus"])
+def test_a_surplus_argument_shows_the_usage_of_its_subcommand(
+    command: str, surplus: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(SystemExit) as refused:
+        main([*command.split(), surplus])
+    assert refused.value.code == 2
+    message = capsys.readouterr().err
+    assert message.startswith(f"usage: zonegw {command} [-h]")
+    assert surplus in message

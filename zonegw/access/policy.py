@@ -65,6 +65,10 @@ class Policy:
         self._decide.cache_clear()
         self._decide_by_access.cache_clear()
 
+    def named_roles(self) -> set[str]:
+        """Return the roles that any rule of this policy checks for by name, in lower case."""
+        return self._rules.named_roles()
+
     def recognise(self, who: Identity) -> Identity:
         """Return `who` with its administrator status decided by this policy's rule `context_is_admin`."""
         if who.recognised is not None:

@@ -87,6 +87,11 @@ class Rules:
         terms = _terms(self.check(action, frozenset()))
         return frozenset(name for term in terms for name in _FIELD.findall(term.match))
 
+    def named_roles(self) -> set[str]:
+        """Return the roles that any rule checks for by name, in lower case."""
+        terms = (term for check in self._checks.values() for term in _terms(check))
+        return {term.match.lower() for term in terms if term.kind in ("role", "roles") and "%" not in term.match}
+
     # Mistakes.
 
     def _report(self, written: Written, problem: str, *, is_error: bool) -> None:

@@ -49,6 +49,11 @@ class PropertyProtections:
         self._protections = fresh._protections
         self.version += 1
 
+    def named_roles(self) -> set[str]:
+        """Return the roles that any property protection names, in lower case."""
+        role_sets = (roles for protection in self._protections for roles in protection.roles.values())
+        return {role for roles in role_sets for role in roles} - {EVERYONE, NOBODY}
+
     def allows(self, operation: str, who: Identity, name: str) -> bool:
         """Return whether `who` may perform `operation` (create, read, update or delete) on the property `name`."""
         if not self._protections:

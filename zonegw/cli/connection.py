@@ -16,7 +16,7 @@ from urllib.parse import quote
 from rich.table import Table
 
 from raftreg.service.causes import cause_of
-from raftreg.service.printing import HelpFormatter, print_table
+from raftreg.service.printing import CommandParser, HelpFormatter, print_table
 from raftreg.service.settings import read_toml
 from zonegw.config import gateway as config
 from zonegw.errors import ConfigError
@@ -49,7 +49,7 @@ def add_noun(commands: Commands, name: str, text: str, examples: str) -> Command
     )
 
 
-class ExampleParser(argparse.ArgumentParser):
+class ExampleParser(CommandParser):
     """An argument parser whose help ends with the lines of `examples` that invoke its command."""
 
     def __init__(self, *, examples: str, prog: str, **options: Any) -> None:

@@ -177,6 +177,18 @@ def _host_port(host: str, port: int) -> str:
 
 
 def _init(arguments: argparse.Namespace) -> int:
+    try:
+        return _set_up(arguments)
+    except PermissionError as error:
+        if arguments.config is not None:
+            raise
+        raise RuntimeError(
+            f"{error.filename or PACKAGED_CONFIG}: {error.strerror}; run the command as root, or choose another place "
+            "for the configuration with --config FILE"
+        ) from None
+
+
+def _set_up(arguments: argparse.Namespace) -> int:
     from zonegw.sync.invitation import fetch_invitation
 
     file = Path(arguments.config or PACKAGED_CONFIG).absolute()

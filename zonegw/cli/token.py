@@ -4,6 +4,7 @@ import argparse
 import time
 from pathlib import Path
 
+from raftreg.service import mistakes, typed_files
 from raftreg.service.printing import PlainTable
 from zonegw.cli.connection import Commands, add_noun, add_verb, configured, moment, show
 from zonegw.errors import ConfigError
@@ -11,6 +12,8 @@ from zonegw.identity import static_tokens as auth
 
 _DAY_S = 86_400
 _DAYS_MAX = 36_500
+# Keystone's standard roles. They have a meaning even if no rule names them.
+_STANDARD_ROLES = auth.with_implied(["admin", "service"])
 _EXAMPLES = """\
   zonegw token create --config zonegw.toml --user alice --project demo --role member
   zonegw token create --config zonegw.toml --user backup --project demo --name nightly --days 365
@@ -58,7 +61,29 @@ def _create(arguments: argparse.Namespace) -> int:
         name=arguments.name,
         ends_s=int(time.time()) + arguments.days * _DAY_S if arguments.days else None,
     )
+    if arguments.roles:
+        _warn_of_unknown_roles(arguments.roles, _known_roles(arguments))
     return show(arguments, {"id": auth.digest(token)[: auth.ID_CHARS], "token": token}, token)
+
+
+def _known_roles(arguments: argparse.Namespace) -> frozenset[str]:
+    """Return Keystone's standard roles, and the roles that the gateway's access rules and import settings name."""
+    try:
+        config = configured(arguments)
+    except (ConfigError, OSError):  # with --file, the command needs no configuration
+        return _STANDARD_ROLES
+    import_roles = {role.lower() for role in config.imports.inject_ignore_roles}
+    return _STANDARD_ROLES | config.policy.named_roles() | config.protections.named_roles() | import_roles
+
+
+def _warn_of_unknown_roles(written: list[str], known: frozenset[str]) -> None:
+    with mistakes.collected():  # a gateway reads "a,b" as two roles, which needs no warning here
+        roles = [role for item in written for role in typed_files.items_in("--role", item)]
+    with mistakes.printed("zonegw"):
+        for role in roles:
+            if role.lower() not in known:
+                advice = mistakes.advice(role, known)
+                mistakes.warn(f"the token was created, but no policy rule names its role {role!r}; {advice}")
 
 
 def _list(arguments: argparse.Namespace) -> int:

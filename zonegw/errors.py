@@ -195,7 +195,7 @@ class DataUnavailable(Unavailable):
 
 
 class StoreAway(DataUnavailable):
-    """A data store is missing or does not respond. Unlike a wrong setting, this may be temporary."""
+    """A data store of this zone is missing or does not respond. Unlike a configuration error, this may be temporary."""
 
 
 class GatewaysAway(DataUnavailable):
@@ -205,7 +205,7 @@ class GatewaysAway(DataUnavailable):
 
 
 class ZoneDown(DataUnavailable):
-    """No gateway of another zone can be reached."""
+    """None of the gateways of a remote zone can be reached."""
 
 
 class ZoneAway(ZoneDown):

@@ -12,7 +12,9 @@ from zonegw.data.backups import Backups
 
 @dataclass(slots=True)
 class BackupsApi:
-    """Handlers of /zonegw/v1/backups and /zonegw/v1/zones."""
+    """Handlers with which `zonegw server` lists backups, gets temporary access to them, and checks whether a zone is
+    alive.
+    """
 
     backups: Backups
 

@@ -83,7 +83,9 @@ class Console:
 
 @dataclass(slots=True)
 class ParkedApi:
-    """Handlers of /zonegw/v1/parked. `name_of(uuid)` is the name of an image, if this zone knows it."""
+    """Handlers with which the console lists, retries and discards parked writes. `name_of(uuid)` returns an image's
+    name, if this zone knows it.
+    """
 
     parked: Parked
     name_of: Callable[[str], str | None]

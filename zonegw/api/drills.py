@@ -1,4 +1,4 @@
-"""The route by which `zonegw server restore --drill` records its results in the registry's report by server."""
+"""The route by which `zonegw server restore --drill` records the result of a test restore in the registry."""
 
 from dataclasses import dataclass
 from typing import Protocol

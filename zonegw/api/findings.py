@@ -1,5 +1,5 @@
-"""The routes by which `zonegw server backup` records what it found out about each server ("findings"), and reads the
-findings of earlier runs.
+"""The routes by which `zonegw server backup` records and reads findings: the outcome of each server's latest backup
+attempt.
 """
 
 from dataclasses import dataclass

@@ -24,5 +24,6 @@ class DeletionRules:
     images are not copied here. 0: the project's quota for each day of the rule's retention period and for two more
     days, and at most 100 TiB."""
     release_unconfirmed: bool = False
-    """Whether a partitioned zone that is low on free space removes the data of all deleted images. If another zone has
-    protected one of them meanwhile, that image reappears without its data."""
+    """Whether a partitioned zone that is low on free space removes the data of all deleted images without the
+    registry's confirmation. If another zone has protected one of them meanwhile, that image reappears without its data.
+    """

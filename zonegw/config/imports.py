@@ -65,7 +65,7 @@ class WebRules:
     disallowed_ports: tuple[int, ...] = ()
     """Ports that a URL must not have."""
     allow_internal: tuple[Network, ...] = ()
-    """Networks that are allowed although they are not public, for example ["10.1.0.0/16"]."""
+    """Non-public networks from which `web-download` may fetch, for example ["10.1.0.0/16"]."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -51,7 +51,9 @@ class Limits(ListenerLimits):
     of the disk, whichever is larger.
     """
     store_reserve_bytes: Count = 64 * MIB
-    """Space above the soft limit for deletes, acks and the changefeed, which free space again."""
+    """Extra space in the metadata store, above the soft limit, for the writes that free space again: deletes, acks and
+    changefeed updates.
+    """
     disk_reserve_bytes: Count = 256 * MIB
     """Free disk space below which writes that add data are refused. A full disk would stop the process."""
 
@@ -175,9 +177,11 @@ class Limits(ListenerLimits):
     heartbeat_failures_max: Count = 2
     """Number of failed heartbeats to the registry after which the zone counts as degraded."""
     retry_delay_min_s: Amount = 0.2
-    """Initial backoff delay after a failed request to the registry."""
+    """Initial backoff delay after a failed request to the registry. Transfers and background tasks use it for their
+    retries too.
+    """
     retry_delay_max_s: Amount = 5
-    """Maximum backoff delay between retries of a request to the registry."""
+    """Maximum backoff delay between retries of requests to the registry, of transfers and of background work."""
     unreadable_answers_max: Count = 10
     """Maximum number of attempts to send a write for which the registry's response can't be parsed. The write is then
     parked, and the other writes are sent.
@@ -215,7 +219,7 @@ class Limits(ListenerLimits):
 
     # Background tasks.
     task_restart_min_s: Amount = 1
-    """Pause before a background task that failed is restarted."""
+    """Initial delay before a failed background task is restarted."""
     task_restart_max_s: Amount = 60
     """Longest pause before a failed background task is restarted. A task that has run for this time counts as healthy
     again."""
@@ -373,9 +377,9 @@ class Limits(ListenerLimits):
     store_connect_max_s: Amount = 5
     """Longest time to connect to Ceph, Swift or S3."""
     store_idle_max_s: Amount = 30
-    """How long a data store's response, or its next bytes, may take."""
+    """How long to wait for a data store's response, or for the next bytes of that response."""
     store_put_wait_max_s: Amount = 300
-    """How long Swift or S3 may take to write the end of an upload to its disks."""
+    """How long to wait, after an upload's last byte, for Swift or S3 to confirm that it is stored."""
     store_attempts_max: Count = 50
     """Maximum number of attempts at a data store request that fails temporarily. Retries also end after 3 minutes for a
     write, and after 30 s for a read.
@@ -401,7 +405,7 @@ class Limits(ListenerLimits):
 
     # Data in other zones, and deletion.
     interzone_put_wait_max_s: Amount = 300
-    """How long another zone may take to write the end of a copy to its disk."""
+    """How long to wait, after a remote upload's last byte, for the other zone to confirm that it is stored."""
     withdrawn_keys_max: Count = 1024
     """Maximum number of cancelled remote uploads that are remembered, because their data may still arrive shortly
     afterwards.
@@ -453,7 +457,9 @@ class Limits(ListenerLimits):
     abandoned.
     """
     import_wait_max_s: Amount = 600
-    """How long an import waits for other gateways of the group that have its data, or must take a copy."""
+    """How long an import waits for unavailable gateways of the group that hold its data, or that must store a
+    copy of the image.
+    """
     import_results_keep_h: Amount = 48
     """How long the result of an import is kept."""
     import_results_max: Count = 1000

@@ -159,9 +159,9 @@ def test_a_cloud_forms_in_any_order_and_each_lost_disk_recovers(site):
     assert "nothing was changed" in site.zonegw("group", "authority", site.keys / "group")
     assert "is valid" in site.raftreg("config", "check", site.file("a"))
     site.start("z", "c", "x", "a")
-    site.waits("a", "needs all of its peers, and b does not answer")
+    site.waits("a", "needs all of its peers, and b does not respond")
     for name in ("x", "z"):
-        site.waits(name, "y does not answer")
+        site.waits(name, "y does not respond")
     assert "is valid" in site.raftreg("config", "check", site.file("a"))
     site.zonegw("config", "check", "--config", site.file("x"))
     site.processes["z"].stop()
@@ -208,7 +208,7 @@ def test_two_empty_disks_of_three_neither_found_a_cluster_nor_elect_and_the_surv
     site.kill("c")
     site.wipe("a", "b")
     site.start("a", "b")
-    site.waits("a", "c does not answer")
+    site.waits("a", "c does not respond")
     site.start("c")
     for name in ("a", "b"):
         site.waits(name, "does not vote before it has caught up")

@@ -76,7 +76,7 @@ class LastCopies:
         kept.on_last_copy(self._wake.set)
 
     def ask(self) -> None:
-        """Review the last copies now."""
+        """Wake the background task, so that it reviews the last copies with the registry now."""
         self._wake.set()
 
     def is_complete(self) -> bool:

@@ -94,7 +94,7 @@ class Predecessors:
         return self.is_stored(txn, image) or self._cache.has(image["locations"])
 
     def rollouts(self, txn: Txn) -> list[Rollout]:
-        """Decide for each recently replaced build of a public image whether it stands in for its successor."""
+        """Decide for each recently replaced build of a public image whether it is served in place of its successor."""
         groups = defaultdict[object, list[Former]](list)
         for row in sorted(former_names.rows(txn), key=lambda row: -row["revision"]):
             with skipped("a former name"):
@@ -222,7 +222,7 @@ class Predecessors:
 
 
 def _stand_in(rollout: Rollout) -> StandIn | None:
-    """Return what tenants see of the rollout's predecessor, if that differs from the catalogue."""
+    """Return the previous build as tenants see it under its old name, or None if they just see the catalogue."""
     former = rollout.predecessor
     verdict, successor, replaces = rollout.decision
     is_listed = verdict in ("stands_in", "swap")

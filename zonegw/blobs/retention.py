@@ -63,7 +63,7 @@ GROUNDS: Mapping[Standing, str] = {
 """The only retention statuses that permit a deletion, each with the reason that is logged for it."""
 
 OF_OPERATOR = frozenset(Reason) - {Reason.IN_USE, Reason.SHARED}
-"""The reasons that an operator on the zone's machine can waive."""
+"""The reasons for retaining data that an operator on the zone's machine can waive."""
 
 
 def is_revocable(row: GarbageRow) -> bool:

@@ -78,7 +78,7 @@ def _key(gateway: str) -> bytes:
 
 
 class Throughput:
-    """Compares the throughput of this gateway's scrub with what its data need."""
+    """Compares the throughput of this gateway's scrub with what is needed to read all data in one period."""
 
     def __init__(self, db: Database, own: OwnStores, passes: scrub.Scrub, cache: DataCache) -> None:
         self._db = db

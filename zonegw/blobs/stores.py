@@ -372,7 +372,7 @@ class OwnStores:
         return True
 
     async def watch(self) -> None:
-        """Measure the free space of the stores that have files, and check all stores. Runs until cancelled."""
+        """Measure the free space of the file stores, and check the health of all stores. Runs until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self.checks.run())
             for store in self.files():

@@ -50,8 +50,8 @@ class Trash:
     def put(self, txn: Txn, image: Image, own: list[Location], now_us: int, *, by_stranger: bool = False) -> bool:
         """Put a deleted image and its `own` locations into the trash; return False if there is no reason to retain it.
 
-        A repeated delete may add locations, but doesn't extend a running retention period. `by_stranger` selects the
-        period `DeletionRules.strangers_delay_h`, if that is longer.
+        A repeated delete may add locations. It doesn't extend the retention period, except that a possible last copy
+        starts over as `undecided`. `by_stranger` selects the period `DeletionRules.strangers_delay_h`, if it is longer.
         """
         is_replica = self._zone in replicas.of(image)
         keep_ms = replicas.keep_s(image, self._zone) * 1000

@@ -282,7 +282,7 @@ class Scrub:
             await self._check_listed(scan, position)
         if scan is self._disks:
             for key in list(self._checks.cache.files()):
-                with _attempt(f"the check of data {key}"):
+                with _attempt(f"the check of data key {key}"):
                     await self._check_whole(Copy(CACHE, key), position)
         for files in self._own.files():
             if files.name in scan.stores:
@@ -387,19 +387,19 @@ class Scrub:
                 await scan.save(position | {"after": _LISTED + family})
 
     async def _has_its_sha512(self, copy: Copy) -> bool:
-        with _attempt(f"the check of data {copy.key}"):
+        with _attempt(f"the check of data key {copy.key}"):
             data = await self._own.find_in(copy.store, copy.key)
             return data is not None and await self._checks.check(copy, data)
         return False
 
     async def _check(self, copy: Copy) -> None:
-        with _attempt(f"the check of data {copy.key}"):
+        with _attempt(f"the check of data key {copy.key}"):
             if (data := await self._checks.data_of(copy)) is not None:
                 await self._checks.check(copy, data)
 
     async def _restore_if_intact(self, files: FilesystemStore, key: str) -> None:
         """Move a quarantined file back if its sha512 is right again: the fault was in the I/O path, not in the data."""
-        with _attempt(f"the check of data {key}"):
+        with _attempt(f"the check of data key {key}"):
             measured = await self._checks.sha512(Data.in_file(*await files.aside(key)), is_paced=True)
             if measured == self._checks.expected(Copy(files.name, key)):
                 await files.put_back(key)
@@ -435,7 +435,7 @@ class Scrub:
                     own.misses -= misses
 
     async def _replace(self, files: FilesystemStore, key: str) -> None:
-        with _attempt(f"the repair of data {key}"):
+        with _attempt(f"the repair of data key {key}"):
             sha512 = self._checks.expected(Copy(files.name, key))
             if sha512 is None:
                 return

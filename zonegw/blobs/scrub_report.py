@@ -134,7 +134,7 @@ class Throughput:
             key = owners.next_key(rows, key) or ""
             if not key:
                 break
-            with skipped(f"the size of data {key}"):
+            with skipped(f"the size of data key {key}"):
                 if (row := manifests.get(rows, key)) is None:
                     locations = db.catalogue.data_locations(rows, owners.owner(rows, key) or "")
                     sizes.update(

@@ -132,7 +132,9 @@ def remove_oldest(patch: UpdatePatch, position: int) -> None:
 
 
 def _pop_written_by(writers: dict[str, int], position: int) -> set[str]:
-    """Remove and return the names that the update at `position` wrote."""
+    """Remove from `writers`, and return, the attributes, locations or members last written by the update at
+    `position`.
+    """
     names = {name for name, writer in writers.items() if writer == position}
     for name in names:
         del writers[name]

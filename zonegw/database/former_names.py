@@ -97,7 +97,9 @@ def namesakes(txn: Txn, find: Find, name: str) -> Iterator[Image]:
 
 
 def with_suffix(txn: Txn, find: Find, name: str) -> Iterator[Image]:
-    """Find the candidates for a swap of names: the public images that are called `name` plus a suffix."""
+    """Yield the public images named `name` plus a suffix, such as dated builds that may be about to take over
+    `name`.
+    """
     similar = _by_name(txn, find, listing.text_value(name)[:-1], _SUFFIXED_MAX)
     return (image for image in similar if image["name"] != name and (image["name"] or "").startswith(name))
 

@@ -297,7 +297,7 @@ def forget_acks(row: OverlayRow) -> None:
 
 
 def restore(row: OverlayRow, patch: Patch) -> None:
-    """Insert the patch of an acknowledged write that is pending again, in the order of positions."""
+    """Put the patch of a write that a restored registry has lost back into the row, in queue order."""
     others = [other for other in row["patches"] if other["position"] != patch["position"]]
     row["patches"] = sorted([*others, patch], key=lambda other: other["position"])
 

@@ -261,7 +261,7 @@ class Replica(Host):
                     waiter.set_exception(self.no_quorum())
 
     async def caught_up(self, *, waits_for_majority: bool = True) -> None:
-        """Return when this peer has applied every write that was acknowledged before the call. Raises NoQuorum.
+        """Wait until this peer has applied every write that was acknowledged before the call. Raises NoQuorum.
 
         Calls that arrive while a read index is being confirmed share the next one. Unless it `waits_for_majority`, a
         call fails as soon as this peer `lacks_majority`.

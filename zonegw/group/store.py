@@ -36,7 +36,7 @@ _TABLE_INDEXES = {table: index for index, table in enumerate(TABLES)}
 _ENDS = {table: bytes((code[0] + 1,)) for table, code in CODES.items()}
 
 Tables = dict[str, dict[bytes, bytes | None]]
-"""New values by table and key; None for a deleted row."""
+"""Uncommitted changes: the new values by table and key, with None for a deleted row."""
 
 
 class State(Protocol):

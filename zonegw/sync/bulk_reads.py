@@ -140,7 +140,9 @@ class BulkReads:
                 await on_failure(error)
 
     def _distance_s(self, endpoint: Endpoint) -> float:
-        """Return the round trip by which peers are ranked. The last batch's peer is favoured: TCP starts slowly."""
+        """Return a peer's round-trip time for ranking, halved for the last batch's peer to avoid another TCP slow
+        start.
+        """
         round_trip_s = endpoint.rtt_s or inf
         return round_trip_s / 2 if endpoint is self._source else round_trip_s
 

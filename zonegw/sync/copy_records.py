@@ -1,4 +1,4 @@
-"""Translates between this zone's records of copies and the registry's."""
+"""Converts between this zone's records of its copies of image data and the registry's requests and responses."""
 
 from collections.abc import Mapping
 from typing import Any

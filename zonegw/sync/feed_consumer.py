@@ -136,7 +136,7 @@ class FeedConsumer:
             self._wake_waiters()
 
     async def reached(self, position: Position) -> None:
-        """Wait until readers see everything up to `position`."""
+        """Wait until the committed catalogue includes all of the registry's changes up to `position`."""
         while (self._catalogue.position(self._store.committed()) or (0, 0)) < position:
             await self._moved.wait()
 
@@ -208,7 +208,7 @@ class FeedConsumer:
         await asyncio.Event().wait()
 
     async def _make_complete(self) -> None:
-        """Bring the catalogue to a position from which the changefeed continues."""
+        """Run any bulk copy, catch-up or bootstrap that the catalogue needs before it can follow the changefeed."""
         if start := await self._copy.complete(self._is_copy_wanted):
             await self._finish_resync(start, {})
         while self._has_lost:

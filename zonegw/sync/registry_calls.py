@@ -213,8 +213,10 @@ class RegistryCalls:
                 return None
 
     async def set_metadef(self, namespace: str, definition: dict[str, Any] | None, base_revision: int) -> int:
-        """Replace a namespace, or delete it with None; returns the revision. Raises RegistryRefused with `conflict` if
-        its last change is not `base_revision`."""
+        """Replace a namespace of metadata definitions in the registry, or delete it with None. Return the new revision.
+
+        Raises RegistryRefused with `conflict` if the namespace's last change is not `base_revision`.
+        """
         with translated_errors():
             done = await self._client.set_metadef(namespace, definition, base_revision=base_revision)
             return done["revision"]

@@ -1,4 +1,4 @@
-"""Rewind: writes that a registry of a new epoch lacks go back into the queue and are drained again.
+"""Rewind: requeues the acknowledged writes that a restored registry has lost, so that they are sent again.
 
 A registry that was restored from a backup knows a session only up to some operation. Later operations, which it had
 acknowledged, are retained here. `begin` resets the session to what the registry has, in the transaction that enters the

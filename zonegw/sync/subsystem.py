@@ -1,4 +1,4 @@
-"""The exchange with the registry: writes go up through the drainer, changes come down through the changefeed."""
+"""Assembles the subsystem that sends this zone's writes to the registry and follows the registry's changefeed."""
 
 from collections.abc import Callable
 from functools import partial

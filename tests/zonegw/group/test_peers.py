@@ -327,7 +327,7 @@ async def test_a_leader_is_moved_by_its_successor_and_a_wrong_address_is_named(t
     await three["b"].create()
     await until(lambda: not three.gateway(leader).replica.works("a"), "a probe to fail")
     assert f"no response at https://{wrong} from a" in (await three.command(leader, "peer", "list"))["errors"][0]
-    with pytest.raises(RuntimeError, match="a can't be reached"):
+    with pytest.raises(RuntimeError, match="a can't lead now: it is unreachable"):
         await three.command(leader, "leader", "transfer", "a")
 
     await three.crash(leader)

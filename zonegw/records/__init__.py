@@ -4,6 +4,11 @@ They are TypedDicts: a row is used as it was decoded, without a conversion. Time
 that is `NotRequired` is absent in some rows, for example in those that an earlier release wrote.
 """
 
+from raftreg.model.copies import CopyRef as CopyRef
+from raftreg.model.copies import DataOwner as DataOwner
+from raftreg.model.copies import Place as Place
+from raftreg.model.copies import Undeleted as Undeleted
+from raftreg.model.images import *
 from zonegw.records.changefeed import *
 from zonegw.records.data import *
 from zonegw.records.images import *

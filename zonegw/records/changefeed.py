@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal, NotRequired, TypedDict
+from typing import Literal, NotRequired, TypedDict
 
+from raftreg.model.images import (
+    Metadef,
+)
 from zonegw.records.images import Image
 from zonegw.records.writes import Actor
 
@@ -34,17 +37,6 @@ class ImageChange(TypedDict):
     # With `deleted`: its import was undone, and it has no tombstone.
     withdrawn: NotRequired[Literal[True]]
     actor: NotRequired[Actor]
-
-
-class Metadef(TypedDict):
-    """A namespace of metadata definitions. `definition` has the fields of the Images API that clients set; those that
-    are missing have no value."""
-
-    namespace: str
-    revision: int
-    created_at: int
-    updated_at: int
-    definition: dict[str, Any]
 
 
 class MetadefChange(TypedDict):

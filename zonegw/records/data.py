@@ -4,7 +4,12 @@ from __future__ import annotations
 
 from typing import Literal, NotRequired, TypedDict
 
-from zonegw.records.images import Image, Location, StoredLocation
+from raftreg.model import copies
+from raftreg.model.images import (
+    Location,
+    StoredLocation,
+)
+from zonegw.records.images import Image
 
 # The longest data key: well below what LMDB and the registry accept.
 KEY_MAX_BYTES = 170
@@ -43,23 +48,6 @@ class OwnerRow(TypedDict):
     before: NotRequired[list[str]]
 
 
-class Place(TypedDict):
-    """Where a data store keeps its objects; an empty ID is an unknown one. `is_used`: its zone still has the store."""
-
-    ids: list[str]
-    is_used: bool
-
-
-class DataOwner(TypedDict):
-    """The image that has certain data in this zone, as the registry says. `placed_by` is the zone that put them into
-    another one."""
-
-    number: int
-    uuid: str
-    zone: str | None
-    placed_by: str | None
-
-
 class GarbageRow(TypedDict):
     """The ledger row of data that wait for garbage collection.
 
@@ -88,36 +76,15 @@ class StagedRow(StoredLocation):
     since_us: int
 
 
-Standing = Literal[
-    "undecided",
-    "successor_missing",
-    "spare",
-    "unknown",
-    "live",
-    "last",
-    "unrecorded",
-    "superseded",
-    "given_up",
-    "unneeded",
-    "deleted",
-]
+Standing = Literal["undecided", "successor_missing", "spare", copies.Standing]
 """The status of a copy, from which the zone decides whether it may delete the data.
 
 - `undecided`: the registry has not been queried yet.
 - `successor_missing`: the registry relies on a newer copy that the data store lacks.
 - `spare`: the copy was prefetched, and a permanent copy exists.
 
-The other values are the registry's (`raftreg.state.schema.Standing`).
+The other values are the registry's (`raftreg.model.copies.Standing`).
 """
-
-
-class CopyRef(TypedDict):
-    """Names the image of a copy to the registry."""
-
-    uuid: str
-    number: NotRequired[int]
-    created_at: NotRequired[int]
-    backup_of: NotRequired[dict[str, str | None]]
 
 
 class CopyStanding(TypedDict):

@@ -4,7 +4,12 @@ from __future__ import annotations
 
 from typing import Any, Literal, NotRequired, TypedDict, final
 
-from zonegw.records.images import Attributes, Image, Location, MemberChange
+from raftreg.model.copies import Undeleted
+from raftreg.model.images import (
+    Location,
+    MemberChange,
+)
+from zonegw.records.images import Attributes, Image
 
 # Commands, as the write-ahead queue holds them and the registry gets them.
 
@@ -42,13 +47,6 @@ class CreateImage(TypedDict):
     created_at: int
     number: NotRequired[int]
     listed_in: NotRequired[list[str]]
-
-
-class Undeleted(TypedDict):
-    """The protection that an image takes over from the deleted one whose data it gets."""
-
-    origin: str | None
-    keep_s: int
 
 
 class UpdateImage(TypedDict):

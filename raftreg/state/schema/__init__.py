@@ -4,6 +4,8 @@ They describe plain msgpack maps; only images are converted (`image_rows`). `com
 command has its type; rows have theirs because apply alone writes them. Times are microseconds since 1970.
 """
 
+from raftreg.model.copies import *
+from raftreg.model.images import *
 from raftreg.state.schema.commands import *
 from raftreg.state.schema.distribution import *
 from raftreg.state.schema.outcomes import *

@@ -4,20 +4,18 @@ from __future__ import annotations
 
 from typing import Any, Literal, NotRequired, TypedDict, final
 
-from raftreg.service.findings import Finding
-from raftreg.service.public_images import Holdings
-from raftreg.state.schema.rows import (
+from raftreg.model.copies import Undeleted
+from raftreg.model.images import (
     BackupOf,
-    Capability,
-    ImageRef,
     ImageStatus,
     LocationStatus,
-    MemberStatus,
-    Revocation,
-    Rule,
+    MemberChange,
     ServerRef,
     Visibility,
 )
+from raftreg.service.findings import Finding
+from raftreg.service.public_images import Holdings
+from raftreg.state.schema.rows import Capability, ImageRef, Revocation, Rule
 from raftreg.state.schema.servers import Doubts
 
 
@@ -79,13 +77,6 @@ class NewLocation(TypedDict):
     prefetched: NotRequired[bool]
 
 
-class NewMember(TypedDict, total=False):
-    """The fields of an image member that an update sets."""
-
-    status: MemberStatus
-    can_share: bool
-
-
 class CreateImage(_Command):
     op: Literal["create_image"]
     uuid: str
@@ -97,17 +88,6 @@ class CreateImage(_Command):
     locations: NotRequired[list[NewLocation]]
     created_at: NotRequired[int]
     listed_in: NotRequired[list[str] | None]
-
-
-class Undeleted(TypedDict):
-    """The retention that a replication rule gave a copy, which carries over when the image is undeleted or registered
-    again.
-
-    `origin` is the image's original home zone, and `keep_s` the retention period of the sender's copy.
-    """
-
-    origin: str | None
-    keep_s: int
 
 
 class UpdateImage(_Command):
@@ -124,7 +104,7 @@ class UpdateImage(_Command):
     unset: NotRequired[list[str]]
     add_locations: NotRequired[list[NewLocation]]
     remove_locations: NotRequired[list[str]]
-    set_members: NotRequired[dict[str, NewMember]]
+    set_members: NotRequired[dict[str, MemberChange]]
     remove_members: NotRequired[list[str]]
     late_hashes: NotRequired[bool]
     undeleted: NotRequired[Undeleted]

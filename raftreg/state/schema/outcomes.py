@@ -4,19 +4,12 @@ from __future__ import annotations
 
 from typing import Literal, NamedTuple, NotRequired, TypedDict, final
 
-from raftreg.state.schema.commands import Actor
-from raftreg.state.schema.rows import (
-    Audience,
-    Block,
-    Fenced,
-    Image,
+from raftreg.model.images import (
     ImageStatus,
     Metadef,
-    Project,
-    Revocation,
-    Rule,
-    Zone,
 )
+from raftreg.state.schema.commands import Actor
+from raftreg.state.schema.rows import Audience, Block, Fenced, Image, Project, Revocation, Rule, Zone
 
 # -- results ------------------------------------------------------------------------------------------------------
 

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal, NotRequired, TypedDict, final
+from typing import Literal, NotRequired, TypedDict, final
 
-ImageStatus = Literal["queued", "saving", "active", "deactivated", "uploading", "importing", "killed"]
-Visibility = Literal["private", "shared", "community", "public"]
-LocationStatus = Literal["active", "pending", "deleted"]
-MemberStatus = Literal["pending", "accepted", "rejected"]
+from raftreg.model.images import (
+    CoreAttributes,
+    ImageFields,
+    ImageStatus,
+    Location,
+    Visibility,
+)
+
 Fenced = Literal["diverged", "superseded", "retired", "revoked"]
 Capability = str | int | bool | None
 
@@ -15,145 +19,22 @@ Capability = str | int | bool | None
 # -- images -------------------------------------------------------------------------------------------------------
 
 
-class Location(TypedDict):
-    """The record of one copy of an image's data: `key` in the data store `store` of `zone`.
-
-    A location that a client wrote directly to the registry may lack zone, size and digests. `placed_by` is the other
-    zone whose gateway wrote the copy, if any. `prefetched` means that the zone fetched the copy ahead of demand, and
-    may drop it.
-    """
-
-    zone: str | None
-    store: str
-    key: str
-    size: int | None
-    md5: str | None
-    sha512: str | None
-    status: LocationStatus
-    placed_by: NotRequired[str]
-    prefetched: NotRequired[bool]
-
-
-class Member(TypedDict):
-    """The state of an image's share with one project."""
-
-    status: MemberStatus
-    can_share: bool
-    created_at: int
-    updated_at: int
-
-
-class Replica(TypedDict, total=False):
-    """The copy that replication rules require in one zone: its data `store`, and its retention period after a delete.
-
-    `or_stores` are the stores of further rules, for a zone that lacks `store`; None stands for its default store.
-    """
-
-    store: str
-    or_stores: list[str | None]
-    keep_s: int
-
-
-class Replication(TypedDict):
-    """The copies that replication rules require of an image.
-
-    `rules` maps each rule that covers the image to the time since which a copy is missing, or to None if none is.
-    `zones` must hold a copy in addition to the original. `origin` is the image's home zone before that was retired, or
-    before the image was undeleted in another zone. With `of_volumes`, the image only refers to snapshots in Cinder, so
-    its copies protect nothing.
-    """
-
-    rules: dict[str, int | None]
-    zones: dict[str, Replica]
-    origin: NotRequired[str | None]
-    of_volumes: NotRequired[bool]
-
-
-class ServerRef(TypedDict):
-    """A reference to a Nova server, by its ID and project."""
-
-    server: str
-    project: str | None
-
-
-class BackupOf(ServerRef, total=False):
-    """The server that an image is a backup of, as far as the registry has accepted that from the image's properties.
-
-    An empty `server` marks an earlier backup that was uploaded again, and doesn't count as a backup. `admin` is the
-    project whose administrator made the backup. `raftreg.service.recovery_points` explains the other fields.
-    """
-
-    admin: str
-    order: str
-    point: str
-    disk: str
-    deleted: str
-
-
-class _Attributes(TypedDict):
-    """Core attributes that clients set. Sizes are bytes; `min_disk` is GiB, `min_ram` MiB."""
-
-    owner: str | None
-    name: str | None
-    status: ImageStatus
-    visibility: Visibility
-    disk_format: str | None
-    container_format: str | None
-    min_disk: int
-    min_ram: int
-    size: int | None
-    virtual_size: int | None
-    checksum: str | None
-    os_hash_algo: str | None
-    os_hash_value: str | None
-    protected: bool
-    os_hidden: bool
-
-
 @final
-class Attributes(_Attributes):
+class Attributes(CoreAttributes):
     """All core attributes of an image."""
 
 
 @final
-class Image(_Attributes):
-    """An image as it is stored and as clients get it. `members` are by project.
-
-    `attribute_versions`: the version at which each attribute last changed. `epoch_version`: the version at the start of
-    the epoch in which the image was last changed; missing in the first epoch. `lost_with`: the zone whose retirement
-    took the last copy of its data, or which has dropped the last one, a prefetched copy.
-
-    `listed_in`: the zones whose lists have it; missing: all. Of an image from a Glance: `spelling` is its UUID there,
-    if that has capitals; `ownerless`: it had no owner there, so all projects get it by ID while it is `shared`;
-    `without_data`: it was active without a location. Until its import is finished: `imported` has the mark of the last
-    pass by zone; `changed_here`: a user has changed it; `outlives_import`: a zone that does not import it has it too;
-    `exported`: its home zone had it before Glance did.
-    """
+class Image(ImageFields):
+    """An image as the registry stores it and returns it to clients."""
 
     number: int
-    uuid: str
-    version: int
-    revision: int
-    home_zone: str | None
-    created_at: int
-    updated_at: int
-    tags: list[str]
-    properties: dict[str, str]
-    locations: list[Location]
-    members: dict[str, Member]
-    attribute_versions: dict[str, int]
-    listed_in: NotRequired[list[str]]
-    spelling: NotRequired[str]
-    ownerless: NotRequired[bool]
-    without_data: NotRequired[bool]
-    imported: NotRequired[dict[str, str]]
-    changed_here: NotRequired[bool]
     outlives_import: NotRequired[bool]
+    """Whether a zone that does not import the image from Glance has it too. Only while the import is unfinished."""
     exported: NotRequired[bool]
-    epoch_version: NotRequired[int]
+    """Whether the image's home zone had it before Glance did. Only while the import is unfinished."""
     lost_with: NotRequired[str]
-    replication: NotRequired[Replication]
-    backup_of: NotRequired[BackupOf]  # see `raftreg.state.servers.backups`
+    """The zone with which the last copy of the data was lost: it was retired, or dropped a prefetched copy."""
 
 
 class Tombstone(TypedDict):
@@ -269,17 +150,6 @@ class Audience(TypedDict):
     replication: NotRequired[dict[str, list[str]]]
     ownerless: NotRequired[bool]
     zones: NotRequired[list[str]]
-
-
-class DataOwner(TypedDict):
-    """The image that owns a data key, and the zone that holds the data. `placed_by` is the other zone that wrote them
-    there, if any.
-    """
-
-    number: int
-    uuid: str
-    zone: str | None
-    placed_by: str | None
 
 
 class ImageRef(TypedDict, total=False):
@@ -425,20 +295,6 @@ class Project(TypedDict):
     bytes: int
     images_max: int | None
     bytes_max: int | None
-
-
-class Metadef(TypedDict):
-    """A namespace of metadata definitions with its content. `revision` is the revision of its last change.
-
-    `definition` is as clients of the Images API write it: {"display_name", "description", "visibility", "protected",
-    "owner", "properties", "objects", "tags", "resource_type_associations"}, each of them optional.
-    """
-
-    namespace: str
-    revision: int
-    created_at: int
-    updated_at: int
-    definition: dict[str, Any]
 
 
 class Rule(TypedDict, total=False):

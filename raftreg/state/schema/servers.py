@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from typing import Literal, NotRequired, TypedDict
 
+from raftreg.model.copies import Place, Standing
+from raftreg.model.images import (
+    Location,
+)
 from raftreg.service.findings import Finding
-from raftreg.state.schema.rows import BackupOf, Location
 
 ServerState = Literal[
     "safe",
@@ -39,16 +42,6 @@ class Doubts(TypedDict):
     problem: str | None
     owners: list[str]
     kept: list[int]
-
-
-class Place(TypedDict):
-    """The IDs of the pool, bucket, container or directories in which a data store keeps its objects.
-
-    An empty ID is unknown. `is_used` means that the zone still has the store.
-    """
-
-    ids: list[str]
-    is_used: bool
 
 
 Places = dict[str, Place]
@@ -142,26 +135,6 @@ class ServerSums(ZoneServers):
     zones: dict[str, ZoneServers]
     ages: list[AgeRange]
     applying: bool
-
-
-Standing = Literal["unknown", "live", "last", "unrecorded", "superseded", "given_up", "unneeded", "deleted"]
-"""The registry's view of a zone's copy, from which the zone decides whether it may delete the data.
-
-- `unrecorded`: it should be a last copy, but is not recorded as one.
-- `superseded`: the zone has another backup in its place.
-- `given_up`: its server's backups were all deleted on purpose, or the server was forgotten.
-- `unneeded`: no rule sends that server's backups to the zone any more.
-- `deleted`: the image is deleted, and no server was named.
-"""
-
-
-class CopyRef(TypedDict):
-    """A reference to the image of a zone's copy. If `number` is given, either it or `created_at` must match."""
-
-    uuid: str
-    number: NotRequired[int]
-    created_at: NotRequired[int]
-    backup_of: NotRequired[BackupOf]
 
 
 class CopyStanding(TypedDict):

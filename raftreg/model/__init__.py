@@ -1,0 +1,1 @@
+"""The data model that the registry and the gateways share: record types, feature levels and pure rules."""

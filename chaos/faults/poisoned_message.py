@@ -18,7 +18,7 @@ from raftreg import errors
 from raftreg.client.client import Client
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Subject
-from raftreg.state.commands import LOCATIONS_MAX
+from raftreg.state.image_rules import LOCATIONS_MAX
 from raftreg.state.tables import NUMBER_MAX, hash16
 
 # An error of the registry does not end the fault: other faults may be active.

@@ -25,10 +25,11 @@ from chaos.simulation.state import CHAIN_START, START_US, Document, Life, a_stat
 from raftreg.protocol.wire import pack
 from raftreg.service import findings, public_images
 from raftreg.state import commands, machine, queries
-from raftreg.state.commands import EPOCH_IDS, NUMBER_MAX
-from raftreg.state.image_rules import IMPORTED_STATUSES
+from raftreg.state.image_rules import IMPORTED_STATUSES, MEMBER_STATUSES, STATUSES, VISIBILITIES
+from raftreg.state.limits import EPOCH_IDS
 from raftreg.state.scrub import Pass
 from raftreg.state.tables import FEATURE_LEVEL, View, hash16, read_head
+from raftreg.state.values import NUMBER_MAX
 
 HISTORIES = ((100, 1), (100, 1), (100, 1), (300, 1), (2000, 25))
 """The kinds of histories to draw from: (number of commands, commands between two validations of the state).
@@ -152,10 +153,10 @@ class Fuzzer:
             "owner": self.random.choice(("p1", "p2", "ß" * 255)),
             "size": self.size(),
             "protected": self.maybe(0.2),
-            "visibility": self.random.choice(commands.VISIBILITIES),
+            "visibility": self.random.choice(VISIBILITIES),
             "disk_format": self.random.choice(("raw", "qcow2", None)),
             "min_disk": self.size(),
-            "status": self.random.choice(commands.STATUSES),
+            "status": self.random.choice(STATUSES),
         }
         return {name: wanted[name] for name in wanted if self.maybe(0.4)}
 
@@ -177,7 +178,7 @@ class Fuzzer:
 
     def members(self) -> Document:
         count = self.some(0, 1, 2, 128)
-        return {f"m{n}": {"status": self.random.choice(commands.MEMBER_STATUSES)} for n in range(count)}
+        return {f"m{n}": {"status": self.random.choice(MEMBER_STATUSES)} for n in range(count)}
 
     # -- commands -------------------------------------------------------------------------------------------------
 

@@ -28,7 +28,7 @@ from raftreg.raft.read_rounds import ReadRounds
 from raftreg.raft.snapshots import Snapshots
 from raftreg.raft.transport import RaftTransport
 from raftreg.service.age_clock import AgeClock
-from raftreg.state import idempotency, machine, sessions
+from raftreg.state import commands, idempotency, machine, sessions
 from raftreg.state.context import Context, outcome
 from raftreg.state.queries import get_image
 from raftreg.storage.store import Store
@@ -56,7 +56,7 @@ def _confirm_at_once(rounds: ReadRounds, *_: object) -> list[Any]:
 
 def _apply_again(ctx: Any, command: Any, session: Any) -> Any:
     """Replace the session's duplicate detection: apply a repeated operation again instead of replaying its result."""
-    return {"sequence": command["sequence"], "result": sessions._perform(ctx, command["payload"], session)}
+    return {"sequence": command["sequence"], "result": sessions._perform(ctx, command, session, commands.validate)}
 
 
 def _continue_numbers(epoch: int, _id_floor: int | None, now_us: int, _age_us: int = 0) -> bytes:

@@ -18,8 +18,8 @@ from raftreg.api.parameters import number_parameter, refuse_unknown
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import PARTS_MAX, ZONE_LEVEL
 from raftreg.state import queries
-from raftreg.state.commands import MEMBER_CHARS_MAX
 from raftreg.state.image_rows import read_image
+from raftreg.state.image_rules import MEMBER_CHARS_MAX
 from raftreg.state.indexes import COMPACT
 from raftreg.state.tables import View
 

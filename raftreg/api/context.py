@@ -36,6 +36,7 @@ from raftreg.protocol import wire
 from raftreg.state import commands, queries
 from raftreg.state.schema import Actor, Command, Image, Ok, Result
 from raftreg.state.tables import View
+from raftreg.state.values import Invalid
 
 Document = dict[str, Any]
 Unchecked = Mapping[str, object]
@@ -398,7 +399,7 @@ class Context:
         self.refuse_revoked(request)  # the body may have taken long to arrive
         try:
             proposed = [commands.validate(command) for command in unchecked]
-        except commands.Invalid as invalid:
+        except Invalid as invalid:
             raise errors.BadRequest(str(invalid)) from None
         for command in unchecked:
             rights.check_command(subject, command)

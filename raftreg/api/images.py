@@ -18,9 +18,9 @@ from raftreg.api.context import Caller, Context, Document, fill_page, wants_msgp
 from raftreg.api.parameters import flag_parameter, number_parameter, refuse_unknown
 from raftreg.protocol import wire
 from raftreg.state import archived, history, listing, queries
-from raftreg.state.commands import PROPERTY_PREFIX
 from raftreg.state.idempotency import SCOPE
 from raftreg.state.image_rows import unpack_image
+from raftreg.state.image_rules import PROPERTY_PREFIX
 from raftreg.state.listing import BETWEEN, EQUAL
 from raftreg.state.schema import DeletedImage, Image, ImageRef, ImageWritten
 

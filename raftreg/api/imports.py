@@ -13,9 +13,9 @@ from raftreg.api.parameters import refuse_unknown
 from raftreg.peer.levels import admit
 from raftreg.protocol import wire
 from raftreg.state import imports
-from raftreg.state.commands import IMPORT_OPS, validate
+from raftreg.state.commands import validate
 from raftreg.state.context import Refused, outcome
-from raftreg.state.schema import Command, Result
+from raftreg.state.schema import IMPORT_OPS, Command, Result
 from raftreg.state.values import Invalid, identifier, uuid
 
 

@@ -16,6 +16,7 @@ from raftreg.peer.levels import admit
 from raftreg.protocol import wire
 from raftreg.state import commands, queries, replication
 from raftreg.state.schema import Rule
+from raftreg.state.values import Invalid
 
 
 class RuleBody(Body):
@@ -65,7 +66,7 @@ class Rules(Handlers):
         rule = cast(Rule, body.rule)
         try:
             valid = commands.validate(command)
-        except commands.Invalid as invalid:
+        except Invalid as invalid:
             raise errors.BadRequest(str(invalid)) from None
         # Only the leader has the heartbeats.
         if (leader := await context.leadership.known(PATIENCE.get())) != context.peer_name:

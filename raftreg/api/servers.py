@@ -16,7 +16,7 @@ from raftreg.api.context import Context, Document, Handlers
 from raftreg.api.parameters import number_parameter, refuse_unknown
 from raftreg.protocol import wire
 from raftreg.state import places, queries
-from raftreg.state.commands import STORES_MAX
+from raftreg.state.limits import STORES_MAX
 from raftreg.state.servers import backups, kept, rows
 from raftreg.state.servers.report import ALL_STATES, Report, Selection
 from raftreg.state.tables import View

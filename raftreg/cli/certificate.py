@@ -33,7 +33,7 @@ from raftreg.credentials.revocations import Revocation
 from raftreg.offline import init
 from raftreg.offline.init import InitError
 from raftreg.service.causes import cause_of
-from raftreg.state.commands import REVOCABLE
+from raftreg.state.limits import REVOCABLE
 from raftreg.storage.durable import replace_file
 
 _EXAMPLES = """\

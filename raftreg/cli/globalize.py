@@ -9,7 +9,7 @@ from typing import Any
 from raftreg import errors
 from raftreg.cli.connection import Commands, WrongUsage, add_command, ask, print_result
 from raftreg.client.client import Client, new_key
-from raftreg.state.commands import VISIBILITIES
+from raftreg.state.image_rules import VISIBILITIES
 from raftreg.state.schema import Image
 
 _BATCH_IMAGES = 100

@@ -23,7 +23,7 @@ from raftreg.cli.connection import (
     rows_table,
 )
 from raftreg.client.client import Client, ImagePage
-from raftreg.state.commands import CONTAINER_FORMATS, DISK_FORMATS, PROPERTY_PREFIX, VISIBILITIES
+from raftreg.state.image_rules import CONTAINER_FORMATS, DISK_FORMATS, PROPERTY_PREFIX, VISIBILITIES
 from raftreg.state.listing import BETWEEN, EQUAL, SORT_KEYS
 from raftreg.state.schema import Image
 

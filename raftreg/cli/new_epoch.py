@@ -12,7 +12,7 @@ from raftreg.cli import peer
 from raftreg.cli.connection import print_warnings
 from raftreg.offline import init, last_epoch, recovery, voter_change
 from raftreg.offline.init import InitError, PlannedPeer
-from raftreg.state.commands import EPOCH_IDS, EPOCH_IDS_SKIPPED
+from raftreg.state.limits import EPOCH_IDS, EPOCH_IDS_SKIPPED
 from raftreg.storage.identity import Identity
 from raftreg.stored_peer import Configured, StoredPeer
 

@@ -33,7 +33,7 @@ from raftreg.cli.typed_options import project_id, zone_named
 from raftreg.client.client import Client, ServerPage
 from raftreg.service.printing import printable
 from raftreg.service.typed_values import counted
-from raftreg.state.commands import SERVERS_MAX
+from raftreg.state.limits import SERVERS_MAX
 from raftreg.state.schema import (
     ServerBackup,
     ServerDrill,

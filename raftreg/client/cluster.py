@@ -14,7 +14,7 @@ from raftreg.client.endpoints import Endpoint
 from raftreg.client.requests import Attempt, Document, Requests, new_key, path_of, query_of
 from raftreg.credentials.revocations import Revocation
 from raftreg.protocol import wire
-from raftreg.state.commands import REVOCATIONS_MAX
+from raftreg.state.limits import REVOCATIONS_MAX
 from raftreg.state.schema import (
     CertificatesRevoked,
 )

@@ -10,7 +10,7 @@ from typing import Self
 
 from raftreg import errors
 from raftreg.service import unpatched
-from raftreg.state.commands import BLOCK_SIZE_MAX, IDS_PER_COMMAND_MAX
+from raftreg.state.limits import BLOCK_SIZE_MAX, IDS_PER_COMMAND_MAX
 
 RESERVE = 10_000
 _RETRY_S = 1.0  # after a refill has failed

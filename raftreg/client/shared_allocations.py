@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from raftreg import errors
-from raftreg.state.commands import IDS_PER_COMMAND_MAX
+from raftreg.state.limits import IDS_PER_COMMAND_MAX
 
 # The largest count that shares a request. Larger counts would make the other callers wait.
 _COUNT_MAX = IDS_PER_COMMAND_MAX // 16

@@ -43,7 +43,9 @@ from raftreg.raft.engine import regular_entry
 from raftreg.raft.journal import Journal
 from raftreg.raft.membership import Members, present_identity
 from raftreg.state import archived, machine, tables
-from raftreg.state.commands import CLOCK_BACK_IGNORED_US, EPOCH_IDS, Invalid, validate
+from raftreg.state.commands import validate
+from raftreg.state.limits import CLOCK_BACK_IGNORED_US, EPOCH_IDS
+from raftreg.state.values import Invalid
 from raftreg.storage.directories import move_aside
 from raftreg.storage.identity import DATA, Identity, initialise, new_store, store_path
 from raftreg.storage.store import Store

@@ -19,8 +19,8 @@ from raftreg.peer.voter_changes import VoterChanges
 from raftreg.service.backoff import Backoff
 from raftreg.state import archived, archiving, queries
 from raftreg.state.archived import File
-from raftreg.state.commands import CONFIRMATIONS_MAX
 from raftreg.state.context import Context
+from raftreg.state.limits import CONFIRMATIONS_MAX
 from raftreg.state.schema import ArchiveChanged, Command
 from raftreg.state.tables import NUMBER_MAX
 

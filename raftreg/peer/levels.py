@@ -16,6 +16,7 @@ from raftreg.state import commands, tables
 from raftreg.state.image_rules import WIDE_LEVEL
 from raftreg.state.schema import Command
 from raftreg.state.tables import View, read_head
+from raftreg.state.values import Invalid
 
 Document = dict[str, Any]
 
@@ -41,7 +42,7 @@ def admit(view: View, proposed: Sequence[Command]) -> None:
 def _is_valid(command: Command, level: int | None) -> bool:
     try:
         commands.validate(command, level)
-    except commands.Invalid:
+    except Invalid:
         return False
     return True
 

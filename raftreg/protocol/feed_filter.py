@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from raftreg import errors
-from raftreg.state.commands import MEMBER_CHARS_MAX, VISIBILITIES
+from raftreg.state.image_rules import MEMBER_CHARS_MAX, VISIBILITIES
 from raftreg.state.tables import zones_of
 
 KINDS = ("image", "zone", "session", "block", "epoch", "project", "level", "metadef", "revocation", "rule")

@@ -4,9 +4,11 @@ import re
 from collections.abc import Mapping
 from typing import Any, Literal, NotRequired, TypedDict
 
-LEVEL = 6
+from raftreg.model import feature_levels
+
+LEVEL = feature_levels.BASE_IMAGES
 """The feature level from which the registry accepts prefetched copies, and zones' reports of their base images."""
-VERDICTS_LEVEL = 7
+VERDICTS_LEVEL = feature_levels.BUILD_VERDICTS
 """The feature level from which a zone's report of its base images may have `verdicts` and the reason `withdrawn`."""
 LOCATIONS_MAX = 64
 """The number of locations at which an image normally gets no further prefetched copy registered.

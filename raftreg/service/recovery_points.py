@@ -19,10 +19,11 @@ from typing import Any, Generic, Literal, TypeVar
 
 import msgspec
 
+from raftreg.model import feature_levels
 from raftreg.service import server_description, server_disks
 from raftreg.service.server_description import DELETED, DESCRIBED
 
-LEVEL = 6
+LEVEL = feature_levels.RECOVERY_POINTS
 """The feature level from which `backup_of` also records order, point and disk, and the server report checks them."""
 SERVER_CHARS_MAX = 255
 ORDER = "os_glance_backup_order"

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar, cast
 
-from raftreg.state.commands import CLOCK_BACK_IGNORED_US, CLOCK_STEP_MAX_US, EPOCH_IDS, TIME_US_MAX
+from raftreg.state.image_rules import TIME_US_MAX
 from raftreg.state.indexes import data_keys, layout_of, moved_keys
+from raftreg.state.limits import CLOCK_BACK_IGNORED_US, CLOCK_STEP_MAX_US, EPOCH_IDS
 from raftreg.state.schema import (
     ChangeKind,
     Command,

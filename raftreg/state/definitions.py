@@ -1,4 +1,4 @@
-"""Validation of metadata definitions. Its limits are part of the stored format, as in `raftreg.state.commands`.
+"""Validation of metadata definitions. Its limits are part of the stored format, as in `raftreg.state.limits`.
 
 Definitions have the form of Glance's own files and API, so that these can be stored as they are.
 """

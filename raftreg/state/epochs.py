@@ -15,8 +15,8 @@ The epoch before may have had changes that this state lacks. Therefore:
 
 from __future__ import annotations
 
-from raftreg.state.commands import EPOCH_IDS, EPOCH_IDS_SKIPPED
 from raftreg.state.context import Context, Refused
+from raftreg.state.limits import EPOCH_IDS, EPOCH_IDS_SKIPPED
 from raftreg.state.numbers import skip_to
 from raftreg.state.schema import BeginEpoch, Epoch, EpochBegun
 from raftreg.state.servers import changes as servers

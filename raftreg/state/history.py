@@ -13,8 +13,9 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple, cast
 
 from raftreg.state import kept_acts
-from raftreg.state.commands import COMPACT_BYTES_MAX, COMPACT_ROWS_MAX, MEMBER_PREFIX, MEMBERS_MAX
 from raftreg.state.context import Context
+from raftreg.state.image_rules import MEMBER_PREFIX, MEMBERS_MAX
+from raftreg.state.limits import COMPACT_BYTES_MAX, COMPACT_ROWS_MAX
 from raftreg.state.schema import Act, ActKind, DeletedImage, Image, ImageChange
 from raftreg.state.tables import (
     CHANGES,

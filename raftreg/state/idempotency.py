@@ -7,8 +7,8 @@ from functools import lru_cache
 from typing import Any
 
 from raftreg.state import first_release
-from raftreg.state.commands import IDEMPOTENCY_PRUNE_MAX, IDEMPOTENCY_RETENTION_US, IDEMPOTENCY_ROWS_MAX
 from raftreg.state.context import Context, Refused, outcome
+from raftreg.state.limits import IDEMPOTENCY_PRUNE_MAX, IDEMPOTENCY_RETENTION_US, IDEMPOTENCY_ROWS_MAX
 from raftreg.state.schema import Actor, Command, IdempotencyRow, Ok, Result
 from raftreg.state.stored_results import with_current_images, without_images
 from raftreg.state.tables import KEYS, KEYS_BY_AGE, Rules, hash16, pack, prefix_end, u64, unpack

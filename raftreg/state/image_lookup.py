@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from raftreg.state import archived
-from raftreg.state.commands import NUMBER_MAX
 from raftreg.state.context import Context, Refused
 from raftreg.state.image_rows import unpack_image
 from raftreg.state.schema import Image, ImageRef, Session, Tombstone
 from raftreg.state.tables import image_key, tombstone_key, uuid_key
+from raftreg.state.values import NUMBER_MAX
 
 
 def find_image(ctx: Context, ref: ImageRef, session: Session | None) -> tuple[bytes, Image]:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
+from raftreg.model import feature_levels
 from raftreg.state.schema import Attributes
 from raftreg.state.values import (
     Check,
@@ -37,7 +38,7 @@ LISTING_ZONES_MAX = 128
 # The end of the year 9999, after which programs can't represent a date.
 TIME_US_MAX = 253_402_300_799 * 1_000_000
 
-WIDE_LEVEL = 4
+WIDE_LEVEL = feature_levels.WIDE_IMAGES
 """The feature level from which the larger image limits of `WIDE` replace the limits defined below."""
 # The defaults of Glance.
 TAGS_MAX = PROPERTIES_MAX = MEMBERS_MAX = 128

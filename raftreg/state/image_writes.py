@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from raftreg.state import image_rows, kept_acts, replication
-from raftreg.state.commands import ATTRIBUTE_VERSIONS_MAX, IMPORT_OPS, MEMBER_PREFIX
 from raftreg.state.context import Context, Refused
 from raftreg.state.image_rows import compact_row, is_compact
-from raftreg.state.image_rules import rules_at
+from raftreg.state.image_rules import MEMBER_PREFIX, rules_at
 from raftreg.state.indexes import PLAIN
+from raftreg.state.limits import ATTRIBUTE_VERSIONS_MAX
 from raftreg.state.numbers import claim
 from raftreg.state.projects import charges
-from raftreg.state.schema import Audience, Command, CreateImage, Image, ImportImage, OfferCopy, Session
+from raftreg.state.schema import IMPORT_OPS, Audience, Command, CreateImage, Image, ImportImage, OfferCopy, Session
 from raftreg.state.servers import backups
 from raftreg.state.servers import changes as servers
 from raftreg.state.tables import INDEXED, audience, image_key, index_keys, pack, plan_of_changed, u64, uuid_key

@@ -9,11 +9,18 @@ from collections.abc import Mapping
 from typing import Any, cast
 
 from raftreg.state import archived, late_hashes, locations, predecessors, replication
-from raftreg.state.commands import DEFAULTS, LOCATIONS_MAX, MEMBER_PREFIX, PROPERTY_PREFIX, VISIBILITIES, Invalid
 from raftreg.state.context import Context, Refused
 from raftreg.state.deletions import holders
 from raftreg.state.image_lookup import find_image
-from raftreg.state.image_rules import is_borrowed, rules_at
+from raftreg.state.image_rules import (
+    DEFAULTS,
+    LOCATIONS_MAX,
+    MEMBER_PREFIX,
+    PROPERTY_PREFIX,
+    VISIBILITIES,
+    is_borrowed,
+    rules_at,
+)
 from raftreg.state.image_writes import OTHERS, record_change, remove, save_changed, save_new
 from raftreg.state.schema import (
     CreateImage,
@@ -29,6 +36,7 @@ from raftreg.state.schema import (
 from raftreg.state.servers import backups, standing
 from raftreg.state.servers import changes as servers
 from raftreg.state.tables import audience, pack, tombstone_key, uuid_key
+from raftreg.state.values import Invalid
 from raftreg.state.zones import require_zone, zone_row
 
 _TRANSITIONS = {

@@ -15,8 +15,8 @@ from collections.abc import Callable
 
 from raftreg.service import recovery_points
 from raftreg.state import first_release, image_rows, replication, tables, to_compact
-from raftreg.state.commands import MIGRATION_ROWS_MAX
 from raftreg.state.context import Context, Refused
+from raftreg.state.limits import MIGRATION_ROWS_MAX
 from raftreg.state.schema import LevelRaised, RaiseLevel
 from raftreg.state.servers import backups, changes
 from raftreg.state.tables import MIGRATION, UnknownLevel, pack

@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from raftreg import errors
-from raftreg.state.commands import MEMBER_STATUSES
 from raftreg.state.image_rows import read_image
+from raftreg.state.image_rules import MEMBER_STATUSES
 from raftreg.state.indexes import LISTED, Layout, Run, layout_of
 from raftreg.state.queries import get_zone
 from raftreg.state.schema import Image, Tombstone

@@ -16,31 +16,14 @@ from typing import Any
 
 import lmdb
 
-from raftreg.state import first_release, history
-from raftreg.state.archiving import add_archive_file, archive_images, expire_archive
-from raftreg.state.commands import COMPACT_BYTES_MAX, COMPACT_ROWS_MAX, OPS, Invalid, validate
+from raftreg.state import first_release
+from raftreg.state.commands import COMMANDS, validate
 from raftreg.state.context import Context, Refused, command_failed, context, outcome
-from raftreg.state.deletions import confirm_deletions
-from raftreg.state.epochs import begin_epoch
-from raftreg.state.holdings import report_holdings
 from raftreg.state.idempotency import once
-from raftreg.state.images import create_image, delete_image, update_image
-from raftreg.state.imports import finish_import, import_image, withdraw_import
-from raftreg.state.levels import raise_level
-from raftreg.state.metadefs import set_metadef
-from raftreg.state.numbers import allocate_ids, grant_block, seal_blocks
-from raftreg.state.offers import offer_copy
-from raftreg.state.prefetched import set_prefetched
-from raftreg.state.projects import set_quota
-from raftreg.state.retirement import retire_zone
-from raftreg.state.revocations import revoke_certificates
-from raftreg.state.rules import apply_rules, set_rule
-from raftreg.state.schema import Atomic, AtomicDone, ChangesCompacted, CompactChanges, Ok, Result
-from raftreg.state.servers.changes import forget_servers, record_drill, report_servers, set_doubts, set_places
-from raftreg.state.sessions import open_session, session_operation
-from raftreg.state.tables import DamagedHead, DamagedRecord, UnknownLevel, View, change_key, read_shared_head, unpack
+from raftreg.state.schema import Ok, Result
+from raftreg.state.tables import DamagedHead, DamagedRecord, UnknownLevel, View, read_shared_head, unpack
 from raftreg.state.validation import digest, recompute_digest, validate_state
-from raftreg.state.zones import register_gateway, register_zone, set_zone_lease
+from raftreg.state.values import Invalid
 
 __all__ = ["UnknownEntry", "applied_index", "apply", "digest", "recompute_digest", "validate_state"]
 
@@ -152,13 +135,13 @@ def run(ctx: Context, command: Any) -> Result:
         if ctx.head.is_first_release:
             first_release.validate(command)
     except Invalid as invalid:
-        if type(command) is dict and command.get("op") not in OPS:
+        if type(command) is dict and command.get("op") not in COMMANDS:
             raise UnknownEntry(
                 f"the entry holds a command {command.get('op')!r}, which this release does not know; upgrade this peer"
             ) from None
         return Refused("invalid", str(invalid)).result()
-    action = _OPS[command["op"]]
-    if ctx.refusing and action is not session_operation:  # a session refuses what the operation holds
+    action = COMMANDS[command["op"]].handler
+    if ctx.refusing and command["op"] != "session_operation":  # a session refuses what the operation holds
         action = _fail
     if command.get("key") is not None:
         return once(ctx, command, action)
@@ -176,91 +159,3 @@ def _refuse_outright(_ctx: Context, _command: Any) -> Result:
 
 def _fail(_ctx: Context, _command: Any) -> Ok:
     raise command_failed()
-
-
-def atomic(ctx: Context, command: Atomic) -> AtomicDone:
-    """Apply all operations or none."""
-
-    def action() -> AtomicDone:
-        return {"results": _all(ctx, command), "revision": ctx.head.revision}
-
-    return ctx.attempt(action)
-
-
-def _all(ctx: Context, command: Atomic) -> list[Result]:
-    results: list[Result] = []
-    for position, operation in enumerate(command["operations"]):
-        try:
-            results.append({"ok": _OPS[operation["op"]](ctx, operation)})
-        except Refused as refused:
-            raise Refused(
-                "atomic_refused",
-                f"nothing was done: operation {position} was refused: {refused.message}",
-                failed=position,
-                cause=refused.refusal(),
-            ) from None
-    return results
-
-
-def compact_changes(ctx: Context, command: CompactChanges) -> ChangesCompacted:
-    """Remove changefeed records below `floor`, a bounded number of rows and bytes per command.
-
-    The user actions in these records move to the histories of their images.
-    """
-    keeper = history.Keeper(ctx)
-    wanted = min(command["floor"], ctx.head.revision + 1)
-    floor = ctx.head.floor
-    end = min(wanted, ctx.head.floor + COMPACT_ROWS_MAX)
-    removed_bytes = 0
-    while floor < end and (removed_bytes < COMPACT_BYTES_MAX or ctx.head.is_first_release):
-        key = change_key(floor)
-        if (change := ctx.get(key)) is not None:
-            removed_bytes += len(change) + keeper.keep(change)
-        ctx.delete(key)
-        ctx.head.changes -= 1
-        floor += 1
-    ctx.head.floor = floor
-    keeper.close()
-    if "history_keep_s" in command:
-        history.expire(ctx, command["history_keep_s"])
-    return {"floor": floor, "more": floor < wanted, "revision": ctx.head.revision}
-
-
-_OPS: dict[str, Callable[[Context, Any], Ok]] = {
-    "create_image": create_image,
-    "update_image": update_image,
-    "delete_image": delete_image,
-    "import_image": import_image,
-    "offer_copy": offer_copy,
-    "withdraw_import": withdraw_import,
-    "finish_import": finish_import,
-    "confirm_deletions": confirm_deletions,
-    "allocate_ids": allocate_ids,
-    "open_session": open_session,
-    "grant_block": grant_block,
-    "seal_blocks": seal_blocks,
-    "session_operation": session_operation,
-    "register_zone": register_zone,
-    "register_gateway": register_gateway,
-    "set_zone_lease": set_zone_lease,
-    "retire_zone": retire_zone,
-    "revoke_certificates": revoke_certificates,
-    "compact_changes": compact_changes,
-    "add_archive_file": add_archive_file,
-    "archive_images": archive_images,
-    "expire_archive": expire_archive,
-    "set_quota": set_quota,
-    "set_metadef": set_metadef,
-    "set_rule": set_rule,
-    "apply_rules": apply_rules,
-    "forget_servers": forget_servers,
-    "set_doubts": set_doubts,
-    "record_drill": record_drill,
-    "report_servers": report_servers,
-    "set_prefetched": set_prefetched,
-    "report_holdings": report_holdings,
-    "set_places": set_places,
-    "begin_epoch": begin_epoch,
-    "raise_level": raise_level,
-    "atomic": atomic,
-}

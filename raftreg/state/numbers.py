@@ -9,8 +9,8 @@ from __future__ import annotations
 from functools import lru_cache
 
 from raftreg.state import archived
-from raftreg.state.commands import BLOCKS_PER_SESSION_MAX, FLOOR_RAISE_MAX
 from raftreg.state.context import Context, Refused, gateway_of
+from raftreg.state.limits import BLOCKS_PER_SESSION_MAX, FLOOR_RAISE_MAX
 from raftreg.state.schema import (
     AllocateIds,
     Block,

@@ -11,12 +11,13 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from itertools import islice
 
+from raftreg.model import feature_levels
 from raftreg.service.recovery_points import zones_sharing_storage
 from raftreg.state.queries import is_retired
 from raftreg.state.schema import Image, Location, NewLocation, Place, Places
 from raftreg.state.tables import SERVERS, View, prefix_end, unpack
 
-LEVEL = 5
+LEVEL = feature_levels.PLACES
 """The feature level from which zones report the IDs of the storage behind their data stores."""
 PLACES = SERVERS + b"p"  # zone: its places by store
 

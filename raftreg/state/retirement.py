@@ -11,10 +11,10 @@ stay as they are: queries leave a retired zone out of their `holders`.
 
 from __future__ import annotations
 
-from raftreg.state.commands import RETIREMENT_BYTES_MAX, RETIREMENT_IMAGES_MAX
 from raftreg.state.context import Context, Refused
 from raftreg.state.image_rows import unpack_image
 from raftreg.state.image_writes import save_changed
+from raftreg.state.limits import RETIREMENT_BYTES_MAX, RETIREMENT_IMAGES_MAX
 from raftreg.state.queries import get_zone, is_retired
 from raftreg.state.schema import Image, LostImage, RetirementReport, RetireZone, Zone, ZoneRetiring
 from raftreg.state.servers import backups

@@ -6,8 +6,8 @@ Apply can't, so it doesn't compare times either: a stolen voter could forge a la
 
 from __future__ import annotations
 
-from raftreg.state.commands import REVOCATIONS_MAX
 from raftreg.state.context import Context, Refused
+from raftreg.state.limits import REVOCATIONS_MAX
 from raftreg.state.schema import CertificatesRevoked, Revocation, RevokeCertificates
 from raftreg.state.sessions import fence
 from raftreg.state.tables import REVOCATIONS, View, pack, unpack

@@ -17,21 +17,13 @@ the same session and with the same image numbers.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Literal
+from typing import Any, Literal, Protocol
 
+from raftreg.model import feature_levels
 from raftreg.state import first_release
-from raftreg.state.commands import (
-    NEWER,
-    PAYLOAD_DEPTH_MAX,
-    SESSION_OPS,
-    SESSION_WINDOW,
-    SESSION_WINDOW_AHEAD,
-    SESSIONS_PER_GATEWAY_MAX,
-    Invalid,
-    validate,
-)
 from raftreg.state.context import Context, Refused, command_failed, outcome
 from raftreg.state.images import create_image, delete_image, update_image
+from raftreg.state.limits import PAYLOAD_DEPTH_MAX, SESSION_WINDOW, SESSION_WINDOW_AHEAD, SESSIONS_PER_GATEWAY_MAX
 from raftreg.state.numbers import check_floor, live_session, raise_floor, seal_all, transfer_blocks
 from raftreg.state.schema import (
     Actor,
@@ -50,6 +42,7 @@ from raftreg.state.schema import (
 )
 from raftreg.state.stored_results import with_current_images, without_images
 from raftreg.state.tables import hash16, pack, result_key, unpack
+from raftreg.state.values import Invalid
 from raftreg.state.zones import ensure_gateway, refuse_retired, save_gateway
 
 CHAIN_START = bytes(16)
@@ -60,6 +53,14 @@ _INNER_HANDLERS: dict[str, Callable[[Context, Any, Session], Ok]] = {
     "update_image": update_image,
     "delete_image": delete_image,
 }
+SESSION_OPS = frozenset(_INNER_HANDLERS)
+"""The commands that a session operation can contain."""
+
+
+class Validate(Protocol):
+    """The type of `commands.validate`, which is passed in because that module imports this one."""
+
+    def __call__(self, command: Any, level: int, *, in_session: bool) -> Command: ...
 
 
 # -- opening ------------------------------------------------------------------------------------------------------
@@ -209,7 +210,7 @@ def _opened(
         "epoch_began": epoch["time"],
         "revision": ctx.head.revision,
     }
-    if ctx.head.level >= NEWER["session_operation.ahead"]:
+    if ctx.head.level >= feature_levels.PIPELINED_BATCHES:
         opened["window"] = SESSION_WINDOW_AHEAD
     return opened
 
@@ -288,7 +289,7 @@ def window(session: Session) -> range:
     return range(start, end)
 
 
-def session_operation(ctx: Context, command: SessionOperation) -> OperationApplied:
+def session_operation(ctx: Context, command: SessionOperation, validate: Validate) -> OperationApplied:
     """Apply the next operation, or return the result of an older one.
 
     The refusal `session_diverged` fences the session, unless the operation may just be late; no other refusal writes to
@@ -307,7 +308,7 @@ def session_operation(ctx: Context, command: SessionOperation) -> OperationAppli
         return _replay(ctx, command, session)
     if command["previous_hash"] != session["last_hash"]:
         raise _handle_divergence(ctx, command, session)
-    return _advance(ctx, command, session)
+    return _advance(ctx, command, session, validate)
 
 
 def _replay(ctx: Context, command: SessionOperation, session: Session) -> OperationApplied:
@@ -342,9 +343,9 @@ def _handle_divergence(ctx: Context, command: SessionOperation, session: Session
     )
 
 
-def _advance(ctx: Context, command: SessionOperation, session: Session) -> OperationApplied:
+def _advance(ctx: Context, command: SessionOperation, session: Session, validate: Validate) -> OperationApplied:
     sequence = command["sequence"]
-    result = _perform(ctx, command, session)
+    result = _perform(ctx, command, session, validate)
     session["last_sequence"] = sequence
     session["last_hash"] = hash16(command["previous_hash"] + command["payload"])
     ctx.touch(session)
@@ -360,7 +361,7 @@ def _advance(ctx: Context, command: SessionOperation, session: Session) -> Opera
     return {"sequence": sequence, "result": result}
 
 
-def _perform(ctx: Context, command: SessionOperation, session: Session) -> Result:
+def _perform(ctx: Context, command: SessionOperation, session: Session, validate: Validate) -> Result:
     """Apply the command in the payload and return its result. A refused command uses up its sequence number, too."""
     if ctx.refusing:
         return command_failed().result()

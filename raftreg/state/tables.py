@@ -47,14 +47,13 @@ from typing import Any
 import msgpack
 import msgspec
 
+from raftreg.model.feature_levels import FEATURE_LEVEL as FEATURE_LEVEL
 from raftreg.state.schema import Audience, Image, Project, Tombstone
 from raftreg.storage.view import DamagedRecord as DamagedRecord
 from raftreg.storage.view import RowWatch as RowWatch
 from raftreg.storage.view import UnknownLevel as UnknownLevel
 from raftreg.storage.view import View as View
 
-FEATURE_LEVEL = 7
-"""The highest feature level that this release supports. The head has the level in force (`raftreg.state.levels`)."""
 FEATURE_LEVEL_MIN = 1
 """The lowest feature level that this release can read. An empty state has level 1 in every release."""
 

@@ -7,10 +7,10 @@ from typing import Any, get_args
 
 from raftreg.service import public_images
 from raftreg.state import archived, history, holdings, image_rows, kept_acts, replication
-from raftreg.state.commands import BLOCKS_PER_SESSION_MAX, SESSIONS_PER_GATEWAY_MAX
 from raftreg.state.definitions import METADEFS_MAX
 from raftreg.state.image_rows import is_compact, unpack_image
 from raftreg.state.indexes import PLAIN, PREFIXES, compact_keys, layout_of
+from raftreg.state.limits import BLOCKS_PER_SESSION_MAX, SESSIONS_PER_GATEWAY_MAX
 from raftreg.state.projects import charged_copies
 from raftreg.state.schema import ActKind, Image, Session, Tombstone
 from raftreg.state.servers import changes as servers

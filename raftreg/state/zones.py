@@ -5,8 +5,8 @@ The leader keeps heartbeats in memory; only changes of a lease are commands.
 
 from __future__ import annotations
 
-from raftreg.state.commands import GATEWAYS_PER_ZONE_MAX, ZONES_MAX
 from raftreg.state.context import Context, Refused
+from raftreg.state.limits import GATEWAYS_PER_ZONE_MAX, ZONES_MAX
 from raftreg.state.queries import is_retired
 from raftreg.state.replication import zone_changed
 from raftreg.state.schema import Command, Gateway, RegisterGateway, RegisterZone, SetZoneLease, Zone, ZoneWritten

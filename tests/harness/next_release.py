@@ -10,14 +10,16 @@ accepts a `reason`.
 from __future__ import annotations
 
 import sys
+from dataclasses import replace
 from functools import cache
 from typing import Any
 
 import pytest
 
-from raftreg.state import commands, levels, machine, tables
+from raftreg.state import commands, levels, tables
 from raftreg.state.context import Context
 from raftreg.state.image_rows import unpack_image
+from raftreg.state.image_rules import NAME_CHARS_MAX
 from raftreg.state.tables import IMAGES, image_key, pack, prefix_end
 from raftreg.state.values import integer, text
 
@@ -46,19 +48,16 @@ def mark_all(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
 
 
 def pretend(patch: pytest.MonkeyPatch, level: int = tables.FEATURE_LEVEL + 1) -> None:
-    allocate, required = commands._OPS["allocate_ids"]
-    known: dict[str, Any] = {
-        **commands._OPS,
-        "mark_image": ({"number": integer(1)}, ("number",)),
-        "allocate_ids": ({**allocate, "reason": text(commands.NAME_CHARS_MAX)}, required),
-    }
+    allocate = commands.COMMANDS["allocate_ids"]
+    with_reason = replace(
+        allocate, fields={**allocate.fields, "reason": text(NAME_CHARS_MAX)}, field_levels={"reason": level}
+    )
+    mark = commands.CommandSpec(dict, mark_image, level, fields={"number": integer(1)}, required=("number",))
     patch.setattr(tables, "FEATURE_LEVEL", level)
-    patch.setattr(commands, "_OPS", known)
-    patch.setattr(commands, "NEWER", {**commands.NEWER, "mark_image": level, "allocate_ids.reason": level})
+    patch.setitem(commands.COMMANDS, "allocate_ids", with_reason)
+    patch.setitem(commands.COMMANDS, "mark_image", mark)
+    patch.setattr(commands, "OPS", frozenset(commands.COMMANDS))
     patch.setattr(commands, "_checks", cache(commands._checks.__wrapped__))
-    for module in (commands, machine):
-        patch.setattr(module, "OPS", frozenset(known))
-    patch.setattr(machine, "_OPS", {**machine._OPS, "mark_image": mark_image})
     patch.setattr(levels, "MIGRATIONS", {level: mark_all})
     patch.setattr(levels, "MIGRATION_ROWS_MAX", ROWS_PER_STEP)
 

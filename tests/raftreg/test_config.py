@@ -9,7 +9,7 @@ import pytest
 
 from raftreg import config
 from raftreg.config import ConfigError, Limits, PeerConfig, Timing, TlsFiles
-from raftreg.state import commands
+from raftreg.state.limits import IDEMPOTENCY_RETENTION_US
 
 VALID = """
 name = "a"
@@ -143,7 +143,7 @@ def test_all_mistakes_are_reported_at_once(tmp_path: Path) -> None:
 
 
 def test_idempotency_keys_are_not_accepted_longer_than_the_state_remembers_them() -> None:
-    assert config.IDEMPOTENCY_RETENTION_MAX_H * 3600 * 1_000_000 < commands.IDEMPOTENCY_RETENTION_US
+    assert config.IDEMPOTENCY_RETENTION_MAX_H * 3600 * 1_000_000 < IDEMPOTENCY_RETENTION_US
 
 
 def test_plain_http_is_refused_off_loopback(tmp_path: Path) -> None:

@@ -19,21 +19,21 @@ from raftreg import main
 from raftreg.config import load
 from raftreg.peer import proposer
 from raftreg.state import machine
+from raftreg.state.commands import COMMANDS
 
 UNLUCKY = 13
 HANGING_S = 4.0
 
 
 def break_handler(fault: Callable[[], object]) -> None:
-    table: dict[str, Any] = machine._OPS
-    allocate = table["allocate_ids"]
+    allocate = COMMANDS["allocate_ids"]
 
     def handler(ctx: Any, command: dict[str, Any]) -> Any:
         if command["count"] == UNLUCKY:
             fault()
-        return allocate(ctx, command)
+        return allocate.handler(ctx, command)
 
-    table["allocate_ids"] = handler
+    COMMANDS["allocate_ids"] = replace(allocate, handler=handler)
 
 
 def fail() -> None:

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Protocol, TypeVar
 
+from raftreg.model import feature_levels
 from raftreg.service import recovery_points
 from zonegw.blobs.dedup.chunks import Damaged
 from zonegw.blobs.keys import is_valid
@@ -23,7 +24,7 @@ from zonegw.records import CopyRef, CopyStanding, Image, Location, Position, Sta
 
 logger = logging.getLogger(__name__)
 
-OFFERS_LEVEL = 6
+OFFERS_LEVEL = feature_levels.OFFERS
 """The feature level from which a zone can register a copy again that the registry has lost."""
 MISSING = "data are missing or damaged"
 _PROBE_MAX_S = 20.0

@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import Protocol
 from uuid import uuid4
 
+from raftreg.model import feature_levels
 from raftreg.service import recovery_points
 from zonegw.blobs.mounts import IDENTITY_FILE
 from zonegw.blobs.stores import OwnStores
@@ -25,7 +26,7 @@ from zonegw.stores.interface import DataStore, Identified, placed
 
 logger = logging.getLogger(__name__)
 
-LEVEL = 5
+LEVEL = feature_levels.PLACES
 # Two zones may both write the missing object. The later write wins, so each zone reads it only after this time.
 _SETTLE_S = 1.0
 _IDENTITY_MAX_BYTES = 4096

@@ -6,6 +6,7 @@ import time
 from collections import Counter
 from contextlib import suppress
 
+from raftreg.model import feature_levels
 from zonegw.blobs import scrub
 from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.blobs.ledger import manifests, owners
@@ -16,7 +17,7 @@ from zonegw.database.quarantine import skipped
 from zonegw.database.subsystem import Database
 from zonegw.errors import GatewayError
 
-LEVEL = 6
+LEVEL = feature_levels.SCRUB_REPORTS
 # After each count of the data, pause for this many times its duration.
 _REST = 200
 _REST_MAX_S = 3600.0

@@ -7,6 +7,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
+from raftreg.model import feature_levels
 from raftreg.service.capacity.defaults import DiskKeys
 from raftreg.service.listener_limits import ListenerLimits
 from raftreg.service.settings import Amount, Count
@@ -25,7 +26,7 @@ NAME_MAX_CHARS = 255
 ITEMS_MAX = 128
 METADATA_MAX_BYTES = 64 * KIB
 # From this feature level on, the registry has higher limits, except for locations.
-WIDE_LEVEL = 4
+WIDE_LEVEL = feature_levels.WIDE_IMAGES
 WIDE_ITEMS_MAX = 1024
 WIDE_METADATA_MAX_BYTES = 256 * KIB
 

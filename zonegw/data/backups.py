@@ -3,7 +3,7 @@
 import heapq
 from collections.abc import Awaitable, Callable, Mapping
 from itertools import groupby, islice
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
@@ -19,7 +19,7 @@ from zonegw.database.store import Txn, uuid_text
 from zonegw.errors import BadRequest, NotFound
 from zonegw.images.images import Images
 from zonegw.images.reads import is_uuid
-from zonegw.records import Image, TrashRow
+from zonegw.records import BackupOf, Image, TrashRow
 
 _RULE = "operate_zone"
 # Images that are read for a page. No other request runs meanwhile.
@@ -59,7 +59,8 @@ def _as_claimed(image: Image) -> Image:
     """
     project, server = recovery_points.series(image)
     position = recovery_points.claimed_position(image["properties"], image["created_at"])
-    return image | {"backup_of": image.get("backup_of") or {"server": server, "project": project, **position}}
+    claimed = cast("BackupOf", {"server": server, "project": project, **position})
+    return image | {"backup_of": image.get("backup_of") or claimed}
 
 
 class Backups:

@@ -9,6 +9,7 @@ import asyncio
 import logging
 from contextlib import aclosing
 
+from raftreg.model import feature_levels
 from raftreg.service.backoff import Backoff
 from zonegw.blobs import hashes, keys
 from zonegw.blobs.checks import Findings
@@ -24,7 +25,7 @@ from zonegw.stores.hashing import Digest, digested
 
 logger = logging.getLogger(__name__)
 
-LEVEL = 4
+LEVEL = feature_levels.LATE_HASHES
 _POLL_S = 0.25
 _RETRY_MIN_S = 2.0
 _RETRY_MAX_S = 600.0

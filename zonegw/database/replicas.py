@@ -9,12 +9,13 @@ copy is still required.
 from hashlib import blake2b
 from typing import Any
 
+from raftreg.model import feature_levels
 from raftreg.service.recovery_points import names_server, origin
 from zonegw.database.listing import successor
 from zonegw.database.store import Txn, pack, u64
 from zonegw.records import Image, Replica
 
-SERVERS_LEVEL = 5
+SERVERS_LEVEL = feature_levels.SERVERS
 """The feature level from which the registry tracks servers and the zones' retained copies."""
 BACKLOG = b"replicate."
 SOURCE_BYTES = len(BACKLOG) + 8

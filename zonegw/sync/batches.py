@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from raftreg.state.commands import FOLLOWS_MAX
+from raftreg.state.limits import FOLLOWS_MAX
 from zonegw.config.limits import SESSION_WINDOW_MAX
 from zonegw.database import overlay, queue_shares
 from zonegw.database.store import Txn, pack

@@ -14,9 +14,9 @@ from contextlib import nullcontext, suppress
 from itertools import takewhile, zip_longest
 from typing import NoReturn, Protocol, cast
 
+from raftreg.model import feature_levels
 from raftreg.service.backoff import Backoff
 from raftreg.service.logs import request_ended
-from raftreg.state.commands import NEWER
 from raftreg.wan.paths import Paths
 from zonegw import errors
 from zonegw.database import overlay
@@ -326,7 +326,7 @@ class Drainer:
         That requires an update whose refusal would park those later writes anyway.
         """
         command = write.command
-        if self._link.level < NEWER["update_image.follows"] or command["op"] != "update_image":
+        if self._link.level < feature_levels.PIPELINED_UPDATES or command["op"] != "update_image":
             return False
         return not (write.position in self._verdicts or command.get("late_hashes") or _only_adds_copy(write))
 

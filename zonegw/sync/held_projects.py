@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from raftreg.service.backoff import Backoff
-from raftreg.state.commands import MEMBER_CHARS_MAX
+from raftreg.state.image_rules import MEMBER_CHARS_MAX
 from zonegw.blobs.steps import Ask, Result, Step
 from zonegw.database import learnt
 from zonegw.database.store import Store

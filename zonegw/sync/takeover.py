@@ -82,7 +82,7 @@ class Takeover:
         """Yield this zone's imports that are neither finished nor withdrawn, ordered by UUID."""
         with self._translated():
             async for imported in self._client.unfinished_imports(self._zone, after):
-                yield cast("Unfinished", imported)
+                yield imported
 
     async def _send(self, op: str, items: Iterable[Mapping[str, Any]], *, dry_run: bool = False) -> list[Result]:
         operations = [{**item, "op": op} for item in items]

@@ -21,6 +21,7 @@ from raftreg.client.client import Client, FeedFilter
 from raftreg.client.relays import Directory
 from raftreg.credentials.holder import Holder
 from raftreg.credentials.revocations import Revocation
+from raftreg.model.feature_levels import FEATURE_LEVEL
 from raftreg.protocol import cloud_size, wire
 from raftreg.protocol.zone_report import BYTES_MAX, ERRORS_CHARS_MAX, FIGURE_MAX, STORES_CHARS_MAX, ZoneReport
 from raftreg.service.age_clock import age_now
@@ -43,9 +44,6 @@ from zonegw.sync.takeover import Takeover
 
 logger = logging.getLogger(__name__)
 
-FEATURE_LEVEL = 7
-"""The highest feature level of the registry that this gateway understands; the registry does not rise above it while
-the gateway is live."""
 
 _DOUBLINGS_MAX = 8
 # While the link is down, the client's own deadline expires this much earlier, because its error names the cause.

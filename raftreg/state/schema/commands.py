@@ -429,6 +429,9 @@ class Atomic(_Command):
     operations: list[AtomicOperation]
 
 
+IMPORT_OPS = ("import_image", "withdraw_import", "finish_import")
+"""The commands of a takeover from Glance."""
+
 AtomicOperation = CreateImage | UpdateImage | DeleteImage | AllocateIds | RegisterZone
 SessionCommand = CreateImage | UpdateImage | DeleteImage
 """The commands that the payload of a session operation can hold."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import cast
 
+from raftreg.model import feature_levels
 from raftreg.service import recovery_points, server_description, server_disks
 from raftreg.service.recovery_points import ORDER, SERVER_CHARS_MAX, Server
 from raftreg.service.server_description import DELETED
@@ -16,7 +17,7 @@ from raftreg.state.image_rules import PROPERTIES_MAX
 from raftreg.state.schema import Actor, BackupOf, Image
 from raftreg.state.servers import rows, uploads
 
-LEVEL = 5
+LEVEL = feature_levels.SERVERS
 """The feature level from which the registry tracks Nova servers and their backups."""
 
 

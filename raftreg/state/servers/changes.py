@@ -12,9 +12,9 @@ from itertools import islice, takewhile
 from raftreg.service import recovery_points
 from raftreg.service.recovery_points import disk_of, holders, order, server_of, zone_of
 from raftreg.state import places, queries, replication
-from raftreg.state.commands import STORES_MAX
 from raftreg.state.context import Context, Refused
 from raftreg.state.image_rows import unpack_image
+from raftreg.state.limits import STORES_MAX
 from raftreg.state.queries import get_image, get_zone, is_retired
 from raftreg.state.schema import (
     Actor,

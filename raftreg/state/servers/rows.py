@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import NamedTuple
 
+from raftreg.model import feature_levels
 from raftreg.service.recovery_points import Server, order
 from raftreg.state.image_rows import read_image
 from raftreg.state.schema import Doubts, Image, ZoneFinding
@@ -26,7 +27,7 @@ FINDINGS = SERVERS + b"f"
 MARKS = SERVERS + b"m"
 RUNS = SERVERS + b"r"
 VERIFIED = SERVERS + b"v"
-VERIFIED_LEVEL = 6
+VERIFIED_LEVEL = feature_levels.SCRUB_REPORTS
 ALL = b"*"
 """The key part that selects all servers in indexes and totals, as opposed to one project's servers."""
 ID_BYTES = 8

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from itertools import takewhile
 
+from raftreg.model import feature_levels
 from raftreg.service import recovery_points
 from raftreg.state import archived
 from raftreg.state.image_rows import read_image
@@ -15,7 +16,7 @@ from raftreg.state.schema import CopyRef, CopyStanding, Image, Location, Standin
 from raftreg.state.servers import kept, rows, verdicts
 from raftreg.state.tables import View, read_head, tombstone_key, unpack, uuid_key
 
-LEVEL = 6
+LEVEL = feature_levels.OFFERS
 """The feature level from which zones can register copies again that the registry has lost (`offer_copy`)."""
 
 

@@ -14,7 +14,7 @@ import pytest
 from raftreg import errors
 from raftreg.config import Limits
 from raftreg.protocol import wire
-from raftreg.state.commands import SESSION_WINDOW
+from raftreg.state.limits import SESSION_WINDOW
 from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.registry import Http, Registry, registry, until
 

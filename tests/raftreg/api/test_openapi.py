@@ -40,7 +40,16 @@ from raftreg.console import page
 from raftreg.credentials.certificates import load_authority
 from raftreg.credentials.revocations import Revocation
 from raftreg.protocol import feed_filter, wire
-from raftreg.state import commands, definitions, image_rules, listing, tables
+from raftreg.state import definitions, image_rules, listing, tables
+from raftreg.state.fields import _ACTOR
+from raftreg.state.image_rules import (
+    ATTRIBUTES,
+    CONTAINER_FORMATS,
+    DISK_FORMATS,
+    LOCATION_STATUSES,
+    MEMBER_STATUSES,
+    VISIBILITIES,
+)
 from tests.harness.openapi_document import Document
 from tests.harness.registry import Answer, Http, registry
 from tests.harness.server_backups import finding
@@ -164,12 +173,12 @@ def properties(name: str) -> dict[str, Any]:
 
 @pytest.mark.slow
 def test_enumerations_are_those_of_the_code() -> None:
-    assert tuple(enum("Visibility")) == commands.VISIBILITIES
+    assert tuple(enum("Visibility")) == VISIBILITIES
     assert tuple(enum("ImageStatus")) == image_rules.IMPORTED_STATUSES
-    assert set(enum("DiskFormat")) == commands.DISK_FORMATS
-    assert set(enum("ContainerFormat")) == commands.CONTAINER_FORMATS
-    assert set(enum("LocationStatus")) == commands.LOCATION_STATUSES
-    assert tuple(enum("MemberStatus")) == commands.MEMBER_STATUSES
+    assert set(enum("DiskFormat")) == DISK_FORMATS
+    assert set(enum("ContainerFormat")) == CONTAINER_FORMATS
+    assert set(enum("LocationStatus")) == LOCATION_STATUSES
+    assert tuple(enum("MemberStatus")) == MEMBER_STATUSES
     assert tuple(properties("BatchOperation")["op"]["enum"]) == images._BATCH_OPS
     assert set(enum("ChangeKind")) == set(feed_filter.KINDS) == string_constants({"record": 0})
     sort = DOCUMENT["components"]["parameters"]["Sort"]["schema"]["pattern"]
@@ -181,9 +190,9 @@ def test_enumerations_are_those_of_the_code() -> None:
     [
         ("ImageCreate", images.CreateBody.__struct_fields__),
         ("ImageUpdate", images.UpdateBody.__struct_fields__),
-        ("Attributes", commands.ATTRIBUTES),
+        ("Attributes", ATTRIBUTES),
         ("Location", image_rules._FLAGGED),
-        ("Actor", commands._ACTOR),
+        ("Actor", _ACTOR),
         ("Batch", images.BatchBody.__struct_fields__),
         ("IdsRequest", zones.IdsBody.__struct_fields__),
         ("BlockRequest", zones.BlockBody.__struct_fields__),

@@ -8,7 +8,7 @@ import pytest
 
 from raftreg import errors
 from raftreg.client import Client
-from raftreg.state.commands import IDS_PER_COMMAND_MAX
+from raftreg.state.limits import IDS_PER_COMMAND_MAX
 from tests.harness.gateway import until
 from tests.raftreg.client.test_client import attempts_of, server, silent
 

@@ -13,7 +13,7 @@ from raftreg.cli import new_epoch
 from raftreg.cli.main import main
 from raftreg.config import load
 from raftreg.offline import recovery
-from raftreg.state.commands import EPOCH_IDS, EPOCH_IDS_SKIPPED, IDS_PER_COMMAND_MAX
+from raftreg.state.limits import EPOCH_IDS, EPOCH_IDS_SKIPPED, IDS_PER_COMMAND_MAX
 
 DAY_US = 86_400_000_000
 

@@ -19,7 +19,7 @@ from raftreg.config import BackupSchedule
 from raftreg.offline import init as cluster_init
 from raftreg.offline import recovery
 from raftreg.state import machine
-from raftreg.state.commands import EPOCH_IDS
+from raftreg.state.limits import EPOCH_IDS
 from raftreg.stored_peer import StoredPeer
 from tests.harness.registry import free_ports
 from tests.raftreg.backup.test_backup import fill

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any
+from typing import Any, NotRequired, get_args, get_origin, get_type_hints
 
 import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.state import commands
-from raftreg.state.commands import Invalid, validate
+from raftreg.state import commands, schema
+from raftreg.state.commands import validate
+from raftreg.state.limits import BLOCK_SIZE_MAX, IDS_PER_COMMAND_MAX
+from raftreg.state.values import Invalid
 
 UUID = "00000000-0000-4000-8000-000000000001"
 CREATE: dict[str, Any] = {"op": "create_image", "uuid": UUID, "attributes": {}}
@@ -47,7 +49,7 @@ GOOD: list[dict[str, Any]] = [
     {"op": "finish_import", "zone": "fra", "uuid": UUID, "keys": {f"{0:032}.borrowed.a": f"{0:032}.owned.a"}},
     {"op": "confirm_deletions", "zone": "fra", "numbers": [1, 2]},
     {"op": "delete_image", "image": {"sequence": 3}, "force": True},
-    {"op": "allocate_ids", "count": commands.IDS_PER_COMMAND_MAX},
+    {"op": "allocate_ids", "count": IDS_PER_COMMAND_MAX},
     {
         "op": "open_session",
         "zone": "fra",
@@ -56,7 +58,7 @@ GOOD: list[dict[str, Any]] = [
         "acked_hash": bytes(16),
         **SESSION,
     },
-    {"op": "grant_block", "size": commands.BLOCK_SIZE_MAX, "token": 1, **SESSION},
+    {"op": "grant_block", "size": BLOCK_SIZE_MAX, "token": 1, **SESSION},
     {"op": "seal_blocks", "gateway": "gw1"},
     OPERATION,
     {"op": "register_zone", "zone": "fra-1.eu", "endpoint": "https://a", "capabilities": {"stores": "a,b", "n": 1}},
@@ -186,7 +188,7 @@ BAD: list[tuple[Any, str]] = [
     (UPDATE | {"unset": ["name"]}, "only properties.NAME can be removed"),
     (UPDATE | {"base_version": 0}, "base_version must be 1 to"),
     ({"op": "allocate_ids", "count": 0}, "count must be 1 to 65536"),
-    ({"op": "grant_block", "size": commands.BLOCK_SIZE_MAX + 1, "token": 1, **SESSION}, "size must be 1 to"),
+    ({"op": "grant_block", "size": BLOCK_SIZE_MAX + 1, "token": 1, **SESSION}, "size must be 1 to"),
     (OPERATION | {"sequence": 0}, "sequence must be 1 to"),
     (OPERATION | {"previous_hash": b""}, "previous_hash has 0 bytes"),
     (OPERATION | {"payload": "x"}, "payload must be bytes"),
@@ -267,3 +269,18 @@ def test_a_refusal_quotes_at_most_the_start_of_a_value() -> None:
     with pytest.raises(Invalid) as refusal:
         validate({"op": "x" * 1_000_000})
     assert len(str(refusal.value).partition("; known are")[0]) < 100
+
+
+def test_the_table_has_every_type_of_command():
+    assert {spec.type for spec in commands.COMMANDS.values()} == set(get_args(schema.Command))
+
+
+@pytest.mark.parametrize("op", commands.COMMANDS)
+def test_type_handler_and_validation_of_a_command_agree(op):
+    spec = commands.COMMANDS[op]
+    hints = get_type_hints(spec.type, include_extras=True)
+    assert get_args(hints.pop("op")) == (op,)
+    assert set(hints) == {"actor", "key", *spec.fields, *spec.required}
+    assert {name for name, hint in hints.items() if get_origin(hint) is not NotRequired} == set(spec.required)
+    assert spec.field_levels.keys() <= spec.fields.keys() - set(spec.required)
+    assert spec.type in get_type_hints(getattr(spec.handler, "func", spec.handler)).values()

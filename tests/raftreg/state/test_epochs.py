@@ -12,9 +12,17 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftreg.offline.recovery import begin_epoch_entry
-from raftreg.state import commands, machine, queries
-from raftreg.state.commands import EPOCH_IDS, EPOCH_IDS_SKIPPED, EPOCH_MAX, NUMBER_MAX
+from raftreg.state import machine, queries
+from raftreg.state.limits import (
+    BLOCK_SIZE_MAX,
+    EPOCH_IDS,
+    EPOCH_IDS_SKIPPED,
+    EPOCH_MAX,
+    FLOOR_RAISE_MAX,
+    SESSIONS_PER_GATEWAY_MAX,
+)
 from raftreg.state.tables import epoch_key, hash16, pack, unpack
+from raftreg.state.values import NUMBER_MAX
 from tests.harness.state_life import CHAIN_START, START_US, Document, Gateway, Life, a_state, create, update
 
 
@@ -34,7 +42,7 @@ def test_a_new_epoch_issues_numbers_of_its_own_range(life: Life) -> None:
 def test_an_operators_floor_skips_what_the_epoch_before_may_have_issued_unknown(life: Life) -> None:
     known = life.ok(create("a"))["number"]
     assert life.ok(begin(2, id_floor=5))["next_id"] == known + 1 + EPOCH_IDS_SKIPPED
-    assert EPOCH_IDS_SKIPPED >= commands.BLOCK_SIZE_MAX
+    assert EPOCH_IDS_SKIPPED >= BLOCK_SIZE_MAX
     assert life.ok(begin(3, id_floor=900_000_000))["next_id"] == 900_000_000
 
 
@@ -159,7 +167,7 @@ def test_a_session_that_was_opened_after_the_backup_starts_again_and_names_its_p
 
 
 def test_a_session_that_may_have_been_deleted_does_not_count_as_lost(life: Life) -> None:
-    for n in range(commands.SESSIONS_PER_GATEWAY_MAX + 1):
+    for n in range(SESSIONS_PER_GATEWAY_MAX + 1):
         Gateway(life, session=f"s{n}").open()
     life.ok(begin(2))
     forgotten = Gateway(life, session="s0")
@@ -219,7 +227,7 @@ def test_a_report_far_above_all_numbers_is_refused_and_changes_nothing(life: Lif
     gateway.open()
     next_id = life.ok(begin(2))["next_id"]
     before = life.digest()
-    too_high = next_id + commands.FLOOR_RAISE_MAX
+    too_high = next_id + FLOOR_RAISE_MAX
     refused = life.refused(gateway.opening(**of_epoch(gateway, 1, highest_number=too_high)))
     assert refused["code"] == "id_floor_too_high"
     assert f"--id-floor {too_high + 1}" in refused["message"]

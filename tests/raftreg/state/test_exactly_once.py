@@ -10,7 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftreg.state import commands, machine, queries, tables
+from raftreg.state import machine, queries, tables
+from raftreg.state.limits import CLOCK_BACK_IGNORED_US, IDEMPOTENCY_RETENTION_US, SESSION_WINDOW, SESSION_WINDOW_AHEAD
 from raftreg.state.tables import pack
 from tests.harness.state_life import (
     CHAIN_START,
@@ -53,7 +54,7 @@ def test_operations_in_the_window_get_their_result_and_older_ones_fence_the_sess
     life: Life, gateway: Gateway
 ) -> None:
     life.validate = False
-    sent = [gateway.carry(create(f"i{n}")) for n in range(commands.SESSION_WINDOW + 1)]
+    sent = [gateway.carry(create(f"i{n}")) for n in range(SESSION_WINDOW + 1)]
     life.do(*sent)
     machine.validate_state(life.view)
     assert life.ok(sent[1])["result"]["ok"]["number"] == 2
@@ -66,7 +67,7 @@ def test_a_late_copy_of_a_request_ends_no_session(life: Life, gateway: Gateway) 
     life.validate = False
     life.ok({"op": "raise_level", "level": 2})
     handshake = gateway.opening()
-    sent = [gateway.carry(create(f"i{n}")) for n in range(commands.SESSION_WINDOW + 2)]
+    sent = [gateway.carry(create(f"i{n}")) for n in range(SESSION_WINDOW + 2)]
     life.do(*sent)
     assert life.ok(handshake)["diverged"] is False
     assert life.refused(sent[0])["code"] == "session_diverged"
@@ -76,7 +77,7 @@ def test_a_late_copy_of_a_request_ends_no_session(life: Life, gateway: Gateway) 
 
 def test_results_of_operations_sent_ahead_are_bounded_and_end_with_the_session(life: Life, gateway: Gateway) -> None:
     life.validate = False
-    sent = [gateway.carry(delete(1)) | {"ahead": True} for _ in range(commands.SESSION_WINDOW_AHEAD + 1)]
+    sent = [gateway.carry(delete(1)) | {"ahead": True} for _ in range(SESSION_WINDOW_AHEAD + 1)]
     assert life.refused(sent[0])["code"] == "invalid"
     for level in (2, 3, 4):
         while life.ok({"op": "raise_level", "level": level})["more"]:
@@ -208,7 +209,7 @@ def test_a_gateway_whose_whole_window_is_unanswered_has_not_diverged(life: Life,
     gateway.open()
     gateway.send(create("first"))
     acknowledged = {"acked_sequence": gateway.sequence, "acked_hash": gateway.hash}
-    for n in range(commands.SESSION_WINDOW + behind):
+    for n in range(SESSION_WINDOW + behind):
         gateway.send(create(f"i{n}"))
     assert gateway.open(**acknowledged)["diverged"] is diverged
 
@@ -293,7 +294,7 @@ def test_a_key_is_deleted_after_its_retention(life: Life) -> None:
     allocate = {"op": "allocate_ids", "count": 1}
     for n in range(5):
         life.do({**allocate, "key": f"k{n}"})
-    life.live_on(commands.IDEMPOTENCY_RETENTION_US - 1)
+    life.live_on(IDEMPOTENCY_RETENTION_US - 1)
     assert life.ok({**allocate, "key": "k4"})["first"] == 5
     life.now_us += 1
     assert life.ok({**allocate, "key": "k4"})["first"] == 6
@@ -322,7 +323,7 @@ def test_no_clock_makes_a_key_expire_early_or_stays_in_later_dates(clocks_us: li
         assert life.image(1)["name"] == "theirs"
         life.now_us = START_US + 60_000_000
         late = life.ok(update(1, set={"name": "now"}))["image"]["updated_at"]
-        assert 0 <= late - life.now_us <= commands.CLOCK_BACK_IGNORED_US
+        assert 0 <= late - life.now_us <= CLOCK_BACK_IGNORED_US
 
 
 def test_the_number_of_stored_keys_is_limited(life: Life, monkeypatch: pytest.MonkeyPatch) -> None:

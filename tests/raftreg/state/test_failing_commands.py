@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -17,6 +18,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftreg.state import machine, projects, queries, sessions
+from raftreg.state.commands import COMMANDS
 from raftreg.state.scrub import Pass
 from raftreg.state.tables import DamagedRecord, View, pack
 from tests.harness.state_life import Document, Gateway, Life, a_state, create, location, update
@@ -65,10 +67,10 @@ def defective(monkeypatch: pytest.MonkeyPatch) -> None:
 
         return action
 
-    for table in (machine._OPS, sessions._INNER_HANDLERS):
-        for op in ("create_image", "update_image", "delete_image", "allocate_ids", "atomic", "grant_block"):
-            if op in table:
-                monkeypatch.setitem(table, op, broken(table[op]))
+    for op in ("create_image", "update_image", "delete_image", "allocate_ids", "atomic", "grant_block"):
+        monkeypatch.setitem(COMMANDS, op, replace(COMMANDS[op], handler=broken(COMMANDS[op].handler)))
+    for op, handler in sessions._INNER_HANDLERS.items():
+        monkeypatch.setitem(sessions._INNER_HANDLERS, op, broken(handler))
 
 
 def failing(command: Document, defect: str = "key") -> Document:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftreg.state.commands import IMAGE_BYTES_MAX, MEMBERS_MAX, METADATA_BYTES_MAX
+from raftreg.state.image_rules import IMAGE_BYTES_MAX, MEMBERS_MAX, METADATA_BYTES_MAX
 from raftreg.state.tables import pack
 from tests.harness.state_life import Document, Life, create, delete, location, update
 from zonegw.database.overlay import base_version

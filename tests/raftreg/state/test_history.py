@@ -11,9 +11,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftreg.state import history, queries
-from raftreg.state.commands import MEMBERS_MAX, NUMBER_MAX
+from raftreg.state.image_rules import MEMBERS_MAX
 from raftreg.state.schema import Act, ActKind
 from raftreg.state.tables import ENDED_HISTORIES, HISTORIES, history_key, prefix_end
+from raftreg.state.values import NUMBER_MAX
 from tests.harness.state_life import Document, Life, a_state, create, delete, location, update
 
 YEAR_S = 366 * 24 * 3600

@@ -14,9 +14,12 @@ from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
 from raftreg.protocol.wire import pack
-from raftreg.state.commands import _OPS, LOCATIONS_MAX, NUMBER_MAX, OPS, SESSION_OPS, Invalid, validate
+from raftreg.state.commands import COMMANDS, OPS, validate
+from raftreg.state.image_rules import LOCATIONS_MAX
 from raftreg.state.projects import SUM_MAX
+from raftreg.state.sessions import SESSION_OPS
 from raftreg.state.tables import hash16, row_hash, unpack
+from raftreg.state.values import NUMBER_MAX, Invalid
 from tests.harness.state_life import RAISES, Document, Gateway, Life, a_state, create, location, update, uuid_of
 
 INTEGERS = st.sampled_from((-(2**63), -1, 0, 1, 2, 3, NUMBER_MAX, NUMBER_MAX + 1, 2**63, 2**64 - 1))
@@ -63,7 +66,8 @@ def commands(ops: frozenset[str], payload: st.SearchStrategy[bytes]) -> st.Searc
     made = []
     for op in sorted(ops):
         values = FIELDS | {"payload": payload}
-        checks, required = _OPS[op]
+        checks = COMMANDS[op].fields
+        required = COMMANDS[op].required
         draw = {name: values.get(name, ANYTHING) for name in (*checks, "key")}
         made.append(
             st.fixed_dictionaries(

@@ -5,7 +5,8 @@ import pytest
 from raftreg import errors
 from raftreg.peer.levels import admit
 from raftreg.state import history, imports, queries
-from raftreg.state.commands import NUMBER_MAX, validate
+from raftreg.state.commands import validate
+from raftreg.state.values import NUMBER_MAX
 from tests.harness.state_life import RAISES, Life, a_state, create, delete, imported, location, update, uuid_of
 
 A = uuid_of("a")

@@ -7,7 +7,9 @@ from typing import Any
 
 import pytest
 
-from raftreg.state import commands, machine, queries, tables
+from raftreg.state import machine, queries, tables
+from raftreg.state.image_rules import LOCATIONS_MAX, MEMBERS_MAX, METADATA_BYTES_MAX
+from raftreg.state.limits import COMPACT_BYTES_MAX
 from raftreg.state.machine import UnknownEntry
 from raftreg.state.tables import pack
 from tests.harness.state_life import Document, Gateway, Life, a_state, create, delete, location, update, uuid_of
@@ -48,7 +50,7 @@ def test_an_entry_that_cannot_be_read_stops_the_peer_and_changes_nothing(life: L
 
 def test_an_image_has_a_largest_size_as_a_whole(life: Life) -> None:
     """Each part is within its limit. A change of a few bytes writes the whole image again."""
-    names = [f"{number}" + "😀" * 250 for number in range(commands.LOCATIONS_MAX)]
+    names = [f"{number}" + "😀" * 250 for number in range(LOCATIONS_MAX)]
     places = [location(name) for name in names]
     life.ok({"op": "allocate_ids", "count": 1})
     before = life.digest()
@@ -252,7 +254,7 @@ def test_locations_of_two_sides_are_merged_without_conflict(life: Life) -> None:
 
 def test_locations_of_one_image_are_bounded(life: Life) -> None:
     life.validate = False
-    life.do(create("a", locations=[location(f"k{n}") for n in range(commands.LOCATIONS_MAX)]))
+    life.do(create("a", locations=[location(f"k{n}") for n in range(LOCATIONS_MAX)]))
     assert life.refused(update(1, add_locations=[location("one more")]))["code"] == "invalid"
 
 
@@ -281,7 +283,7 @@ def test_members_conflict_one_by_one_and_removing_wins(life: Life) -> None:
 def test_members_of_one_image_are_bounded(life: Life) -> None:
     life.validate = False
     life.do(create("a"))
-    life.ok(update(1, set_members={f"p{n}": {} for n in range(commands.MEMBERS_MAX)}))
+    life.ok(update(1, set_members={f"p{n}": {} for n in range(MEMBERS_MAX)}))
     assert life.refused(update(1, set_members={"one more": {}}))["code"] == "invalid"
     assert life.ok(update(1, set_members={"one more": {}}, remove_members=["p0"]))
 
@@ -496,15 +498,15 @@ def test_compaction_removes_changes_below_the_floor_and_never_lowers_it(life: Li
 
 
 def test_one_compaction_removes_a_bounded_number_of_rows(life: Life, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftreg.state.machine.COMPACT_ROWS_MAX", 2)
+    monkeypatch.setattr("raftreg.state.compaction.COMPACT_ROWS_MAX", 2)
     life.do(*(create(str(n)) for n in range(5)))
     assert life.ok({"op": "compact_changes", "floor": 5})["floor"] == 3
     assert life.ok({"op": "compact_changes", "floor": 5}) == {"floor": 5, "more": False, "revision": 5}
 
 
 def test_one_compaction_removes_a_bounded_number_of_bytes(life: Life) -> None:
-    size = commands.METADATA_BYTES_MAX
-    fitting = commands.COMPACT_BYTES_MAX // size
+    size = METADATA_BYTES_MAX
+    fitting = COMPACT_BYTES_MAX // size
     life.do(*(create(str(n), properties={"p": "x" * (size - 1)}) for n in range(fitting + 5)))
     everything = {"op": "compact_changes", "floor": fitting + 6}
     assert life.ok(everything) == {"floor": fitting + 1, "more": True, "revision": fitting + 5}

@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftreg.state import listing, machine, queries
-from raftreg.state.commands import EPOCH_IDS
+from raftreg.state.limits import EPOCH_IDS
 from raftreg.state.tables import hash16, pack, unpack
 from tests.harness.state_life import CHAIN_START, RAISES, START_US, Document, Life, a_state, create, location, uuid_of
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftreg.state import listing, machine, queries, retirement
-from raftreg.state.commands import RETIREMENT_BYTES_MAX, RETIREMENT_IMAGES_MAX
+from raftreg.state.limits import RETIREMENT_BYTES_MAX, RETIREMENT_IMAGES_MAX
 from raftreg.state.tables import pack, zone_key
 from tests.harness.state_life import RAISES, Document, Gateway, Life, a_state, create, delete, location, update
 

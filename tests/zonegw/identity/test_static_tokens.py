@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from raftreg.state import commands
+from raftreg.state.limits import ACTOR_CHARS_MAX, ACTOR_ROLES_MAX
 from zonegw.errors import ConfigError
 from zonegw.identity.static_tokens import NAME_CHARS_MAX, ROLES_MAX, TokenFile, create_token
 
@@ -44,7 +44,7 @@ def test_a_token_file_with_an_identity_that_the_registry_refuses_is_invalid(
     path.write_text(json.dumps({"tokens": [row]}))
     with pytest.raises(ConfigError):
         TokenFile(path)
-    assert (NAME_CHARS_MAX, ROLES_MAX) == (commands.ACTOR_CHARS_MAX, commands.ACTOR_ROLES_MAX)
+    assert (NAME_CHARS_MAX, ROLES_MAX) == (ACTOR_CHARS_MAX, ACTOR_ROLES_MAX)
 
 
 def test_a_token_with_an_invalid_identity_is_not_created(tmp_path: Path) -> None:

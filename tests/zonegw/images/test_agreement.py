@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from raftreg.state import commands
+from raftreg.state import commands, image_rules
 from tests.harness.gateway import Zone, queued_commands
 from zonegw.images.attributes import CONTAINER_FORMATS, DISK_FORMATS, VISIBILITIES
 
@@ -48,6 +48,6 @@ async def test_a_patch_that_a_zone_acknowledges_is_valid_for_the_registry(zone: 
 
 
 def test_formats_and_visibilities_are_those_of_the_registry() -> None:
-    assert set(DISK_FORMATS) <= set(commands.DISK_FORMATS)
-    assert set(CONTAINER_FORMATS) <= set(commands.CONTAINER_FORMATS)
-    assert set(VISIBILITIES) == set(commands.VISIBILITIES)
+    assert set(DISK_FORMATS) <= set(image_rules.DISK_FORMATS)
+    assert set(CONTAINER_FORMATS) <= set(image_rules.CONTAINER_FORMATS)
+    assert set(VISIBILITIES) == set(image_rules.VISIBILITIES)

@@ -6,7 +6,18 @@ from typing import Any
 import pytest
 
 from raftreg.client.client import Client
-from raftreg.state import commands
+from raftreg.state import limits
+from raftreg.state.image_rules import (
+    IMAGE_BYTES_MAX,
+    LOCATIONS_MAX,
+    MEMBER_CHARS_MAX,
+    MEMBERS_MAX,
+    METADATA_BYTES_MAX,
+    NAME_CHARS_MAX,
+    PROPERTIES_MAX,
+    TAG_CHARS_MAX,
+    TAGS_MAX,
+)
 from raftreg.state.image_rules import WIDE as WIDE_RULES
 from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.gateway import FORMATS, Zone, queued_commands, running, settings
@@ -41,11 +52,11 @@ async def share(zone: Zone, image: dict[str, Any], project: str) -> int:
 
 
 def test_the_bounds_are_those_of_the_registry() -> None:
-    assert {commands.TAGS_MAX, commands.PROPERTIES_MAX, commands.MEMBERS_MAX, commands.LOCATIONS_MAX} == {ITEMS_MAX}
-    assert {commands.NAME_CHARS_MAX, commands.TAG_CHARS_MAX, commands.MEMBER_CHARS_MAX} == {NAME_MAX_CHARS}
-    assert (commands.METADATA_BYTES_MAX, commands.IMAGE_BYTES_MAX) == (METADATA_MAX_BYTES, sizes.ROW_MAX_BYTES)
+    assert {TAGS_MAX, PROPERTIES_MAX, MEMBERS_MAX, LOCATIONS_MAX} == {ITEMS_MAX}
+    assert {NAME_CHARS_MAX, TAG_CHARS_MAX, MEMBER_CHARS_MAX} == {NAME_MAX_CHARS}
+    assert (METADATA_BYTES_MAX, IMAGE_BYTES_MAX) == (METADATA_MAX_BYTES, sizes.ROW_MAX_BYTES)
     assert WIDE_RULES.image_bytes_max == sizes.WIDE_ROW_MAX_BYTES
-    assert commands.ACTOR_ROLES_MAX == ACTOR_ROLES_MAX
+    assert limits.ACTOR_ROLES_MAX == ACTOR_ROLES_MAX
 
 
 @pytest.mark.parametrize(

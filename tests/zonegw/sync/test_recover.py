@@ -12,7 +12,7 @@ import pytest
 
 from raftreg import stored_peer
 from raftreg.offline import recovery
-from raftreg.state.commands import EPOCH_IDS
+from raftreg.state.limits import EPOCH_IDS
 from tests.harness.gateway import Zone, running, until
 from tests.harness.registry import Registry
 from tests.harness.restoring import in_epoch

@@ -17,7 +17,7 @@ import pytest
 from raftreg import main
 from raftreg.backup import create as backup
 from raftreg.backup.create import Label
-from raftreg.state.commands import EPOCH_IDS
+from raftreg.state.limits import EPOCH_IDS
 from tests.harness.gateway import Zone, running, until
 from tests.harness.registry import Registry, registry
 from tests.harness.restoring import command, in_epoch

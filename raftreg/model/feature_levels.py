@@ -1,0 +1,30 @@
+"""The highest feature level of this release, and the levels of features that both registry and gateways depend on.
+
+The level of each command is in `raftreg.state.commands`.
+"""
+
+FEATURE_LEVEL = 7
+"""The highest feature level that this release supports. The registry can't rise above that of a live gateway."""
+
+WIDE_IMAGES = 4
+"""The level from which images have the larger limits that Glance accepts, and the field `listed_in`."""
+LATE_HASHES = 4
+"""The level from which a zone can add hashes to an image whose data were registered without being read."""
+PIPELINED_BATCHES = 4
+"""The level from which a gateway can send a batch of writes before earlier batches are acknowledged."""
+SERVERS = 5
+"""The level from which the registry tracks Nova servers, their backups and the zones' retained copies."""
+PLACES = 5
+"""The level from which zones report the IDs of the storage behind their data stores."""
+OFFERS = 6
+"""The level from which a zone can register a copy again that the registry has lost."""
+SCRUB_REPORTS = 6
+"""The level from which zones report when each data store was last scrubbed."""
+RECOVERY_POINTS = 6
+"""The level from which a recovery point can have several disks, and zones report their backup runs."""
+BASE_IMAGES = 6
+"""The level from which zones register prefetched copies, and report which base images they hold."""
+PIPELINED_UPDATES = 7
+"""The level from which a gateway can send a write before earlier updates of its image are acknowledged."""
+BUILD_VERDICTS = 7
+"""The level from which zones report withdrawn builds, and why they serve an earlier build or not."""

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, TypeVar, cast
 
 from raftreg.state.image_rules import TIME_US_MAX
+from raftreg.state.index_definitions import DATA_KEYS
 from raftreg.state.indexes import data_keys, layout_of, moved_keys
 from raftreg.state.limits import CLOCK_BACK_IGNORED_US, CLOCK_STEP_MAX_US, EPOCH_IDS
 from raftreg.state.schema import (
@@ -27,7 +28,6 @@ from raftreg.state.schema import (
 )
 from raftreg.state.tables import (
     CLOCK_JUMPS,
-    DATA_KEYS,
     DIGEST_MODULUS,
     EPOCHS,
     NUMBER_MAX,

@@ -18,8 +18,9 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any
 
-from raftreg.state import image_rows, tables
-from raftreg.state.tables import DATA_KEYS, IMAGES, Head, Rules, View, prefix_end
+from raftreg.state import image_rows, index_definitions, tables
+from raftreg.state.index_definitions import DATA_KEYS
+from raftreg.state.tables import IMAGES, Head, Rules, View, prefix_end
 from raftreg.state.values import Invalid
 
 IDEMPOTENCY_RETENTION_US = 24 * 3600 * 1_000_000
@@ -28,8 +29,8 @@ IDEMPOTENCY_SCOPE = ("user", "project", "gateway")
 _LATER_ACTOR_FIELDS = ("certificate", "peer")
 # Peers propose these themselves, without a certificate.
 _OPS_OF_PEERS = ("set_zone_lease", "compact_changes", "raise_level", "begin_epoch")
-_DATA_ZONES = next(index for index in tables.INDEXES if index.scope == "data_zone")
-_PLAN = tables.IndexPlan.of([DATA_KEYS])
+_DATA_ZONES = next(index for index in index_definitions.INDEXES if index.scope == "data_zone")
+_PLAN = index_definitions.IndexPlan.of([DATA_KEYS])
 _STEP_ROWS = 10_000
 
 
@@ -114,7 +115,7 @@ def index_data_keys(view: View, position: bytes, rows_max: int) -> bytes | None:
     rows = list(islice(view.scan(position or IMAGES, prefix_end(IMAGES)), rows_max))
     for _, packed in rows:
         with suppress(ValueError, TypeError, LookupError, AttributeError, OverflowError):  # a scrub reports corruption
-            view.put_keys(tables.index_keys(tables.unpack(packed), _PLAN))
+            view.put_keys(index_definitions.index_keys(tables.unpack(packed), _PLAN))
     return rows[-1][0] + b"\x00" if len(rows) == rows_max else None
 
 
@@ -124,9 +125,9 @@ def _index_all(view: View) -> None:
         position = index_data_keys(view, position, _STEP_ROWS)
 
 
-def _has_rows(view: View, index: tables.Index) -> bool:
+def _has_rows(view: View, index: index_definitions.Index) -> bool:
     return next(view.scan(index.prefix, prefix_end(index.prefix)), None) is not None
 
 
-def _count(view: View, index: tables.Index) -> int:
+def _count(view: View, index: index_definitions.Index) -> int:
     return view.count(index.prefix, prefix_end(index.prefix))

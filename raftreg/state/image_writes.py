@@ -8,6 +8,7 @@ from raftreg.state import image_rows, kept_acts, replication
 from raftreg.state.context import Context, Refused
 from raftreg.state.image_rows import compact_row, is_compact
 from raftreg.state.image_rules import MEMBER_PREFIX, rules_at
+from raftreg.state.index_definitions import INDEXED, audience, index_keys, plan_of_changed
 from raftreg.state.indexes import PLAIN
 from raftreg.state.limits import ATTRIBUTE_VERSIONS_MAX
 from raftreg.state.numbers import claim
@@ -15,7 +16,7 @@ from raftreg.state.projects import charges
 from raftreg.state.schema import IMPORT_OPS, Audience, Command, CreateImage, Image, ImportImage, OfferCopy, Session
 from raftreg.state.servers import backups
 from raftreg.state.servers import changes as servers
-from raftreg.state.tables import INDEXED, audience, image_key, index_keys, pack, plan_of_changed, u64, uuid_key
+from raftreg.state.tables import image_key, pack, u64, uuid_key
 
 OTHERS = "*"
 """The key in `attribute_versions` that stands for all unlisted attributes. Without this key, their version is 1."""

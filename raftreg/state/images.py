@@ -22,6 +22,7 @@ from raftreg.state.image_rules import (
     rules_at,
 )
 from raftreg.state.image_writes import OTHERS, record_change, remove, save_changed, save_new
+from raftreg.state.index_definitions import audience
 from raftreg.state.schema import (
     CreateImage,
     DeleteImage,
@@ -35,7 +36,7 @@ from raftreg.state.schema import (
 )
 from raftreg.state.servers import backups, standing
 from raftreg.state.servers import changes as servers
-from raftreg.state.tables import audience, pack, tombstone_key, uuid_key
+from raftreg.state.tables import pack, tombstone_key, uuid_key
 from raftreg.state.values import Invalid
 from raftreg.state.zones import require_zone, zone_row
 

@@ -28,6 +28,7 @@ from raftreg.state.image_rules import (
     canonical,
     is_borrowed,
 )
+from raftreg.state.index_definitions import audience
 from raftreg.state.projects import charges
 from raftreg.state.queries import is_retired
 from raftreg.state.schema import (
@@ -47,7 +48,6 @@ from raftreg.state.servers import backups
 from raftreg.state.servers import changes as servers
 from raftreg.state.tables import (
     View,
-    audience,
     ended_history_key,
     history_key,
     image_key,

@@ -1,4 +1,4 @@
-"""The two on-disk layouts of the listing indexes (`tables.INDEXES`), and the choice between them.
+"""The two on-disk layouts of the listing indexes (`index_definitions.INDEXES`), and the choice between them.
 
 In the *plain* layout of `raftreg.state.tables`, each index has rows of its own. The *compact* one, for images with
 compact rows, has shorter keys, and one row serves several indexes: a reader merges a few runs of rows.
@@ -25,22 +25,11 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from raftreg.state import tables
+from raftreg.state import index_definitions, tables
 from raftreg.state.image_rows import LEVEL, read_image
+from raftreg.state.index_definitions import INDEXES, MANY_VALUED, SORTS, Index, text_sort_value
 from raftreg.state.schema import Image, Tombstone
-from raftreg.state.tables import (
-    IMAGES,
-    INDEXES,
-    MANY_VALUED,
-    MIGRATION,
-    SORTS,
-    Head,
-    Index,
-    View,
-    pack,
-    text_sort_value,
-    unpack,
-)
+from raftreg.state.tables import IMAGES, MIGRATION, Head, View, pack, unpack
 from raftreg.state.words import short, spelled
 
 PREFIXES = b"abcdefghijklmnop"
@@ -206,14 +195,14 @@ class Layout:
 
     def place(self, row: Image | Tombstone, sort: str) -> bytes:
         """Return the bytes that give an image's position in a listing sorted by `sort`."""
-        return tables.sort_end(row, sort)
+        return index_definitions.sort_end(row, sort)
 
     def end(self, key: bytes) -> bytes:
         """Return the suffix of an index key that is the same in all indexes: the image's creation time and number."""
         return key[-16:]
 
     def number(self, key: bytes) -> int:
-        return tables.number_of_index_key(key)
+        return index_definitions.number_of_index_key(key)
 
     def runs(self, view: View, index: Index, equal: Mapping[str, Any]) -> list[Run]:
         """Return the ranges of index rows that contain all images with the attribute values in `equal`.
@@ -236,7 +225,7 @@ class Layout:
 
     def number_with_data(self, view: View, key: str) -> int | None:
         """Return the number of the image that has data under this key."""
-        return tables.number_with_data(view, key)
+        return index_definitions.number_with_data(view, key)
 
 
 class _Compact(Layout):

@@ -1,8 +1,8 @@
 """Pages of images, with the filters and sort orders of Images v2 and v1.
 
-A page is read from a listing index (`tables.INDEXES`), or from the images by number or UUID. Of those with the wanted
-order, the one that the filters narrow most is used; the other filters are checked image by image. If another filter
-matches few images, these are read and sorted instead.
+A page is read from a listing index (`index_definitions.INDEXES`), or from the images by number or UUID. Of those with
+the wanted order, the one that the filters narrow most is used; the other filters are checked image by image. If another
+filter matches few images, these are read and sorted instead.
 
 Each call reads a bounded number of rows, so that it does not block the event loop for long.
 """
@@ -17,23 +17,11 @@ from typing import Any
 from raftreg import errors
 from raftreg.state.image_rows import read_image
 from raftreg.state.image_rules import MEMBER_STATUSES
+from raftreg.state.index_definitions import INDEXES, SORTS, Index, member_scope, scope_values
 from raftreg.state.indexes import LISTED, Layout, Run, layout_of
 from raftreg.state.queries import get_zone
 from raftreg.state.schema import Image, Tombstone
-from raftreg.state.tables import (
-    IMAGES,
-    INDEXES,
-    SORTS,
-    UUIDS,
-    Index,
-    View,
-    member_scope,
-    scope_values,
-    tombstone_key,
-    u64,
-    unpack,
-    uuid_bytes,
-)
+from raftreg.state.tables import IMAGES, UUIDS, View, tombstone_key, u64, unpack, uuid_bytes
 
 SCAN_ROWS_MAX = 1000
 """The most rows that one call reads, including rows that the filters exclude.

@@ -12,15 +12,14 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from raftreg.state.image_rows import is_compact, read_image, unpack_image
+from raftreg.state.index_definitions import DATA_KEYS, INDEXES, IndexPlan, index_keys
 from raftreg.state.indexes import COMPACT, PLAIN, PREFIXES, compact_keys, layout_of
 from raftreg.state.schema import Image, Project, Tombstone
 from raftreg.state.tables import (
-    DATA_KEYS,
     DIGEST_MODULUS,
     DIGESTED,
     HEAD,
     IMAGES,
-    INDEXES,
     KEYS,
     KEYS_BY_AGE,
     LISTING,
@@ -28,11 +27,9 @@ from raftreg.state.tables import (
     TOMBSTONES,
     UUIDS,
     DamagedRecord,
-    IndexPlan,
     RowWatch,
     View,
     image_key,
-    index_keys,
     project_key,
     read_head,
     read_shared_head,

@@ -11,7 +11,8 @@ from __future__ import annotations
 from raftreg.state import kept_acts
 from raftreg.state.context import Context
 from raftreg.state.image_rows import compact_row, is_compact, unpack_image
-from raftreg.state.tables import IMAGES, LISTING, history_key, index_keys, prefix_end, u64, unpack
+from raftreg.state.index_definitions import index_keys
+from raftreg.state.tables import IMAGES, LISTING, history_key, prefix_end, u64, unpack
 
 # In units of a step's `rows_max`: an image is as much work as four rows, and eight index rows are as much as one.
 _ROWS_PER_IMAGE = 4

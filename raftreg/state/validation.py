@@ -9,6 +9,7 @@ from raftreg.service import public_images
 from raftreg.state import archived, history, holdings, image_rows, kept_acts, replication
 from raftreg.state.definitions import METADEFS_MAX
 from raftreg.state.image_rows import is_compact, unpack_image
+from raftreg.state.index_definitions import DATA_KEYS, index_keys
 from raftreg.state.indexes import PLAIN, PREFIXES, compact_keys, layout_of
 from raftreg.state.limits import BLOCKS_PER_SESSION_MAX, SESSIONS_PER_GATEWAY_MAX
 from raftreg.state.projects import charged_copies
@@ -18,7 +19,6 @@ from raftreg.state.sessions import window
 from raftreg.state.tables import (
     BLOCKS,
     CHANGES,
-    DATA_KEYS,
     DIGEST_MODULUS,
     DIGESTED,
     ENDED_HISTORIES,
@@ -44,7 +44,6 @@ from raftreg.state.tables import (
     gateway_key,
     head_hash,
     import_key,
-    index_keys,
     metadef_key,
     prefix_end,
     project_key,

@@ -10,8 +10,9 @@ import pytest
 from chaos.checkout import ROOT
 from chaos.simulation.state import Life, a_state
 from raftreg.offline import check
-from raftreg.state import first_release, levels, machine, tables
-from raftreg.state.tables import DATA_KEYS, Rules, read_head
+from raftreg.state import first_release, index_definitions, levels, machine, tables
+from raftreg.state.index_definitions import DATA_KEYS
+from raftreg.state.tables import Rules, read_head
 from raftreg.storage.errors import StoreError
 from raftreg.storage.store import Store
 from raftreg.upgraded_store import UpgradedStore
@@ -72,7 +73,7 @@ def test_a_store_that_was_marked_for_the_index_of_data_keys_comes_back(release, 
 
 @pytest.mark.parametrize(
     ("reason", "without"),
-    [(GAP, tables.INDEXES[0].prefix), (GAP, tables.ZONES), ("its digest differs", DATA_KEYS.prefix)],
+    [(GAP, index_definitions.INDEXES[0].prefix), (GAP, tables.ZONES), ("its digest differs", DATA_KEYS.prefix)],
 )
 def test_real_damage_is_still_refused(reason, without, tmp_path):
     marked(FIRST, tmp_path, reason, without=without)

@@ -6,7 +6,7 @@ from zlib import crc32
 import pytest
 
 from ops.bench import live_image
-from raftreg.state import history, indexes, levels, listing, queries, tables, words
+from raftreg.state import history, index_definitions, indexes, levels, listing, queries, tables, words
 from raftreg.state.image_rows import compact_row, history_in, unpack_image, with_history
 from raftreg.state.image_rules import TIME_US_MAX
 from raftreg.state.scrub import Pass
@@ -180,8 +180,8 @@ def test_a_damaged_plain_index_is_found_and_does_not_change_the_steps_of_the_mig
         sound, life, scrub = Life(one), Life(view, validate=False), Pass()
         for each in (sound, life):
             each.do(*RAISES[:2], create("a"), create("b"))
-        view.delete(tables.index_keys(life.image(1))[0])
-        view.put_keys(tables.INDEXES[0].prefix + bytes(8) + tables.u64(number) for number in range(50))
+        view.delete(index_definitions.index_keys(life.image(1))[0])
+        view.put_keys(index_definitions.INDEXES[0].prefix + bytes(8) + tables.u64(number) for number in range(50))
         scrub.step(view, 1 << 30, 1 << 30)
         assert "listing indexes are missing" in scrub.findings[0]
         assert "is not to be listed" in scrub.findings[1]

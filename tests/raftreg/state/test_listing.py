@@ -12,7 +12,8 @@ from hypothesis import strategies as st
 
 from raftreg import errors
 from raftreg.state import listing
-from raftreg.state.tables import INDEXES, image_key, read_head
+from raftreg.state.index_definitions import INDEXES
+from raftreg.state.tables import image_key, read_head
 from tests.harness.many_images import populate
 from tests.harness.state_life import RAISES, Document, Life, a_state, create, delete, location, update, uuid_of
 

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.state import tables
+from raftreg.state import index_definitions, tables
 from raftreg.state.schema import IdempotencyRow
 from raftreg.state.tables import Head, UnknownLevel, View
 from tests.harness.state_life import a_state
@@ -43,7 +43,7 @@ def test_rows_have_the_bytes_that_every_release_writes(value: Any) -> None:
 @pytest.mark.parametrize("rest", ["\x00", "\x00\x00", "\x00\x01name"])
 def test_a_text_that_is_looked_up_never_reaches_into_the_rows_of_a_shorter_one(rest: str) -> None:
     """Stored texts have no U+0000, but those of a query may."""
-    assert not tables.scope_value("a" + rest).startswith(tables.scope_value("a"))
+    assert not tables.scope_value("a" + rest).startswith(index_definitions.scope_value("a"))
 
 
 def test_a_scan_yields_rows_from_start_inclusive_to_end_exclusive_in_both_directions(tmp_path: Path) -> None:
@@ -71,15 +71,15 @@ def test_keys_of_numbers_sort_as_the_numbers_do(numbers: list[int]) -> None:
 
 @given(NAMES, NAMES)
 def test_short_names_sort_by_code_point(first: str, second: str) -> None:
-    if max(len(first.encode()), len(second.encode())) <= tables.TEXT_SORT_BYTES_MAX:
-        values = tables.text_sort_value(first), tables.text_sort_value(second)
+    if max(len(first.encode()), len(second.encode())) <= index_definitions.TEXT_SORT_BYTES_MAX:
+        values = index_definitions.text_sort_value(first), index_definitions.text_sort_value(second)
         assert (values[0] < values[1], values[0] == values[1]) == (first < second, first == second)
 
 
 @given(NAMES, NAMES)
 def test_different_scopes_never_share_a_prefix(first: str, second: str) -> None:
     if first != second:
-        ours, other = tables.scope_value(first), tables.scope_value(second)
+        ours, other = tables.scope_value(first), index_definitions.scope_value(second)
         assert not ours.startswith(other)
         assert not other.startswith(ours)
 
@@ -94,15 +94,15 @@ def test_index_keys_of_the_longest_values_fit_lmdb(tmp_path: Path) -> None:
         "locations": [{"zone": "z" * 63, "status": "active", "key": longest}],
     }  # fmt: skip
     with a_state(tmp_path) as view:
-        keys = tables.index_keys(image)
-        assert len(keys) == len(tables.INDEXES)
+        keys = index_definitions.index_keys(image)
+        assert len(keys) == len(index_definitions.INDEXES)
         for key in keys:
             view.put(key, b"")
-            assert tables.number_of_index_key(key) == tables.NUMBER_MAX
+            assert index_definitions.number_of_index_key(key) == tables.NUMBER_MAX
 
 
 def test_no_two_indexes_share_a_code() -> None:
-    codes = [index.code for index in tables.INDEXES]
+    codes = [index.code for index in index_definitions.INDEXES]
     assert len(set(codes)) == len(codes)
     assert all(0 < code < 255 for code in codes)
 
@@ -113,8 +113,8 @@ def test_an_image_is_not_in_an_index_of_a_scope_that_it_lacks() -> None:
         "status": "queued", "tags": [], "members": {}, "locations": [], "disk_format": None, "container_format": None,
         "size": None, "updated_at": 1,
     }  # fmt: skip
-    scopes = {index.prefix: index.scope for index in tables.INDEXES}
-    assert {scopes[key[:2]] for key in tables.index_keys(image)} == {None, "visibility"}
+    scopes = {index.prefix: index.scope for index in index_definitions.INDEXES}
+    assert {scopes[key[:2]] for key in index_definitions.index_keys(image)} == {None, "visibility"}
 
 
 def test_a_head_that_was_written_is_read_back(tmp_path: Path) -> None:

@@ -170,14 +170,20 @@ async def _scrub(client: Client) -> list[str]:
     """Run a scrub on all peers and wait for it; return a message for each peer that did not complete it."""
     with bars(TextColumn("{task.completed:.0f}/{task.total:.0f} rows")) as progress:
         peers: dict[str, _PeerScrub] = {}
+
+        def scrub_at(url: str) -> _PeerScrub:
+            if url not in peers:  # a peer may join, or begin to respond, at any time
+                peers[url] = _PeerScrub(url, progress)
+            return peers[url]
+
         while not peers or not all(peer.over for peer in peers.values()):
             starting = not peers or any(peer.number is None and not peer.over for peer in peers.values())
             # A repeated request does not start a second scrub.
             answers = await client.each("POST", "scrub", deadline_s=_REQUEST_TIMEOUT_S) if starting else {}
             for url, answer in answers.items():
-                peers.setdefault(url, _PeerScrub(url, progress)).begin(answer)
+                scrub_at(url).begin(answer)
             for url, answer in (await client.each("GET", "digest", deadline_s=_REQUEST_TIMEOUT_S)).items():
-                peers[url].follow(answer)
+                scrub_at(url).follow(answer)
             await asyncio.sleep(_SCRUB_POLL_S)
     return [peer.trouble for peer in peers.values() if peer.trouble is not None]
 

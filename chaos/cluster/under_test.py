@@ -215,10 +215,10 @@ class ClusterUnderTest(Cluster):
         """
         if wait_until(self.is_settled, timeout_s, config.LOOK_S):
             return []
-        troubles = [
-            f"{name} is not ready {timeout_s:.0f} s after healing; see {self.processes[name].log}"
-            for name in self.away()
-        ]
+        troubles = []
+        for name in self.away():
+            log = self.processes[name].log if name in self.processes else "the logs of the group's peers"
+            troubles.append(f"{name} is not ready {timeout_s:.0f} s after healing; see {log}")
         for gateway in self.gateway_processes:
             status = self.gateway_status(gateway) or {}
             troubles.append(

@@ -16,6 +16,7 @@ from chaos.cluster.groups.balancer import Balancer
 from chaos.cluster.ports import listens
 from chaos.cluster.wiring import Wiring
 from ops.dev import setup
+from tests.harness import network
 from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, running, seed_block, until
 from tests.harness.group import group
 from tests.harness.seeds import SEED
@@ -249,7 +250,8 @@ for upload in (with_glanceclient, with_keystoneauth):
 
 
 async def test_real_clients_make_placeholders_and_their_empty_retries_are_refused(tmp_path):
-    setup.prepare(setup.CLIENTS)
+    with network.installing_packages():
+        setup.prepare(setup.CLIENTS)
     (file := tmp_path / "disk").write_bytes(DATA)
     async with group(tmp_path, "ab") as gateways:
         zone = gateways["b"]

@@ -78,7 +78,7 @@ async def _read_group(site: Site, zone: str, registry: Sequence[Image]) -> Group
 
 async def _download_hash(api: ImagesApi, uuid: str) -> str:
     """Download an image, and return the SHA-512 of its data, or else the status and body of the response."""
-    response = await api.ask("GET", f"/v2/images/{uuid}/file")
+    response = await api.request("GET", f"/v2/images/{uuid}/file")
     return (
         hashlib.sha512(response.body).hexdigest()
         if response.status == 200

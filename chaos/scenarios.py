@@ -133,7 +133,7 @@ async def _run(plan: Plan, cluster: ClusterUnderTest, report_progress: Now) -> R
     )
     report_progress("draining", plan.time_s)
     troubles += sequence.troubles
-    troubles += await asyncio.to_thread(cluster.mend)
+    troubles += await asyncio.to_thread(cluster.heal_all)
     backups: list[NovaBackup] = []
     catch_ups: list[CatchUp] = []
     if plan.shape.link:
@@ -232,7 +232,7 @@ def fitting_faults(plan: Plan, cluster: ClusterUnderTest) -> tuple[list[type[Fau
     running = {workload.name for workload in plan.workloads}
     for kind in plan.faults:
         spoilt = sorted(running.intersection(kind.spoils))
-        reason = f"it would invalidate the workloads {', '.join(spoilt)}" if spoilt else kind().available(cluster)
+        reason = f"it would invalidate the workloads {', '.join(spoilt)}" if spoilt else kind().why_unavailable(cluster)
         if plan.shape.cut_off and not kind.within_zone:
             reason = f"{plan.shape.cut_off} stays partitioned"
         if reason is None:

@@ -55,7 +55,7 @@ def _running(directories: pytest.TempPathFactory, shape: Shape) -> Iterator[Clus
 def test_a_fault_heals_what_it_broke(request: pytest.FixtureRequest, kind: type[Fault]) -> None:
     cluster: ClusterUnderTest = request.getfixturevalue("one_group" if kind.within_zone else "singles")
     fault = kind()
-    if reason := fault.available(cluster):
+    if reason := fault.why_unavailable(cluster):
         pytest.skip(reason)
     before = set(cluster.processes)
     fault.aim(cluster, random.Random(kind.name))
@@ -63,10 +63,10 @@ def test_a_fault_heals_what_it_broke(request: pytest.FixtureRequest, kind: type[
         fault.inject(cluster)
     finally:
         fault.heal(cluster)
-    assert wait_until(cluster.is_whole, SOON_S), cluster.away()
+    assert wait_until(cluster.is_healthy, SOON_S), cluster.not_ready()
     assert cluster.links.broken() == []
     assert {name for name, process in cluster.processes.items() if process.running} == before
-    assert cluster.mend() == []
+    assert cluster.heal_all() == []
 
 
 @pytest.mark.timeout(600)

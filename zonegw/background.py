@@ -43,23 +43,23 @@ class Background:
         error.
         """
         for name, run in tasks.items():
-            task = asyncio.create_task(self.keep(name, run), name=name)
+            task = asyncio.create_task(self.supervise(name, run), name=name)
             task.add_done_callback(lambda done: None if done.cancelled() else on_fatal(done.exception()))
             self._tasks.append(task)
 
     async def stop(self) -> None:
         self.cancel()
-        await self.ended()
+        await self.wait_until_ended()
 
     def cancel(self) -> None:
         for task in self._tasks:
             task.cancel()
 
-    async def ended(self) -> None:
+    async def wait_until_ended(self) -> None:
         """Wait until all tasks have ended, after `cancel`."""
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    async def keep(self, name: str, run: Run) -> None:
+    async def supervise(self, name: str, run: Run) -> None:
         """Run a task, and restart it with backoff whenever it fails or returns. Runs until cancelled, or until the task
         raises a fatal error (see `is_fatal`).
         """

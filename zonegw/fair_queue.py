@@ -41,7 +41,7 @@ class FairQueue:
         # The waiters of each project. The project that is served next comes first.
         self._waiters: dict[str, OrderedDict[asyncio.Future[None], None]] = {}
 
-    def place(self, project: str | None) -> AbstractAsyncContextManager[None]:
+    def slot(self, project: str | None) -> AbstractAsyncContextManager[None]:
         """Return a context manager that waits for a slot and holds it during its block. Entering it raises Unavailable
         at once if the queue is full.
         """
@@ -58,7 +58,7 @@ class FairQueue:
         return is_taken
 
     async def take(self, project: str) -> None:
-        """Wait for a slot and take it. The caller must release it with `give_back`. Raises Unavailable if the queue is
+        """Wait for a slot and take it. The caller must release it with `release`. Raises Unavailable if the queue is
         full.
         """
         if self.take_if_free(project):
@@ -75,13 +75,13 @@ class FairQueue:
             if granted.cancelled():
                 self._leave(project, granted)
             else:
-                self.give_back(project)
+                self.release(project)
             raise
         finally:
             self.waiting -= 1
 
-    def give_back(self, project: str) -> None:
-        self._slots.give_back(project)
+    def release(self, project: str) -> None:
+        self._slots.release(project)
         self.running -= 1
         while self._waiters:
             chosen = next(filter(self._slots.free_for, self._waiters), None)
@@ -128,4 +128,4 @@ class _Slot:
         await self._queue.take(self._project)
 
     async def __aexit__(self, *_error: object) -> None:
-        self._queue.give_back(self._project)
+        self._queue.release(self._project)

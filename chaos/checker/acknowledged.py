@@ -84,7 +84,7 @@ def _check_presence(
         result.acknowledged += history.created
         result.unknown += bool(history.possible("create")) and not history.created
         result.in_registry += history.created and history.uuid in rows
-        if history.surely_there and history.uuid not in rows and history.uuid not in parked_creates:
+        if history.must_exist and history.uuid not in rows and history.uuid not in parked_creates:
             result.reject("lost", f"lost: image {history.uuid} was acknowledged, but the registry does not have it")
         if history.acknowledged("delete") and history.uuid in rows and history.uuid not in parked_deletes:
             result.reject("other", f"not deleted: image {history.uuid} exists after its acknowledged deletion")
@@ -121,7 +121,7 @@ def _check_zone(
             result.reject("phantoms", f"phantom: image {uuid} is listed in {zone}, but no client created it")
     for history in histories.values():
         is_global = history.uuid in rows or history.uuid not in parked_creates
-        if history.surely_there and is_global and history.uuid not in listed:
+        if history.must_exist and is_global and history.uuid not in listed:
             result.reject("missing_in_zones", f"image {history.uuid} was acknowledged, but {zone} does not list it")
         elif (
             history.uuid in listed

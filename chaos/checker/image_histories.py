@@ -28,7 +28,7 @@ class ImageHistory:
         return bool(self.acknowledged("create"))
 
     @property
-    def surely_there(self) -> bool:
+    def must_exist(self) -> bool:
         """Whether the image must exist: its create was acknowledged, and no delete can have succeeded."""
         return self.created and not self.possible("delete")
 

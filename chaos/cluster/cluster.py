@@ -175,7 +175,7 @@ class Cluster:
             self.raise_level(timeout_s)
         self.start_processes(name for name in self.gateways if name in self.processes)
         for group in self.groups.values():
-            group.found(self.dialled())
+            group.bootstrap(self.dialled())
         self.wait_ready(self.gateway_processes, timeout_s)
 
     def dialled(self) -> dict[str, str]:
@@ -288,12 +288,12 @@ class Cluster:
         if name == CONSOLE:
             return listens(self.wiring.listen(CONSOLE))
         if name in (*self.peers, *self.observers):
-            health = self.ask_peer(name, "/healthcheck")
+            health = self.query_peer(name, "/healthcheck")
             return health is not None and health.get("serves") == "linearizable"
         status = self.gateway_status(name)
         return status is not None and status.get("state") == "online"
 
-    def ask_peer(self, peer: str, path: str = STATUS) -> dict[str, Any] | None:
+    def query_peer(self, peer: str, path: str = STATUS) -> dict[str, Any] | None:
         """Return the JSON response of one voter or observer to a GET of `path`; None if the request fails."""
         context = certificates.client_context(self.wiring.operator_tls())
         return get_json(self.wiring.listen(f"api-{peer}"), path, context)
@@ -306,7 +306,7 @@ class Cluster:
         """Return the peer that reports leadership in the highest term; None if no peer does."""
         leading: dict[int, str] = {}
         for peer in self.peers:
-            status = self.ask_peer(peer) if self.processes[peer].running else None
+            status = self.query_peer(peer) if self.processes[peer].running else None
             if status and status.get("role") == "leader":
                 leading[status["term"]] = peer
         return leading[max(leading)] if leading else None
@@ -325,7 +325,7 @@ class Cluster:
 
     def head(self) -> tuple[int, int]:
         """Return the registry's epoch and newest revision, as its leader reports them. Raises ClusterError."""
-        while (status := self.ask_peer(self.wait_leader())) is None:
+        while (status := self.query_peer(self.wait_leader())) is None:
             pass
         return status["epoch"], status["revision"]
 

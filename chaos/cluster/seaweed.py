@@ -47,7 +47,7 @@ async def ask(bucket: S3Config, method: str, **params: str) -> str:
     """Send one S3 request that addresses the bucket itself instead of an object, and return the response body."""
     connection = S3Connection(bucket, Limits())
     try:
-        return (await connection.document(Request(method, "", params=params))).decode()
+        return (await connection.read_body(Request(method, "", params=params))).decode()
     finally:
         await connection.close()
 

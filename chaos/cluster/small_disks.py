@@ -47,7 +47,7 @@ class SmallDisks:
             return f"a small file system can't be mounted: {error}"
         return None
 
-    def put_under(self, store: Path, size: int) -> None:
+    def move_to_small_disk(self, store: Path, size: int) -> None:
         """Move the directory `store`, which must not be in use, onto a new small disk at the same path. Raises
         ProcessError.
         """
@@ -57,8 +57,8 @@ class SmallDisks:
         _copy(aside, store)
         shutil.rmtree(aside)
 
-    def take_away(self, store: Path) -> None:
-        """Move `store` from its small disk back to the host's file system, even if `put_under` failed. Raises
+    def move_to_host(self, store: Path) -> None:
+        """Move `store` from its small disk back to the host's file system, even if `move_to_small_disk` failed. Raises
         ProcessError.
         """
         aside = _aside(store)

@@ -99,7 +99,7 @@ class ClusterUnderTest(Cluster):
         """
         return (name, self.wiring.gateway_of(name)) if name in self.wiring.group_peers else (name,)
 
-    def keep_cut_off(self, zone: str | None) -> None:
+    def keep_partitioned(self, zone: str | None) -> None:
         """Isolate a zone until this is called with None. Meanwhile it counts as ready although it is degraded."""
         if self.stays_cut_off is not None:
             self.reconnect(self.stays_cut_off)
@@ -138,11 +138,11 @@ class ClusterUnderTest(Cluster):
             return self.wiring.gateway_dir(name) / "data" / "store"
         return store_path(self.wiring.peer_dir(name))
 
-    def answers(self, name: str) -> bool:
+    def responds(self, name: str) -> bool:
         """Return whether the process responds to a status request, even if it is not ready."""
         if name in self.gateway_processes:
             return self.gateway_status(name) is not None
-        return self.ask_peer(name) is not None
+        return self.query_peer(name) is not None
 
     def pause(self, name: str) -> None:
         """Pause a process with SIGSTOP. Its connections stay open."""
@@ -158,7 +158,7 @@ class ClusterUnderTest(Cluster):
         """Start each of the named processes that is not running."""
         self.start_processes(name for name in names if not self.processes[name].running)
 
-    def mend(self) -> list[str]:
+    def heal_all(self) -> list[str]:
         """Heal every link, resume paused processes and start those that are down.
 
         Returns a problem description for each process that was down.
@@ -175,16 +175,16 @@ class ClusterUnderTest(Cluster):
         self.restart(*down)
         return problems
 
-    def is_whole(self) -> bool:
+    def is_healthy(self) -> bool:
         """Return whether all processes are ready. Gateways may still have pending writes."""
-        return not self.away()
+        return not self.not_ready()
 
-    def away(self) -> list[str]:
+    def not_ready(self) -> list[str]:
         """Return the names of the processes that are not ready, of recovering voters, and of unhealthy groups."""
         peers = [name for name in self.voters_and_observers if not self.is_ready(name)]
         recovering = [name for name in self.peers if name not in peers and self.is_recovering(name)]
         gateways = [name for name in self.gateway_processes if not self._is_linked(name)]
-        groups = [group.gateway for group in self.groups.values() if not group.is_whole()]
+        groups = [group.gateway for group in self.groups.values() if not group.is_healthy()]
         return [*peers, *recovering, *gateways, *groups]
 
     def _is_linked(self, gateway: str) -> bool:
@@ -195,10 +195,10 @@ class ClusterUnderTest(Cluster):
         """Return whether all processes are ready, every write queue is drained and every zone has the newest
         revision.
         """
-        if not all(map(self.is_ready, self.servers)) or not all(group.is_whole() for group in self.groups.values()):
+        if not all(map(self.is_ready, self.servers)) or not all(group.is_healthy() for group in self.groups.values()):
             return False
         leader = self.leader()
-        head = self.ask_peer(leader) if leader else None
+        head = self.query_peer(leader) if leader else None
         statuses = [self.gateway_status(gateway) for gateway in self.gateway_processes]
         return head is not None and all(
             status is not None
@@ -216,7 +216,7 @@ class ClusterUnderTest(Cluster):
         if wait_until(self.is_settled, timeout_s, config.LOOK_S):
             return []
         troubles = []
-        for name in self.away():
+        for name in self.not_ready():
             log = self.processes[name].log if name in self.processes else "the logs of the group's peers"
             troubles.append(f"{name} is not ready {timeout_s:.0f} s after healing; see {log}")
         for gateway in self.gateway_processes:
@@ -250,7 +250,7 @@ class ClusterUnderTest(Cluster):
         if not wait_until(done, config.RECOVERY_MAX_S, config.LOOK_S):
             raise problems[-1]
 
-    def begin_anew(self) -> None:
+    def restart_registry(self) -> None:
         """Restart the registry after its voters or its epoch changed: first the voters, then the observers with empty
         state.
         """
@@ -264,7 +264,7 @@ class ClusterUnderTest(Cluster):
         """Return whether a peer is still recovering and can't vote yet. A peer that does not respond counts as
         recovering.
         """
-        status = self.ask_peer(peer)
+        status = self.query_peer(peer)
         return status is None or bool(status["recovering"])
 
     def scrub(self) -> None:

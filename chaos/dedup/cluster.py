@@ -59,7 +59,7 @@ class DedupCluster(ClusterUnderTest):
             with (directory / "zonegw.toml").open("a", encoding="utf-8") as file:
                 file.write("\n".join(lines))
             if not self.small_disks.missing:
-                self.small_disks.put_under(directory, 2 * config.SMALL_DISK_BYTES)
+                self.small_disks.move_to_small_disk(directory, 2 * config.SMALL_DISK_BYTES)
 
     def _start_s3(self) -> None:
         program = programs.program("weed")
@@ -85,6 +85,6 @@ class DedupCluster(ClusterUnderTest):
         self.kill(*(name for name in (*self.gateway_processes, S3) if name in self.processes))
         try:
             for name in self.gateway_processes:
-                self.small_disks.take_away(self.wiring.gateway_dir(name))
+                self.small_disks.move_to_host(self.wiring.gateway_dir(name))
         finally:
             super().stop()

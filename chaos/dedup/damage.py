@@ -35,7 +35,7 @@ async def replace(cluster: DedupCluster, zone: str, old: bytes, new: bytes) -> l
             with suppress(NotFound):
                 # Read the whole object, not its listed size: garbage collection may have rewritten it under the same
                 # name.
-                async with connection.ask("GET", name) as response:
+                async with connection.request("GET", name) as response:
                     data = await response.read()
                 if old in data:
                     matches.append(name)

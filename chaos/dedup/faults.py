@@ -36,7 +36,7 @@ class PowerLoss(KillZone):
 
     name = "power-loss-s3-gateway"
 
-    def available(self, cluster: ClusterUnderTest) -> str | None:
+    def why_unavailable(self, cluster: ClusterUnderTest) -> str | None:
         return cluster.small_disks.missing
 
     def inject(self, cluster: ClusterUnderTest) -> None:

@@ -175,14 +175,16 @@ async def _back_up(zone: ZoneClient, uuid: str, server: str, data: bytes) -> boo
 
     body = {"id": uuid, "name": f"backup {uuid}", "disk_format": "raw", "container_format": "bare"}
     body |= {"image_type": "backup", "instance_uuid": server}
-    if not await zone.noted("create", {"uuid": uuid}, "POST", "/v2/images", number, json=body):
+    if not await zone.record_request("create", {"uuid": uuid}, "POST", "/v2/images", number, json=body):
         return False
     asked = {"uuid": uuid, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
-    return bool(await zone.noted("upload", asked, "PUT", f"/v2/images/{uuid}/file", data=slowly(), headers=OCTETS))
+    return bool(
+        await zone.record_request("upload", asked, "PUT", f"/v2/images/{uuid}/file", data=slowly(), headers=OCTETS)
+    )
 
 
 async def _delete(zone: ZoneClient, uuid: str) -> None:
-    await zone.noted("delete", {"uuid": uuid}, "DELETE", f"/v2/images/{uuid}")
+    await zone.record_request("delete", {"uuid": uuid}, "DELETE", f"/v2/images/{uuid}")
 
 
 async def _wait_settled(site: Site, promise: str, find_violations: Callable[[], Awaitable[list[str]]]) -> None:

@@ -17,7 +17,7 @@ class Disturbance(Fault):
     _victim = ""
     _parameters: dict[str, Any]
 
-    def available(self, cluster: ClusterUnderTest) -> str | None:
+    def why_unavailable(self, cluster: ClusterUnderTest) -> str | None:
         return cluster.disturbances.missing
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:

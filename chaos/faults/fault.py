@@ -43,7 +43,7 @@ class Fault(ABC):
     needs_names: ClassVar[bool] = False
     """Whether the fault needs a cluster whose processes address each other by host names."""
 
-    def available(self, cluster: ClusterUnderTest) -> str | None:
+    def why_unavailable(self, cluster: ClusterUnderTest) -> str | None:
         """Return the reason why the fault can't be injected into this cluster; None if it can."""
         return None
 

@@ -21,7 +21,7 @@ class FullDisk(Fault):
     _victim = ""
     _left = 0
 
-    def available(self, cluster: ClusterUnderTest) -> str | None:
+    def why_unavailable(self, cluster: ClusterUnderTest) -> str | None:
         return cluster.small_disks.missing and cluster.disturbances.missing
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
@@ -36,9 +36,9 @@ class FullDisk(Fault):
             return
         store = cluster.store_of(self._victim)
         cluster.kill(self._victim)
-        cluster.small_disks.put_under(store, config.SMALL_DISK_BYTES)
+        cluster.small_disks.move_to_small_disk(store, config.SMALL_DISK_BYTES)
         cluster.restart(self._victim)
-        wait_until(lambda: cluster.answers(self._victim), config.START_MAX_S)
+        wait_until(lambda: cluster.responds(self._victim), config.START_MAX_S)
         cluster.small_disks.fill(store, self._left)
 
     def heal(self, cluster: ClusterUnderTest) -> None:
@@ -46,5 +46,5 @@ class FullDisk(Fault):
             cluster.disturbances.set(self._victim)
             return
         cluster.kill(self._victim)
-        cluster.small_disks.take_away(cluster.store_of(self._victim))
+        cluster.small_disks.move_to_host(cluster.store_of(self._victim))
         cluster.restart(self._victim)

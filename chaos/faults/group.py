@@ -28,7 +28,7 @@ class OfGroup(Fault):
     within_zone = True
     _group: Group
 
-    def available(self, cluster: ClusterUnderTest) -> str | None:
+    def why_unavailable(self, cluster: ClusterUnderTest) -> str | None:
         return None if cluster.wiring.groups else NO_GROUP
 
     def _choose_group(self, cluster: ClusterUnderTest, chance: random.Random) -> Group:
@@ -144,7 +144,7 @@ class WipeLeader(KillLeader):
 
     def heal(self, cluster: ClusterUnderTest) -> None:
         super().heal(cluster)
-        self._group.wait_whole()
+        self._group.wait_healthy()
         self._group.wait_refilled()
 
 
@@ -169,7 +169,7 @@ class RollingRestart(OfGroup):
             if cluster.processes[peer].exit_status != 0:
                 raise ProcessError(f"the gateway did not exit cleanly on SIGTERM: {cluster.processes[peer].ending()}")
             cluster.restart(peer)
-            self._group.wait_whole()
+            self._group.wait_healthy()
 
     def heal(self, cluster: ClusterUnderTest) -> None:
         cluster.restart(*self._order)

@@ -43,7 +43,7 @@ class Restore(Fault):
         # The proxy accepts connections for stopped peers, hence --offline.
         cluster.raftreg("restore", str(file), *directories, "--yes", "--offline")
         file.unlink()
-        cluster.begin_anew()
+        cluster.restart_registry()
 
 
 class VoterChange(Fault):

@@ -30,7 +30,7 @@ class RolledBackZone(Fault):
     alone = True
     _victim = ""
 
-    def available(self, cluster: ClusterUnderTest) -> str | None:
+    def why_unavailable(self, cluster: ClusterUnderTest) -> str | None:
         return None if cluster.single_gateways else "no zone has a single gateway"
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:

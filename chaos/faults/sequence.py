@@ -66,11 +66,11 @@ class FaultSequence:
             return await self._run_steps(until, each_once)
         cluster = self._site.cluster
         history = self._site.history
-        await asyncio.to_thread(cluster.keep_cut_off, cut_off)
+        await asyncio.to_thread(cluster.keep_partitioned, cut_off)
         cut = history.invoke(PROCESS, KIND, name="cut-off", detail=f"zone {cut_off}", down=(), cut=(cut_off,))
         await self._run_steps(until, each_once)
         history.ok(cut)
-        return await asyncio.to_thread(cluster.keep_cut_off, None)
+        return await asyncio.to_thread(cluster.keep_partitioned, None)
 
     async def _run_steps(self, until: float, each_once: bool) -> None:
         together = [name for name, kind in self._kinds.items() if not kind.alone]
@@ -159,7 +159,7 @@ class FaultSequence:
     async def _wait_recovered(self, step: Step, records: Sequence[Injected]) -> None:
         healed = time.monotonic()
         cluster = self._site.cluster
-        is_healthy = await asyncio.to_thread(wait_until, cluster.is_whole, config.RECOVERY_MAX_S, config.LOOK_S)
+        is_healthy = await asyncio.to_thread(wait_until, cluster.is_healthy, config.RECOVERY_MAX_S, config.LOOK_S)
         for record in records:
             record.healed = healed
             record.recovered = time.monotonic() if is_healthy else None
@@ -171,11 +171,11 @@ class FaultSequence:
     def _report_unrecovered(self, step: Step) -> None:
         """Report what has not recovered, and start ended processes, so that the run can continue."""
         cluster = self._site.cluster
-        not_ready = cluster.away()
+        not_ready = cluster.not_ready()
         after = f"{config.RECOVERY_MAX_S:.0f} s after {', '.join(step.faults)}"
         names = ", ".join(not_ready) or "none now, but they were never all ready at once"
         self.troubles.append(f"{after}, these processes are not ready: {names}")
-        self.troubles += cluster.mend()
+        self.troubles += cluster.heal_all()
 
 
 async def _sleep_until(moment: float) -> None:

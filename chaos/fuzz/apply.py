@@ -306,7 +306,7 @@ class Fuzzer:
             first, last = self.random.choice(session.blocks)
             inner["number"] = self.random.randrange(first, min(last, first + 9) + 1)
         elif self.maybe(0.15):
-            inner = self.spoilt(self.command()) if self.maybe(0.5) else self.command()
+            inner = self.mutate(self.command()) if self.maybe(0.5) else self.command()
         payload = pack(inner) if self.maybe(0.98) else self.random.randbytes(9)
         sequence = session.sequence + (1 if self.maybe(0.98) else self.random.randrange(-1, 4))
         return {
@@ -466,7 +466,7 @@ class Fuzzer:
         command: Document = getattr(self, self.random.choice(_MAKERS))()
         return command
 
-    def spoilt(self, command: Document) -> Document:
+    def mutate(self, command: Document) -> Document:
         """Return the command with one wrong, extreme, missing or unknown field, or with another command in it."""
         field = self.random.choice((*command, "actor", "key", "force", "nonsense"))
         if self.maybe(0.2):
@@ -487,7 +487,7 @@ class Fuzzer:
             command["actor"] = self.actor()
         if self.maybe(0.1):
             command["key"] = f"k{self.random.randrange(9)}"
-        spoilt = self.spoilt(command) if self.maybe(0.1) else command
+        spoilt = self.mutate(command) if self.maybe(0.1) else command
         # An entry with an op that no release knows can't be proposed.
         return spoilt if spoilt.get("op") in _MAKERS else command
 

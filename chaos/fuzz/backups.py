@@ -45,7 +45,7 @@ def check(chance: random.Random, count: int, findings: Findings) -> None:
         changed = backup.with_name("changed")
         for _ in range(count):
             forged = chance.random() < 0.5
-            data = _forged(original, values) if forged else values.damaged(original)
+            data = _forged(original, values) if forged else values.corrupt(original)
             changed.write_bytes(data)
             try:
                 found = verify(changed)
@@ -94,13 +94,13 @@ def _forged(original: bytes, values: Values) -> bytes:
     label = original[label_at:-_FOOTER_BYTES]
     chosen = values.chance.randrange(len(frames) + 1)
     if chosen == len(frames):
-        label = values.encoded(values.changed(msgpack.unpackb(label)), as_msgpack=True)
+        label = values.encoded(values.mutate(msgpack.unpackb(label)), as_msgpack=True)
     else:
         identity, sequence, _, body = msgpack.unpackb(frames[chosen])
-        body = values.encoded(values.changed(msgpack.unpackb(body)), as_msgpack=True)
+        body = values.encoded(values.mutate(msgpack.unpackb(body)), as_msgpack=True)
         whole_chunk = [identity, sequence, zlib.crc32(body), body]
         frames[chosen] = values.encoded(
-            values.changed(whole_chunk) if values.chance.random() < 0.2 else whole_chunk, as_msgpack=True
+            values.mutate(whole_chunk) if values.chance.random() < 0.2 else whole_chunk, as_msgpack=True
         )
     chunks = original[:_MAGIC_BYTES] + b"".join(len(frame).to_bytes(4, "big") + frame for frame in frames)
     facts = original[-_FOOTER_BYTES:-12] + len(chunks).to_bytes(8, "big")

@@ -150,7 +150,7 @@ class _Gateway:
                         yield record
 
     def _mutate(self, record: dict[str, Any]) -> dict[str, Any]:
-        mutated = self._values.changed_often(record)
+        mutated = self._values.mutate_repeatedly(record)
         try:
             msgpack.packb(mutated)
         except (OverflowError, ValueError):

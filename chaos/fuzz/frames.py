@@ -91,13 +91,13 @@ class _Sender:
         because Raft must trust well-formed ones.
         """
         valid = messages(target.term, target.journal[-1], target.store.identity.store_id)
-        message = self._values.changed_often(self._values.chance.choice(valid))
+        message = self._values.mutate_repeatedly(self._values.chance.choice(valid))
         needed = _TRUSTED.get(str(message.get("type"))) if isinstance(message, dict) else None
         if needed is not None and is_well_formed(message):
             message[needed] = None
         body = self._values.encoded(message, as_msgpack=True)
         frame = LENGTH.pack(len(body)) + body
-        return self._values.damaged(frame) if self._values.chance.random() < 0.05 else frame
+        return self._values.corrupt(frame) if self._values.chance.random() < 0.05 else frame
 
     def send(self, target: str, frame: bytes) -> None:
         """Feed bytes to the target's frame parser, on a new connection if the previous one was closed."""

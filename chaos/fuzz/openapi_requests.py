@@ -92,7 +92,7 @@ class Requests:
             name: str = parameter["name"]
             value = self._named(name, parameter["schema"])
             if self._chance.random() < 0.1:
-                value = self._values.changed(value)
+                value = self._values.mutate(value)
             if parameter["in"] == "path":
                 path = path.replace(f"{{{name}}}", quote(_text(value), safe="", errors="replace") or "-")
             elif parameter["in"] == "query":
@@ -117,7 +117,7 @@ class Requests:
             return self._chance.randbytes(self._chance.choice((0, 1, 512, 70_000))), content
         document = self.example(schema)
         for _ in range(self._chance.choice((0, 0, 1, 1, 3))):
-            document = self._values.changed(document)
+            document = self._values.mutate(document)
         return self._values.encoded(document, as_msgpack=content == MSGPACK), content
 
     # -- values that a schema allows ------------------------------------------------------------------------------

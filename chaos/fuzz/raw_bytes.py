@@ -65,11 +65,11 @@ async def send(
 def _input(values: Values, hello: Message) -> bytes:
     kind = values.chance.random()
     if kind < 0.5:
-        return values.damaged(values.chance.choice(_HTTP), values.chance.choice((1, 3, 10)))
+        return values.corrupt(values.chance.choice(_HTTP), values.chance.choice((1, 3, 10)))
     if kind < 0.6:
-        return values.damaged(_CLIENT_HELLO)
-    frames = [hello if kind < 0.8 else values.changed(hello), *values.chance.choices(_MESSAGES, k=3)]
-    frames[1:] = map(values.changed_often, frames[1:])
+        return values.corrupt(_CLIENT_HELLO)
+    frames = [hello if kind < 0.8 else values.mutate(hello), *values.chance.choices(_MESSAGES, k=3)]
+    frames[1:] = map(values.mutate_repeatedly, frames[1:])
     bodies = [values.encoded(frame, as_msgpack=True) for frame in frames]
     packed = b"".join(LENGTH.pack(len(body)) + body for body in bodies)
-    return packed if kind < 0.95 else values.damaged(packed)
+    return packed if kind < 0.95 else values.corrupt(packed)

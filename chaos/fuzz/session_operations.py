@@ -34,7 +34,7 @@ async def send(client: Client, gateway: str, zone: str, count: int, findings: Fi
         findings.inputs["sessions"] += 1
         command: Any = _command(chance, zone)
         for _ in range(chance.choice((0, 1, 1, 2, 4))):
-            command = values.changed(command)
+            command = values.mutate(command)
         payload = values.encoded(command, as_msgpack=True)
         operation = {"sequence": sequence + 1, "previous_hash": running_hash, "payload": payload}
         try:

@@ -98,13 +98,13 @@ def _mutate(chunks: list[Any], values: Values) -> list[Any]:
     elif kind < 0.2:
         mutated.insert(chance.randrange(len(mutated)), mutated[index])
     elif kind < 0.4:
-        mutated[index] = values.changed(mutated[index])
+        mutated[index] = values.mutate(mutated[index])
     else:
         (identity, sequence, checksum, body), first, last = mutated[index]
         if kind < 0.6:
-            body = values.damaged(body)
+            body = values.corrupt(body)
         else:
-            body = values.encoded(values.changed(msgpack.unpackb(body)), as_msgpack=True)
+            body = values.encoded(values.mutate(msgpack.unpackb(body)), as_msgpack=True)
             checksum = zlib.crc32(body)
         mutated[index] = [[identity, sequence, checksum, body], first, last]
     return mutated

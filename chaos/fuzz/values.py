@@ -68,7 +68,7 @@ class Values:
             return [self.scalar() for _ in range(self.chance.choice((0, 1, 3)))]
         return {self.string(): self.scalar() for _ in range(self.chance.choice((0, 1, 3)))}
 
-    def changed(self, value: Any) -> Any:
+    def mutate(self, value: Any) -> Any:
         """Return a copy of a document with one random mutation, usually in a nested value."""
         if isinstance(value, dict) and value and self.chance.random() < 0.9:
             return self._changed_map(value)
@@ -81,10 +81,10 @@ class Values:
             return value[:cut] + self.chance.choice(("", self.string(), value)) + value[cut:]
         return self.value()
 
-    def changed_often(self, value: Any) -> Any:
+    def mutate_repeatedly(self, value: Any) -> Any:
         """Return a copy of a document with one to four random mutations."""
         for _ in range(self.chance.choice((1, 1, 2, 4))):
-            value = self.changed(value)
+            value = self.mutate(value)
         return value
 
     def _changed_map(self, value: dict[str, Any]) -> dict[str, Any]:
@@ -92,7 +92,7 @@ class Values:
         name = self.chance.choice(list(value))
         kind = self.chance.random()
         if kind < 0.7:
-            mutated[name] = self.changed(mutated[name])
+            mutated[name] = self.mutate(mutated[name])
         elif kind < 0.8:
             del mutated[name]
         elif kind < 0.9:
@@ -106,7 +106,7 @@ class Values:
         index = self.chance.randrange(len(value))
         kind = self.chance.random()
         if kind < 0.7:
-            mutated[index] = self.changed(mutated[index])
+            mutated[index] = self.mutate(mutated[index])
         elif kind < 0.8:
             del mutated[index]
         elif kind < 0.95:
@@ -125,9 +125,9 @@ class Values:
             body: bytes = msgpack.packb(value) if as_msgpack else orjson.dumps(value)
         except (OverflowError, TypeError, ValueError):
             return b"\xc1" if as_msgpack else b"{"
-        return self.damaged(body) if kind < 0.04 else body
+        return self.corrupt(body) if kind < 0.04 else body
 
-    def damaged(self, data: bytes, changes: int = 1) -> bytes:
+    def corrupt(self, data: bytes, changes: int = 1) -> bytes:
         """Return the data with some bytes changed, cut out, repeated or inserted."""
         mutated = bytearray(data)
         for _ in range(changes):

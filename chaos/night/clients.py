@@ -67,7 +67,7 @@ class Upload:
                 path = f"/v2/images/{self.uuid}/file"
                 body = self._body(slow_until)
                 self.is_stored = bool(
-                    await zone.noted("upload", self._request_values, "PUT", path, data=body, headers=OCTETS)
+                    await zone.record_request("upload", self._request_values, "PUT", path, data=body, headers=OCTETS)
                 )
 
     async def _body(self, slow_until: asyncio.Event | None) -> AsyncIterator[bytes]:
@@ -81,7 +81,7 @@ class Upload:
 
 
 class _HashingClient(ZoneClient):
-    async def ask(self, method: str, path: str, pause_s: float = 0.0, **options: Any) -> Answer:
+    async def request(self, method: str, path: str, pause_s: float = 0.0, **options: Any) -> Answer:
         """Send a request, and return the response with the SHA-512 of its body in place of the body.
 
         The body is read `pause_s` after the headers.
@@ -101,7 +101,7 @@ async def download(site: Site, gateway: str, process: str, images: list[str]) ->
     uuid = chance.choice(images)
     pause_s = chance.choice((0.0, _SLOW_READER_PAUSE_S))
     async with _HashingClient(site.cluster, gateway, site.history, process, timeout_s=REQUEST_MAX_S) as zone:
-        await zone.noted(
+        await zone.record_request(
             "download",
             {"uuid": uuid},
             "GET",

@@ -96,14 +96,14 @@ class NightCluster(ClusterUnderTest):
         terms = dict[str, int]()
 
         def all_respond() -> bool:
-            views = {"group": [*map(group.view, group.peers)], "registry": [*map(self.ask_peer, self.peers)]}
+            views = {"group": [*map(group.view, group.peers)], "registry": [*map(self.query_peer, self.peers)]}
             for name, statuses in views.items():
                 if all(statuses):
                     terms[name] = max(status["term"] for status in statuses if status)
             return terms.keys() == views.keys()
 
         if not wait_until(all_respond, config.RECOVERY_MAX_S, config.LOOK_S):
-            raise ClusterError(f"no status from {', '.join(self.away())}; see {self.base / 'logs'}")
+            raise ClusterError(f"no status from {', '.join(self.not_ready())}; see {self.base / 'logs'}")
         return terms
 
     def gateways_of_failed_uploads(self) -> dict[str, str]:

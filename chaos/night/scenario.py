@@ -185,7 +185,7 @@ class _Night:
         finally:
             recorder.ok(number)
             await asyncio.to_thread(fault.heal, cluster)
-        await asyncio.to_thread(cluster.groups[ZONE].wait_whole)
+        await asyncio.to_thread(cluster.groups[ZONE].wait_healthy)
         if (await asyncio.to_thread(cluster.terms))["group"] == before["group"]:
             raise ClusterError("the fault caused no election: the group has kept its leader")
 

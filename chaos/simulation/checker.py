@@ -261,7 +261,7 @@ class Checker:
 
     # -- the end --------------------------------------------------------------------------------------------------
 
-    def agree(self, views: dict[str, View]) -> None:
+    def check_same_state(self, views: dict[str, View]) -> None:
         """Check that all peers hold the same valid state at the end, and that the registry's time became correct."""
         if self.timeline.entries and not self.timeline.has_right_time:
             raise Violation("the registry's time was never right")
@@ -276,7 +276,7 @@ class Checker:
         except AssertionError as error:
             raise Violation(f"the final state is inconsistent: {error}") from error
 
-    def nothing_lost(self, view: View) -> dict[int, str]:
+    def check_nothing_lost(self, view: View) -> dict[int, str]:
         """Check that every acknowledged write is in the final state, and that image numbers are unique and increase.
 
         Returns the owner of each issued number: an image's UUID, or the description of an allocated range.

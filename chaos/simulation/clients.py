@@ -41,7 +41,7 @@ class Caller(Process):
         """Start the process and its tasks. Subclasses implement this."""
         raise NotImplementedError
 
-    async def ask(
+    async def request(
         self, method: str, body: Document, *, deadline_s: float = OPERATION_S, peer: str | None = None
     ) -> Any:
         """Send a request to the registry, retrying until a peer responds, and return the result or raise its refusal.
@@ -133,7 +133,7 @@ class ApiClient(Caller):
 
     async def _propose(self, commands: list[Document], operations: list[Operation]) -> list[Document | None]:
         try:
-            results = await self.ask("propose", {"commands": commands})
+            results = await self.request("propose", {"commands": commands})
         except errors.RegistryError:
             return [None] * len(commands)
         for operation, result in zip(operations, results, strict=True):
@@ -204,7 +204,7 @@ class ApiClient(Caller):
         operation = self.world.checker.ask(self.name, "read", self.world.now, **more)
         peer = self.world.random.choice(self.world.peers).name
         try:
-            response = await self.ask("read", body, peer=peer, deadline_s=ATTEMPT_S * 2)
+            response = await self.request("read", body, peer=peer, deadline_s=ATTEMPT_S * 2)
         except errors.RegistryError:
             return
         self.world.checker.answer_read(

@@ -153,7 +153,7 @@ def _grow(schedule: Schedule, first: RegistryProcess, *, from_backup: bool) -> N
     schedule.world.checker.begin_epoch(log, from_backup=from_backup)
     recovering = voter_change.new_voters_recover(kept=1, voters=len(first.voters))
     for peer in (*schedule.world.peers, *schedule.world.retired):
-        peer.return_home()
+        peer.reset_address()
         shutil.rmtree(peer.directory.with_name(f"{peer.name}.copy"), ignore_errors=True)
         if peer is not first and (peer.observer or peer.name in first.voters):
             peer.initialise(identity, recovering=recovering and not peer.observer)

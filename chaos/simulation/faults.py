@@ -60,7 +60,7 @@ def slow_disk(schedule: Schedule) -> bool:
     if victim is None:
         return False
     victim.commit_takes_s = schedule.random.choice(SLOW_COMMIT_S)
-    schedule.mend_later(lambda: setattr(victim, "commit_takes_s", 0.0))
+    schedule.repair_later(lambda: setattr(victim, "commit_takes_s", 0.0))
     schedule.world.note(f"commits of {victim.name} take {victim.commit_takes_s} s")
     return True
 
@@ -70,7 +70,7 @@ def slow_disks(schedule: Schedule) -> bool:
     takes_s = schedule.random.choice(SLOW_COMMIT_S)
     schedule.slow_disks_s = takes_s
     schedule.slow_all_disks(takes_s)
-    schedule.mend_later(lambda: schedule.slow_all_disks(0.0))
+    schedule.repair_later(lambda: schedule.slow_all_disks(0.0))
     schedule.world.note(f"all commits take {takes_s} s")
     return True
 
@@ -81,7 +81,7 @@ def full_disk(schedule: Schedule) -> bool:
     if victim is None:
         return False
     victim.disk_is_full = True
-    schedule.mend_later(lambda: setattr(victim, "disk_is_full", False))
+    schedule.repair_later(lambda: setattr(victim, "disk_is_full", False))
     schedule.world.note(f"the disk of {victim.name} is full")
     return True
 

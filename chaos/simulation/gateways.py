@@ -63,7 +63,7 @@ class RegistryClient(Client):
 
     async def _propose_commands(self, commands: list[Document], deadline_s: float | None = None) -> list[Result]:
         method = "propose-in-session" if commands[0]["op"] in self.IN_SESSION else "propose"
-        results: list[Result] = await self._gateway.ask(
+        results: list[Result] = await self._gateway.request(
             method, {"commands": commands}, deadline_s=deadline_s or LIMITS.uplink_deadline_s
         )
         return results
@@ -85,7 +85,7 @@ class RegistryClient(Client):
         self, zone: str, gateway: str, *, level: int = 1, deadline_s: float | None = None, **_others: object
     ) -> Any:
         body = {"zone": zone, "gateway": gateway, "level": level}
-        return await self._gateway.ask("heartbeat", body, deadline_s=deadline_s or LIMITS.uplink_deadline_s)
+        return await self._gateway.request("heartbeat", body, deadline_s=deadline_s or LIMITS.uplink_deadline_s)
 
     async def open_session(self, **fields: Any) -> Any:
         return await self._propose({"op": "open_session", **fields})

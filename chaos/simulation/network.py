@@ -166,7 +166,7 @@ class Connections:
         self._holds = itertools.cycle((True, False, True, True, False, False))
 
     @property
-    def hold_requests(self) -> bool:
+    def has_queued_requests(self) -> bool:
         """Whether requests seem to be waiting, which makes a busy peer delay its tick by a loop iteration.
 
         The value follows a fixed cycle, and is true at most twice in a row, because the peer's clock stands still

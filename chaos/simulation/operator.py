@@ -56,7 +56,7 @@ class Operator(Caller):
         """
         while True:
             try:
-                return await self.ask("change-voters", {"action": action, "name": peer.name, **more})
+                return await self.request("change-voters", {"action": action, "name": peer.name, **more})
             except (errors.Unavailable, errors.Indefinite):
                 await asyncio.sleep(PAUSE_S)
             except errors.RegistryError as refused:

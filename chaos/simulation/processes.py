@@ -369,7 +369,7 @@ class RegistryProcess(Process):
         host, _, port = self.config.raft_listen.rpartition(":")
         return f"{host}:{int(port) + 2}"
 
-    def return_home(self) -> None:
+    def reset_address(self) -> None:
         """Restore the peer's original configuration, with the address that all peers' configurations have for it."""
         self.config = self._first_config
 

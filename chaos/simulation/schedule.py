@@ -291,10 +291,10 @@ class Schedule:
         def unblock() -> None:
             network.blocked -= new
 
-        self.mend_later(unblock, first=short)
+        self.repair_later(unblock, first=short)
         self.world.note("traffic is blocked: " + ", ".join(f"{a}->{b}" for a, b in sorted(new)))
 
-    def mend_later(self, repair: Callable[[], None], *, first: bool = False) -> None:
+    def repair_later(self, repair: Callable[[], None], *, first: bool = False) -> None:
         self._repairs.insert(0 if first else len(self._repairs), repair)
 
     def may_lose(self, victim: RegistryProcess) -> bool:
@@ -510,9 +510,9 @@ class Schedule:
     def _check_final_state(self) -> None:
         checker = self.world.checker
         views = {peer.name: peer.state() for peer in self._members()}
-        checker.agree(views)
+        checker.check_same_state(views)
         view = next(iter(views.values()))
-        owners = checker.nothing_lost(view)
+        owners = checker.check_nothing_lost(view)
         for gateway in self.gateways:
             gateway.check_final_state(view, owners)
         self.outcome.installs = sum(peer.installs for peer in self.world.peers)

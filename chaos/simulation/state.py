@@ -58,7 +58,7 @@ class Life:
             machine.validate_state(self.view)
         return results
 
-    def live_on(self, passed_us: int) -> None:
+    def advance_clock(self, passed_us: int) -> None:
         """Advance the state's clock by `passed_us`, in small steps with entries that change no image.
 
         Setting `now_us` directly would look like a clock jump.

@@ -166,7 +166,7 @@ class Cluster:
         """Return the wall clock of a voter or observer, in microseconds since 1970."""
         return round((self.right_s() + self.ahead_s.get(name, 0.0)) * 1e6)
 
-    def bring_back(self, name: str) -> None:
+    def start_and_connect(self, name: str) -> None:
         """Start a voter or observer and connect it with all others."""
         self.start(name)
         self.heal(name)

@@ -34,7 +34,7 @@ class BackupRequests:
     def __init__(self, api: ImagesApi, gateway: str, history: History, retried: Collection[int] = RETRIED) -> None:
         self._gateway = gateway
         self._history = history
-        self._persist = partial(api.persist, patience_s=BACKUP_TIMEOUT_S, retried=retried)
+        self._persist = partial(api.request_with_retries, patience_s=BACKUP_TIMEOUT_S, retried=retried)
         self.longest_pause_s = 0.0
 
     async def create(self, client: str, image_id: str, fields: Mapping[str, str], **recorded: str) -> None:

@@ -50,7 +50,7 @@ class Conflict(Workload):
             if chance.random() < 0.5:
                 await rename(home, uuid, f"home-{name}")
             elif number > WRITES_PER_IMAGE // 2 and chance.random() < 0.1:
-                await remote.noted("delete", {"uuid": uuid}, "DELETE", f"/v2/images/{uuid}", promised=False)
+                await remote.record_request("delete", {"uuid": uuid}, "DELETE", f"/v2/images/{uuid}", promised=False)
             else:
                 await rename(remote, uuid, f"abroad-{name}", promised=False)
             if chance.random() < 0.3:

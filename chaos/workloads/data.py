@@ -69,7 +69,7 @@ async def upload(zone: ZoneClient, uuid: str, data: bytes) -> bool:
     """Send an image's data, and return whether they were acknowledged."""
     request_values = {"uuid": uuid, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
     return (
-        await zone.noted("upload", request_values, "PUT", f"/v2/images/{uuid}/file", data=data, headers=OCTETS)
+        await zone.record_request("upload", request_values, "PUT", f"/v2/images/{uuid}/file", data=data, headers=OCTETS)
         is not None
     )
 
@@ -81,7 +81,7 @@ async def download(zone: ZoneClient, uuid: str, *, promised: bool = True) -> Ans
     zone.
     """
     path = f"/v2/images/{uuid}/file"
-    return await zone.noted("download", {"uuid": uuid}, "GET", path, _checksum, good=(200,), promised=promised)
+    return await zone.record_request("download", {"uuid": uuid}, "GET", path, _checksum, good=(200,), promised=promised)
 
 
 async def arrived(zone: ZoneClient, uuid: str) -> None:
@@ -89,7 +89,7 @@ async def arrived(zone: ZoneClient, uuid: str) -> None:
     async with asyncio.timeout(config.RECOVERY_MAX_S):
         while True:
             try:
-                if (await zone.ask("GET", f"/v2/images/{uuid}/file")).status == 200:
+                if (await zone.request("GET", f"/v2/images/{uuid}/file")).status == 200:
                     return
             except (aiohttp.ClientError, TimeoutError):
                 pass

@@ -68,7 +68,7 @@ class GroupLife(Workload):
             request_values = {"uuid": uuid, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
             if chance.random() < 0.5:
                 alive.append(uuid)
-                if await zone.noted(
+                if await zone.record_request(
                     "upload", request_values, "PUT", f"/v2/images/{uuid}/file", data=data, headers=OCTETS
                 ):
                     await download(zone, uuid)
@@ -76,11 +76,15 @@ class GroupLife(Workload):
                 waiting.append(uuid)
                 request_values = request_values | {"staged": "stage"}
                 self._staged[uuid] = request_values
-                await zone.noted("upload", request_values, "PUT", f"/v2/images/{uuid}/stage", data=data, headers=OCTETS)
+                await zone.record_request(
+                    "upload", request_values, "PUT", f"/v2/images/{uuid}/stage", data=data, headers=OCTETS
+                )
 
     async def _import(self, zone: ZoneClient, uuid: str) -> None:
         request_values = self._staged[uuid] | {"staged": "import"}
-        await zone.noted("upload", request_values, "POST", f"/v2/images/{uuid}/import", good=(202,), json=IMPORT)
+        await zone.record_request(
+            "upload", request_values, "POST", f"/v2/images/{uuid}/import", good=(202,), json=IMPORT
+        )
 
     async def finish(self, site: Site) -> None:
         """Import what is still staged, and wait for all imports."""
@@ -107,7 +111,7 @@ async def _use(zone: ZoneClient, chance: random.Random, alive: list[str]) -> Non
     elif drawn < 0.7:
         # Whatever the response, the client does not use the image again.
         alive.remove(uuid)
-        await zone.noted("delete", {"uuid": uuid}, "DELETE", f"/v2/images/{uuid}")
+        await zone.record_request("delete", {"uuid": uuid}, "DELETE", f"/v2/images/{uuid}")
         await show(zone, uuid)
     else:
         await download(zone, uuid, promised=False)  # its import may be under way, or its upload have failed

@@ -50,7 +50,7 @@ class Ids(Workload):
                 timeout_s = chance.uniform(0, CANCEL_MAX_S) if chance.random() < CANCELLED else None
                 with suppress(TimeoutError):
                     async with asyncio.timeout(timeout_s):
-                        await RegistryClient(client, site.history, process).noted("allocate", {}, call)
+                        await RegistryClient(client, site.history, process).record_call("allocate", {}, call)
 
     async def _threads(self, site: Site) -> None:
         async def work(process: str) -> None:
@@ -71,7 +71,7 @@ class Ids(Workload):
                 key = new_key()
                 count = chance.randint(1, NUMBERS_AT_ONCE_MAX)
                 for _ in range(2 if chance.random() < REPEATED else 1):
-                    await registry.noted("allocate", {"key": key}, _allocate(client, key, count))
+                    await registry.record_call("allocate", {"key": key}, _allocate(client, key, count))
 
 
 def _blocking_burst(site: Site, process: str, client: SyncClient) -> None:

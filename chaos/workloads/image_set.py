@@ -38,19 +38,21 @@ class ImageSet(Workload):
         elif drawn < 0.9:
             await show(zone, chance.choice(created))
         else:
-            await zone.noted("list", {}, "GET", "/v2/images?limit=20", lambda response: {"count": _count(response)})
+            await zone.record_request(
+                "list", {}, "GET", "/v2/images?limit=20", lambda response: {"count": _count(response)}
+            )
 
 
 async def create(zone: ZoneClient, uuid: str, created: list[str]) -> None:
     """Create an image and append its UUID to `created` if that was acknowledged."""
     body = {"id": uuid, "name": f"image {uuid}", "disk_format": "raw", "container_format": "bare"}
-    if await zone.noted("create", {"uuid": uuid}, "POST", "/v2/images", number, json=body):
+    if await zone.record_request("create", {"uuid": uuid}, "POST", "/v2/images", number, json=body):
         created.append(uuid)
 
 
 async def show(zone: ZoneClient, uuid: str) -> Answer | None:
     """Get an image's metadata and record the read. A 404 counts as a success; a failed request returns None."""
-    return await zone.noted("get", {"uuid": uuid}, "GET", f"/v2/images/{uuid}", shown, good=(200, 404))
+    return await zone.record_request("get", {"uuid": uuid}, "GET", f"/v2/images/{uuid}", shown, good=(200, 404))
 
 
 def number(response: Answer) -> Values:

@@ -73,7 +73,7 @@ class ImagesApi:
         if self._http is not None:
             await self._http.close()
 
-    async def ask(self, method: str, path: str, **options: Any) -> Answer:
+    async def request(self, method: str, path: str, **options: Any) -> Answer:
         """Send one request without retries, and return the response, whatever its status."""
         if self._http is None:
             raise RuntimeError("the ImagesApi client is not open; use it in `async with`")
@@ -82,7 +82,7 @@ class ImagesApi:
 
     async def expect(self, status: int, method: str, path: str, **options: Any) -> Answer:
         """Send one request and return the response. Raises ImagesApiError unless it has the given `status`."""
-        response = await self.ask(method, path, **options)
+        response = await self.request(method, path, **options)
         if response.status != status:
             raise self._refusal(method, path, response)
         return response
@@ -90,7 +90,7 @@ class ImagesApi:
     def _refusal(self, method: str, path: str, response: Answer) -> ImagesApiError:
         return ImagesApiError(f"{method} {self.url}{path} returned {response.status}: {response.body[:300]!r}")
 
-    async def persist(
+    async def request_with_retries(
         self,
         method: str,
         path: str,
@@ -115,7 +115,7 @@ class ImagesApi:
                         image = await self._image(uuid)
                         if is_done(image):
                             return image or {}
-                    response = await self.ask(method, path, **options)
+                    response = await self.request(method, path, **options)
                 except (aiohttp.ClientError, TimeoutError, OSError):
                     may_have_applied = True
                 else:
@@ -130,10 +130,10 @@ class ImagesApi:
                 await asyncio.sleep(RETRY_PAUSE_S)
 
     async def _image(self, uuid: str) -> Image | None:
-        """Return the image, or None if it does not exist. Any other status raises TimeoutError, so that `persist`
-        retries.
+        """Return the image, or None if it does not exist. Any other status raises TimeoutError, so that
+        `request_with_retries` retries.
         """
-        response = await self.ask("GET", f"/v2/images/{uuid}")
+        response = await self.request("GET", f"/v2/images/{uuid}")
         if response.status not in (200, 404):
             raise TimeoutError
         return None if response.status == 404 else dict(response.document())

@@ -54,7 +54,7 @@ class Life(Workload):
         elif drawn < 0.5:
             # Whatever the response, the client does not use the image again.
             alive.remove(uuid)
-            await home.noted("delete", {"uuid": uuid}, "DELETE", f"/v2/images/{uuid}")
+            await home.record_request("delete", {"uuid": uuid}, "DELETE", f"/v2/images/{uuid}")
         elif drawn < 0.8:
             await show(home, uuid)
         else:
@@ -65,7 +65,7 @@ async def rename(zone: ZoneClient, uuid: str, name: str, *, promised: bool = Tru
     """Rename an image, and record the update. `promised`: the request must succeed even in a partitioned zone."""
     patch = [{"op": "replace", "path": "/name", "value": name}]
     request_values = {"uuid": uuid, "set": {"name": name}}
-    await zone.noted(
+    await zone.record_request(
         "update", request_values, "PATCH", f"/v2/images/{uuid}", promised=promised, json=patch, headers=PATCH
     )
 
@@ -81,6 +81,6 @@ async def look_abroad(home: ZoneClient, remote: ZoneClient, uuid: str) -> None:
         return
     request_values = {"uuid": uuid, "after": revision}
     headers = {REVISION: revision}
-    await remote.noted(
+    await remote.record_request(
         "get", request_values, "GET", f"/v2/images/{uuid}", shown, good=(200, 404), promised=False, headers=headers
     )

@@ -40,7 +40,7 @@ class ZoneClient(ImagesApi):
         self.process = process
         self._history = history
 
-    async def noted(
+    async def record_request(
         self,
         kind: str,
         request_values: Values,
@@ -60,7 +60,7 @@ class ZoneClient(ImagesApi):
         where = {"gateway": self.gateway} | ({"zone": self.zone} if promised else {})
         operation = self._history.invoke(self.process, kind, **request_values, **where)
         try:
-            response = await self.ask(method, path, **options)
+            response = await self.request(method, path, **options)
         except aiohttp.ClientConnectorError:
             self._history.fail(operation, code="connection refused", gave_up=time.monotonic())
             return None
@@ -96,7 +96,7 @@ class RegistryClient:
         self.process = process
         self._history = history
 
-    async def noted(self, kind: str, request_values: Values, call: Awaitable[Values]) -> Values | None:
+    async def record_call(self, kind: str, request_values: Values, call: Awaitable[Values]) -> Values | None:
         """Await a call and record it as an operation; returns its values if it was acknowledged."""
         operation = self._history.invoke(self.process, kind, **request_values)
         try:

@@ -36,7 +36,7 @@ class Register(Workload):
                 self._registers.append(uuid)
                 value = f"first-{number}"
                 request_values = {"uuid": uuid, "value": value}
-                await registry.noted("write", request_values, _create(client, uuid, value))
+                await registry.record_call("write", request_values, _create(client, uuid, value))
 
     def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
         bound = [site.client(name) for name in site.cluster.peers]
@@ -58,15 +58,15 @@ class Register(Workload):
     async def _step(self, registry: RegistryClient, chance: random.Random, reads_only: bool) -> None:
         uuid = chance.choice(self._registers)
         client = registry.client
-        seen = await registry.noted("read", {"uuid": uuid}, _read(client, uuid))
+        seen = await registry.record_call("read", {"uuid": uuid}, _read(client, uuid))
         if reads_only:
             return
         value = f"{registry.process}-{chance.getrandbits(40):010x}"
         if seen is not None and chance.random() < 0.7:
             request_values = {"uuid": uuid, "base": seen["version"], "value": value}
-            await registry.noted("cas", request_values, _set(client, uuid, value, seen["version"]))
+            await registry.record_call("cas", request_values, _set(client, uuid, value, seen["version"]))
         elif chance.random() < 0.3:
-            await registry.noted("write", {"uuid": uuid, "value": value}, _set(client, uuid, value, None))
+            await registry.record_call("write", {"uuid": uuid, "value": value}, _set(client, uuid, value, None))
 
 
 async def _create(client: Client, uuid: str, value: str) -> Values:

@@ -67,7 +67,7 @@ class RegistryImages(Workload):
 
 async def look(registry: RegistryClient, uuid: str) -> Values | None:
     """Read an image linearizably, and record the read. A missing image counts as a successful read."""
-    return await registry.noted("get", {"uuid": uuid}, _read(registry.client, uuid))
+    return await registry.record_call("get", {"uuid": uuid}, _read(registry.client, uuid))
 
 
 async def write(
@@ -82,7 +82,9 @@ async def write(
     """Send and record one write, and sometimes repeat it with the same idempotency key."""
     key = new_key()
     for _ in range(2 if chance.random() < REPEATED else 1):
-        await registry.noted(kind, request_values | {"key": key}, _send_write(registry.client, method, path, body, key))
+        await registry.record_call(
+            kind, request_values | {"key": key}, _send_write(registry.client, method, path, body, key)
+        )
 
 
 async def _send_write(client: Client, method: str, path: str, body: Any, key: str) -> Values:

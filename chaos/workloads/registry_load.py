@@ -123,16 +123,16 @@ class RegistryLoad:
         client = registry.client
         kind = chance.choices(self._kinds, [KINDS[kind] for kind in self._kinds])[0]
         if kind == "allocate":
-            return await registry.noted(kind, {}, _allocate(client, chance.randint(1, 5)))
+            return await registry.record_call(kind, {}, _allocate(client, chance.randint(1, 5)))
         if kind == "create" or not own:
             own.append(new_uuid(chance))
-            return await registry.noted("create", {"uuid": own[-1]}, _create(client, own[-1]))
+            return await registry.record_call("create", {"uuid": own[-1]}, _create(client, own[-1]))
         if kind == "update":
             uuid = chance.choice(own)
             changes = {"name": f"name-{chance.getrandbits(32)}"}
-            return await registry.noted(kind, {"uuid": uuid, "set": changes}, _update(client, uuid, changes))
+            return await registry.record_call(kind, {"uuid": uuid, "set": changes}, _update(client, uuid, changes))
         uuid = own.pop(chance.randrange(len(own)))
-        return await registry.noted(kind, {"uuid": uuid}, _delete(client, uuid))
+        return await registry.record_call(kind, {"uuid": uuid}, _delete(client, uuid))
 
 
 async def _allocate(client: Client, count: int) -> Values:

@@ -178,7 +178,7 @@ class _Server:
         kind, method, path, options = chance.choice(attempts)
         gateway = chance.choice((self._home, self._target))
         async with ZoneClient(cluster, gateway, self._site.history, self._name, token=self._any_token(gateway)) as zone:
-            await zone.noted(kind, {"uuid": backup}, method, path, good=(200, 202, 204), **options)
+            await zone.record_request(kind, {"uuid": backup}, method, path, good=(200, 202, 204), **options)
 
     async def give_up(self) -> None:
         """Delete all the server's backups, after trying to shorten their retention period, and switch to a new
@@ -367,7 +367,7 @@ class Servers(Workload):
         async with site.client() as client, asyncio.TaskGroup() as tasks:
             registry = RegistryClient(client, site.history, "servers-report")
             samplers = [
-                tasks.create_task(repeat(lambda: registry.noted(REPORT, {}, self._report(registry)))),
+                tasks.create_task(repeat(lambda: registry.record_call(REPORT, {}, self._report(registry)))),
                 tasks.create_task(repeat(lambda: self._sample_disks(site))),
             ]
             yield

@@ -48,10 +48,10 @@ class Sharing(Workload):
         if drawn < 0.15 and uuid not in self._shared:
             self._shared.add(uuid)
             member = {"member": GUEST_PROJECT}
-            await owner.noted("share", tenant(uuid), "POST", f"/v2/images/{uuid}/members", json=member)
+            await owner.record_request("share", tenant(uuid), "POST", f"/v2/images/{uuid}/members", json=member)
         elif drawn < 0.25 and uuid in self._shared:
             images.remove(uuid)
-            await owner.noted("unshare", tenant(uuid), "DELETE", f"/v2/images/{uuid}/members/{GUEST_PROJECT}")
+            await owner.record_request("unshare", tenant(uuid), "DELETE", f"/v2/images/{uuid}/members/{GUEST_PROJECT}")
             await look(guest, uuid)
         else:
             await look(guest, uuid)
@@ -59,7 +59,7 @@ class Sharing(Workload):
 
 async def look(guest: ZoneClient, uuid: str) -> None:
     """Read an image as another tenant."""
-    await guest.noted("spy", tenant(uuid), "GET", f"/v2/images/{uuid}", _found, good=(200, 404))
+    await guest.record_request("spy", tenant(uuid), "GET", f"/v2/images/{uuid}", _found, good=(200, 404))
 
 
 def tenant(uuid: str) -> Values:

@@ -122,7 +122,7 @@ class BackupLoad:
         """Send one request without retries: refusals are part of the report."""
         zone, phase, began = self.figures.zones[backup.zone], self._phases[backup.zone], time.perf_counter()
         try:
-            status = (await self._apis[backup.zone].ask(method, path, **options)).status
+            status = (await self._apis[backup.zone].request(method, path, **options)).status
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
             zone.failed(phase, kind, type(error).__name__)
             return False

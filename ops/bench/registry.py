@@ -120,4 +120,4 @@ async def system(cluster: Cluster) -> System[Http]:
 def term(cluster: Cluster) -> int:
     """The highest term of the peers. Every election raises it."""
     cluster.wait_leader()
-    return max(int(status["term"]) for peer in cluster.peers if (status := cluster.ask_peer(peer)))
+    return max(int(status["term"]) for peer in cluster.peers if (status := cluster.query_peer(peer)))

@@ -222,7 +222,7 @@ async def _prefetch(figures: Figures, link: str, seconds: float) -> None:
         await hub.expect(204, "PUT", image["file"], data=io.BytesIO(data), headers=OCTETS)
         if await asyncio.to_thread(_watch_prefetch, figures, zone, len(data), baseline_s):
             zone.link.cut()
-            if (await edge.ask("GET", image["file"])).body != data:
+            if (await edge.request("GET", image["file"])).body != data:
                 figures.problems.append(f"the partitioned zone on {link} does not serve the prefetched image")
 
 

@@ -200,7 +200,7 @@ class Cloud:
 
     def report(self) -> dict[str, Any]:
         """The first page of the registry's report by server."""
-        return self.cluster.ask_peer(self.cluster.peers[0], "/registry/v1/servers") or {"servers": []}
+        return self.cluster.query_peer(self.cluster.peers[0], "/registry/v1/servers") or {"servers": []}
 
     def reported(self, server_id: str) -> dict[str, Any]:
         """The server's line of `raftreg server list`; empty if it has none."""

@@ -181,14 +181,14 @@ class Story:
 
     async def _accepts_a_write(self) -> bool:
         try:
-            return (await self.away.ask("PUT", f"/v2/images/{self.job.uuids[0]}/tags/first")).status == 204
+            return (await self.away.request("PUT", f"/v2/images/{self.job.uuids[0]}/tags/first")).status == 204
         except aiohttp.ClientError:
             return False
 
     async def _gateway_returns(self) -> None:
         dead = [peer for peer in self.group.peers if not self.cluster.processes[peer].running]
         await asyncio.to_thread(self.cluster.start_processes, dead)
-        await asyncio.to_thread(self.group.wait_whole, STEP_TIMEOUT_S)
+        await asyncio.to_thread(self.group.wait_healthy, STEP_TIMEOUT_S)
         self._say(f"Gateway {', '.join(dead)} is started again and has caught up.")
 
     async def _leader_dies(self) -> None:

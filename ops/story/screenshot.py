@@ -57,7 +57,7 @@ async def fill(cluster: Cluster) -> None:
 
 
 async def is_known(api: ImagesApi, image: str) -> bool:
-    return (await api.ask("GET", f"/v2/images/{image}")).status == 200
+    return (await api.request("GET", f"/v2/images/{image}")).status == 200
 
 
 async def take(base: Path, file: Path) -> None:

@@ -40,16 +40,16 @@ class RegistryAdmission(Admission):
         self._forwarder = forwarder
         self._running = Shares(context.limits.requests_max)
 
-    async def answer(self, request: web.Request, handler: Handler, route: Route) -> web.StreamResponse:
+    async def respond(self, request: web.Request, handler: Handler, route: Route) -> web.StreamResponse:
         context = self._context
         connections = self._connections
         protocol = request.protocol
         if not context.config.api_tls:  # only this machine's operators reach it
-            connections.identified(protocol, "local")
+            connections.assign_caller(protocol, "local")
         # Only reads are scheduled per client. Writes wait for a commit, which they should share.
         is_read = request.method in _NO_FORWARD
         if is_read:
-            await connections.turn(protocol)
+            await connections.wait_for_turn(protocol)
         context.served += 1
         owner = connections.owner(protocol)
         if not self._running.take_if_free(owner):
@@ -67,11 +67,11 @@ class RegistryAdmission(Admission):
         except Exception as error:
             return self._finish(request, _error_response(context, request, _to_registry_error(context, request, error)))
         finally:
-            self._running.give_back(owner)
+            self._running.release(owner)
             context.running -= 1
-            context.free_room(request)
+            context.release_body_memory(request)
 
-    def without_room(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
+    def respond_over_budget(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
         refusal = errors.TooManyRequests("this client has too many unread responses (limits.answers_max_bytes)")
         return _error_response(self._context, request, refusal)
 
@@ -94,7 +94,7 @@ class RegistryAdmission(Admission):
         forwarder = self._forwarder
         was_forwarded = wire.HEADER_HOP in request.headers
         # The forwarding peer does the waiting, so that the waits of two peers don't add up.
-        deadline = NO_PATIENCE if was_forwarded else leadership.patience()
+        deadline = NO_PATIENCE if was_forwarded else leadership.wait_deadline()
         PATIENCE.set(deadline)
         while True:
             version = leadership.version
@@ -108,7 +108,7 @@ class RegistryAdmission(Admission):
                 if (
                     was_forwarded
                     or not forwarder.reaches(refusal.leader)
-                    or not await leadership.changed(version, deadline)
+                    or not await leadership.wait_for_change(version, deadline)
                 ):
                     raise
 
@@ -148,7 +148,7 @@ def _error_response(context: Context, request: web.Request, error: errors.Regist
         headers["Retry-After"] = str(errors.RETRY_AFTER_S)
     if isinstance(error, errors.OutcomeUnknown) and wire.HEADER_KEY in request.headers:
         error.details.setdefault("key", request.headers[wire.HEADER_KEY])
-    response = context.answer(request, error.to_wire(), error.http_status, headers)
+    response = context.respond(request, error.to_wire(), error.http_status, headers)
     if isinstance(error, errors.CertificateRevoked):
         response.force_close()  # the next connection may have a new certificate
     return response

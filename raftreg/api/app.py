@@ -105,7 +105,7 @@ def build_app(
         app.add_routes(handlers.routes())
     context.metrics.at_scrape(lambda: _metrics_of(context))
     context.metrics.at_scrape(lambda: of_base_images(distribution.census.latest()))
-    app.cleanup_ctx.append(distribution.counting)
+    app.cleanup_ctx.append(distribution.run_census)
 
     async def end_streams(_app: web.Application) -> None:
         context.stop()

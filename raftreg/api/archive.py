@@ -57,9 +57,9 @@ class Archive:
             raise errors.NotFound(
                 f"this peer can't read the requested data from archive file {name[:60]!r}", code="archive_missing"
             )
-        return self._context.answer(request, {"data": data})
+        return self._context.respond(request, {"data": data})
 
-    async def deleted(self, remains: Remains, ref: ImageRef) -> errors.ImageDeleted:
+    async def deleted_error(self, remains: Remains, ref: ImageRef) -> errors.ImageDeleted:
         """Return the ImageDeleted error for an archived image.
 
         Details that only the archive file has are None if that file is unavailable.
@@ -79,7 +79,7 @@ class Archive:
         Raises Unavailable, and ImageDeleted if the number and UUID in `ref` belong to different images.
         """
         if ref.get("uuid") != remains.uuid:
-            raise await self.deleted(remains, ref)
+            raise await self.deleted_error(remains, ref)
         record = await self._keeper.record(remains.number)
         uuid, kept = (record.tombstone["uuid"], record.acts) if record else (remains.uuid, [])
         acts = [act._asdict() for act in map(history.Stored._make, kept) if act.revision > after]

@@ -80,7 +80,7 @@ class Bulk(Handlers):
             if len(rows) == rows_max or size >= context.limits.page_bytes_max:
                 rest |= {"done": position, "after": key.hex()}
                 break
-        return context.encoded(wire.encode_page("images", rows, rest, as_msgpack=as_msgpack), as_msgpack)
+        return context.respond_encoded(wire.encode_page("images", rows, rest, as_msgpack=as_msgpack), as_msgpack)
 
     async def copy(self, request: web.Request) -> web.Response:
         """Respond with a compressed batch of the registry's images: {"images", "unchanged", "next", "start"}.
@@ -109,7 +109,7 @@ class Bulk(Handlers):
             await asyncio.sleep(0)
         await context.view(request)  # refuses a zone that was retired meanwhile
         packed = await asyncio.to_thread(zstandard.compress, msgspec.msgpack.encode(rows), 1)
-        return context.answer(request, {"images": packed, "unchanged": unchanged, "next": after, "start": start})
+        return context.respond(request, {"images": packed, "unchanged": unchanged, "next": after, "start": start})
 
 
 def _rows_max(request: web.Request, most: int) -> int:
@@ -124,6 +124,6 @@ def _keys(view: View, parts: list[Part]) -> Iterator[tuple[int, bytes]]:
     """Yield the index keys that match the parts of a selection, each as (position of its part, key)."""
     for position, part in enumerate(parts):
         start = bytes.fromhex(part.after) + b"\x00"
-        for prefix in COMPACT.lists(view, part.scope, part.value):
+        for prefix in COMPACT.value_prefixes(view, part.scope, part.value):
             for key, _ in view.scan(max(prefix, start), prefix + b"\xff"):
                 yield position, key

@@ -43,19 +43,19 @@ class Certificates(Handlers):
         """
         context = self._context
         if context.config.observer:
-            raise errors.NotLeader(await context.leadership.known())
-        pem = context.holder.renewal_of(connection_of(request).origin) if context.config.api_tls else None
+            raise errors.NotLeader(await context.leadership.wait_for_leader())
+        pem = context.holder.sign_renewal(connection_of(request).origin) if context.config.api_tls else None
         if pem is None:
             raise errors.Conflict(
                 f"peer {context.peer_name} can't renew certificates: its API has no TLS, or its certificate is from "
                 "an earlier release; see `raftreg certificate extend --help`",
                 code="cannot_renew",
             )
-        return context.answer(request, {"certificate": pem.decode()})
+        return context.respond(request, {"certificate": pem.decode()})
 
     async def list(self, request: web.Request) -> web.Response:
         """Respond with the latest revocation of each role and name: {"revocations": [...]}."""
-        return self._context.answer(request, {"revocations": revocations.listed(await self._context.view(request))})
+        return self._context.respond(request, {"revocations": revocations.listed(await self._context.view(request))})
 
     async def revoke(self, request: web.Request) -> web.Response:
         """Store a signed revocation, and respond with {"revocation", "fenced": whether a session was fenced}.

@@ -230,7 +230,7 @@ class Feed:
         finally:
             self._consumers.discard(consumer)
             self._prompt.discard(consumer)
-            self._slots.give_back(caller)
+            self._slots.release(caller)
 
     @property
     def closing(self) -> bool:

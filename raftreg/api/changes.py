@@ -104,7 +104,7 @@ class Changes(Handlers):
         wanted = self._filter(request)
         if request.method == "POST":
             body = await context.body(request, ZoneBody)
-            context.free_room(request)  # the response never ends, so release the body's memory now
+            context.release_body_memory(request)  # the response never ends, so release the body's memory now
             wanted = replace(wanted, tenants=wanted.tenants.union(body.tenants), zone=body.zone)
         wanted = replace(wanted, quiet=flag_parameter(request.headers, wire.HEADER_QUIET))
         context.feed.check(cursor)
@@ -168,7 +168,7 @@ class Changes(Handlers):
         rest = {"next": after, "start": f"{context.epoch}.{queries.revision(view)}"}
         if wanted == known == ALL:
             rest["total"] = read_head(view).images
-        return context.encoded(wire.encode_page("images", rows, rest, as_msgpack=as_msgpack), as_msgpack)
+        return context.respond_encoded(wire.encode_page("images", rows, rest, as_msgpack=as_msgpack), as_msgpack)
 
     def _filter(self, request: web.Request, prefix: str = "") -> FeedFilter:
         query = request.query
@@ -195,7 +195,7 @@ class Changes(Handlers):
                 raise errors.refusal(result["error"])
             ok = cast(ChangesCompacted, result["ok"])
             if not ok["more"] or time.monotonic() >= ends:
-                return context.answer(request, ok)
+                return context.respond(request, ok)
 
     def _wanted_floor(self, body: CompactBody) -> int:
         if body.floor is not None:

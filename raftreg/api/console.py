@@ -90,7 +90,7 @@ class Console:
             if not (peers := self._context.addresses.api()):
                 raise errors.Unavailable("this peer knows no API address of any peer: set api.peers")
             self._overview = Overview(Client(peers, ssl=self._tls, adaptive=True))
-        return self._context.answer(request, await self._overview.document())
+        return self._context.respond(request, await self._overview.document())
 
     async def activity(self, request: web.Request) -> web.Response:
         """Respond with the console's summary of servers, zones, rules, base images and the latest changes.
@@ -118,7 +118,7 @@ class Console:
             "base_images": _base_images(self._base_images.latest()),
             "staleness_s": context.reads.freshness()["staleness_s"],
         }
-        return context.answer(request, document)
+        return context.respond(request, document)
 
     def _zones_to_show(self, view: View, zones: list[Zone]) -> list[Zone]:
         """Return the `ZONES_MAX` zones that the console should show, unhealthy zones first.
@@ -138,13 +138,13 @@ class Console:
     def _is_healthy(self, view: View, zone: Zone) -> bool:
         if not zone["live"] or doubts_of(view, zone["zone"])["problem"]:
             return "retired" in zone
-        silent_s, report = self._context.leases.heard(zone["zone"])
+        silent_s, report = self._context.leases.last_heartbeat(zone["zone"])
         if report is None or silent_s is None:
             return True
         return report.state == "online" and not (report.errors or report.parked or silent_s > report.every_s + _LATE_S)
 
     def _zone(self, view: View, zone: Zone) -> Document:
-        silent_s, report = self._context.leases.heard(zone["zone"])
+        silent_s, report = self._context.leases.last_heartbeat(zone["zone"])
         return {
             "zone": zone["zone"],
             "live": zone["live"],

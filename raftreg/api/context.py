@@ -89,11 +89,11 @@ class Leadership(Protocol):
     @property
     def leader(self) -> str | None: ...
 
-    def patience(self) -> float: ...
+    def wait_deadline(self) -> float: ...
 
-    async def known(self, until: float | None = None) -> str: ...
+    async def wait_for_leader(self, until: float | None = None) -> str: ...
 
-    async def changed(self, version: int, until: float) -> bool: ...
+    async def wait_for_change(self, version: int, until: float) -> bool: ...
 
     async def transfer(self, to: str | None = None) -> Mapping[str, Any]: ...
 
@@ -163,7 +163,7 @@ class Context:
             transports.abort(transport)
 
     @contextmanager
-    def lasting(self, request: web.Request) -> Iterator[None]:
+    def track_long_lived(self, request: web.Request) -> Iterator[None]:
         """Track a long-lived request, and abort its connection when the block ends or `stop` is called."""
         transport = request.transport
         if transport is None:
@@ -294,7 +294,7 @@ class Context:
         def decode(data: bytes) -> AnyBody:
             return bodies.checked(wire.decode(data, content_type), kind)
 
-        return await self.decoding.decoded(self.caller(request).subject.key, data, decode)
+        return await self.decoding.decode(self.caller(request).subject.key, data, decode)
 
     async def read_body(self, request: web.Request) -> bytes:
         """Return the request's uncompressed body. It is cached, since the request may be forwarded or handled again."""
@@ -323,21 +323,21 @@ class Context:
             ) from None
 
     def _reserve_body_memory(self, request: web.Request, size: int) -> None:
-        """Reserve `size` bytes of the caller's memory budget for the request's body, until `free_room`.
+        """Reserve `size` bytes of the caller's memory budget for the request's body, until `release_body_memory`.
 
         Replaces the request's earlier reservation. Raises TooManyRequests.
         """
-        self.free_room(request)
+        self.release_body_memory(request)
         caller = self.caller(request).subject.key
         if not self._bodies.free_for(caller, size):
             raise errors.TooManyRequests("this client has too many large requests at once (limits.bodies_max_bytes)")
         self._bodies.take(caller, size)
         request._state[_BODY_MEMORY] = caller, size
 
-    def free_room(self, request: web.Request) -> None:
+    def release_body_memory(self, request: web.Request) -> None:
         """Release the memory reserved for the request's body, once the request has ended or no longer needs it."""
         if _BODY_MEMORY in request._state:  # `in request` is slow for a missing key
-            self._bodies.give_back(*request._state.pop(_BODY_MEMORY))
+            self._bodies.release(*request._state.pop(_BODY_MEMORY))
 
     def deadline_s(self, request: web.Request) -> float:
         """Return the seconds that a write may take: the caller's deadline header up to a limit, or else the default."""
@@ -374,7 +374,7 @@ class Context:
 
     async def write(self, request: web.Request, command: Unchecked, status: int = 200) -> web.Response:
         """Replicate a command as `propose` does, and return a response with its result."""
-        return self.answer(request, await self.propose(request, command), status)
+        return self.respond(request, await self.propose(request, command), status)
 
     async def propose(self, request: web.Request, command: Unchecked) -> Ok:
         """Replicate a command of the caller and return the `ok` of its result.
@@ -470,16 +470,16 @@ class Context:
             headers[wire.HEADER_STALENESS] = f"{freshness['staleness_s']:.3f}"
         return headers
 
-    def answer(
+    def respond(
         self, request: web.Request, value: Any, status: int = 200, headers: Mapping[str, str] | None = None
     ) -> web.Response:
         """Return a response with `value` in the encoding that the caller accepts."""
         as_msgpack = wants_msgpack(request)
         if status >= 400 or request.method != "GET":
             headers = {**(headers or {}), wire.HEADER_REQUEST_ID: request_id(request)}
-        return self.encoded(wire.encode(value, as_msgpack=as_msgpack), as_msgpack, status, headers)
+        return self.respond_encoded(wire.encode(value, as_msgpack=as_msgpack), as_msgpack, status, headers)
 
-    def encoded(
+    def respond_encoded(
         self, body: bytes, as_msgpack: bool, status: int = 200, headers: Mapping[str, str] | None = None
     ) -> web.Response:
         """Return a response with the standard headers and a body that is already encoded."""

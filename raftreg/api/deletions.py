@@ -72,7 +72,7 @@ class Deletions(Handlers):
             raise errors.TooLarge(f"a request must list 1 to {context.limits.fates_max} images, not {len(images)}")
         refs = [_reference(image) for image in images]
         view = await context.view(request)
-        return context.answer(request, {"fates": [queries.deletion_status(view, ref) for ref in refs]})
+        return context.respond(request, {"fates": [queries.deletion_status(view, ref) for ref in refs]})
 
     async def by_data(self, request: web.Request) -> web.Response:
         """Respond with the image that owns each requested data key.
@@ -87,8 +87,8 @@ class Deletions(Handlers):
             raise errors.BadRequest(f"each data key must be a string of 1 to {NAME_CHARS_MAX} characters")
         view = await context.view(request)
         if read_head(view).is_first_release:
-            return context.answer(request, {"images": await self._scan_for_owners(keys)})
-        return context.answer(request, {"images": [queries.image_with_data(view, key) for key in keys]})
+            return context.respond(request, {"images": await self._scan_for_owners(keys)})
+        return context.respond(request, {"images": [queries.image_with_data(view, key) for key in keys]})
 
     async def _scan_for_owners(self, keys: list[str]) -> list[DataOwner | None]:
         """Find the image that owns each data key by scanning all images, for a state without the index of data keys."""
@@ -134,7 +134,7 @@ class Deletions(Handlers):
                 standing_of(context.reads.view(), zone, copy) for copy in copies[first : first + _STEP_COPIES]
             ]
             await asyncio.sleep(0)
-        return context.answer(request, {"copies": standings, "epoch": context.epoch})
+        return context.respond(request, {"copies": standings, "epoch": context.epoch})
 
     async def offer(self, request: web.Request) -> web.Response:
         """Register a zone's copy that the registry has lost, and respond with its image's {"number"}. Safe to

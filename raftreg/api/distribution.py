@@ -43,7 +43,7 @@ class Distribution(Handlers):
         self.census = Census(context.reads.view, partial(count_base_images, context.now_us), always=True)
         self._reporting = asyncio.Lock()
 
-    async def counting(self, _app: web.Application) -> AsyncIterator[None]:
+    async def run_census(self, _app: web.Application) -> AsyncIterator[None]:
         """Recompute the distribution report in the background while the application runs (an aiohttp cleanup
         context).
         """
@@ -71,8 +71,10 @@ class Distribution(Handlers):
                     next(steps)
                 except StopIteration as end:
                     _separate_withdrawals(end.value)
-                    publishers = {zone: write_lag_s(*context.leases.heard(zone)) for zone in end.value["publishers"]}
-                    return context.answer(request, end.value | {"publishers": publishers})
+                    publishers = {
+                        zone: write_lag_s(*context.leases.last_heartbeat(zone)) for zone in end.value["publishers"]
+                    }
+                    return context.respond(request, end.value | {"publishers": publishers})
                 await asyncio.sleep(time.thread_time() - began_s)
         raise ConnectionResetError("the client has disconnected")
 
@@ -110,7 +112,7 @@ class Distribution(Handlers):
         body = await context.body(request, HoldingsBody)
         view = await context.view(request)
         if holdings.read(view, zone[: IDENTIFIER_CHARS_MAX + 1]) == body.holdings | {"epoch": context.epoch}:
-            return context.answer(request, {"changed": False, "revision": queries.revision(view)})
+            return context.respond(request, {"changed": False, "revision": queries.revision(view)})
         return await context.write(request, {"op": "report_holdings", "zone": zone, "holdings": body.holdings})
 
 

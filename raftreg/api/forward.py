@@ -126,7 +126,7 @@ class Forwarder:
 
     def _redirect(self, request: web.Request, not_leader: errors.NotLeader) -> web.Response:
         location = {"Location": self._url(request, not_leader)}
-        return self._context.answer(request, not_leader.to_wire(), 307, location)
+        return self._context.respond(request, not_leader.to_wire(), 307, location)
 
     async def _forward(self, request: web.Request, not_leader: errors.NotLeader) -> web.Response:
         leader = not_leader.leader or ""

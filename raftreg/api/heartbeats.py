@@ -56,12 +56,12 @@ class Heartbeats:
     def routes(self) -> list[web.RouteDef]:
         path = f"{wire.PREFIX}/zones/{{zone}}/heartbeat"
         return [
-            web.post(path, self.one),
-            web.get(path, self.many, allow_head=False),
+            web.post(path, self.handle_request),
+            web.get(path, self.handle_websocket, allow_head=False),
             web.post(relay.PATH, self.summary),
         ]
 
-    async def one(self, request: web.Request) -> web.Response:
+    async def handle_request(self, request: web.Request) -> web.Response:
         """Handle a single heartbeat: renew the zone's lease, which the leader keeps in memory."""
         context = self._context
         body = await context.body(request, HeartbeatBody, optional=True)
@@ -73,8 +73,8 @@ class Heartbeats:
         )
         heartbeat.relay &= wire.HEADER_HOP not in request.headers  # a follower of an older release forwards it
         if not heartbeat.relay:
-            await context.leadership.known()
-        return context.answer(request, await self._renew_lease(request.match_info["zone"], heartbeat))
+            await context.leadership.wait_for_leader()
+        return context.respond(request, await self._renew_lease(request.match_info["zone"], heartbeat))
 
     async def _renew_lease(self, zone: str, heartbeat: _Message) -> dict[str, Any]:
         context = self._context
@@ -91,12 +91,12 @@ class Heartbeats:
         if sender.role == "peer" and not context.addresses.is_voter(sender.name, sender.incarnation):
             raise errors.Forbidden(f"peer {sender.name} is not a voter of this cluster, so it can't relay heartbeats")
         body = await context.body(request, relay.Summary)
-        context.leases.relayed(
+        context.leases.record_relayed(
             (beat.zone, beat.gateway, beat.level, beat.age_s, beat.report) for beat in body.heartbeats
         )
-        return context.answer(request, {})
+        return context.respond(request, {})
 
-    async def many(self, request: web.Request) -> web.WebSocketResponse:
+    async def handle_websocket(self, request: web.Request) -> web.WebSocketResponse:
         """Open a WebSocket, and serve a gateway's heartbeats over it.
 
         Each message {"gateway", "level", "report", "relay"} gets the response {"lease", "headers"}, both in msgpack.
@@ -109,7 +109,7 @@ class Heartbeats:
         except (web.HTTPBadRequest, ValueError):
             raise errors.BadRequest("GET opens a WebSocket here; send a single heartbeat with POST") from None
         try:
-            with self._context.lasting(request):
+            with self._context.track_long_lived(request):
                 await self._serve_messages(request, socket)
         except (errors.RegistryError, msgspec.DecodeError, UnicodeError, RecursionError) as error:
             note(request, reason=str(error))

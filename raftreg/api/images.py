@@ -103,7 +103,7 @@ class Images:
         command = _create_command((await context.body(request, CreateBody)).given(), caller, context.key(request))
         ok = cast(ImageWritten, await context.propose(request, command))
         location = {"Location": f"{wire.PREFIX}/images/{ok['number']}"}
-        return context.answer(request, ok, 201, location)
+        return context.respond(request, ok, 201, location)
 
     async def show(self, request: web.Request) -> web.Response:
         """Respond with the image that the path names: {"image": image}."""
@@ -112,11 +112,11 @@ class Images:
         row = queries.live_row(view, ref) if len(ref) == 1 else None
         if row and len(row) <= _CACHED_ROW_BYTES_MAX:
             as_msgpack = wants_msgpack(request)
-            return self._context.encoded(_encode_image_response(row, as_msgpack), as_msgpack)
+            return self._context.respond_encoded(_encode_image_response(row, as_msgpack), as_msgpack)
         image = queries.get_image(view, ref)
         if image is None and (remains := archived.find(view, ref)):
-            raise await self._archive.deleted(remains, ref)
-        return self._context.answer(request, {"image": _require_image(image, ref)})
+            raise await self._archive.deleted_error(remains, ref)
+        return self._context.respond(request, {"image": _require_image(image, ref)})
 
     async def history(self, request: web.Request) -> web.Response:
         """Respond with a page of an image's audit history: {"number", "uuid", "is_kept", "acts", "next"}."""
@@ -125,12 +125,12 @@ class Images:
         view = await self._context.view(request)
         image = queries.get_image(view, ref)
         if image is None and (remains := archived.find(view, ref)):
-            return self._context.answer(request, await self._archive.history(remains, ref, after))
+            return self._context.respond(request, await self._archive.history(remains, ref, after))
         if image is None or not ref.items() <= image.items():
             image = _require_image(image, ref)
         acts, following = history.page(view, image, after)
         about = {"number": image["number"], "uuid": image["uuid"], "is_kept": queries.level(view) >= history.LEVEL}
-        return self._context.answer(request, {**about, "acts": acts, "next": following})
+        return self._context.respond(request, {**about, "acts": acts, "next": following})
 
     async def update(self, request: web.Request) -> web.Response:
         """Change an image's attributes. With `base_version` or If-Match, refuse if any of them has changed since."""
@@ -159,7 +159,7 @@ class Images:
             return await context.write(request, {"op": "atomic", "operations": operations})
         if wire.HEADER_KEY in request.headers:
             raise errors.BadRequest(f"{wire.HEADER_KEY} is only for atomic batches; give each operation its own `key`")
-        return context.answer(request, {"results": await context.propose_all(request, operations)})
+        return context.respond(request, {"results": await context.propose_all(request, operations)})
 
     def _operations(self, operations: list[Any], caller: Caller) -> list[Document]:
         if not 0 < len(operations) <= self._context.limits.batch_operations_max:
@@ -191,7 +191,7 @@ class Images:
 
         as_msgpack = wants_msgpack(request)
         rows, marker = fill_page(read, marker, rows_max, limits.page_bytes_max, as_msgpack=as_msgpack)
-        return self._context.encoded(
+        return self._context.respond_encoded(
             wire.encode_page("images", rows, {"next": marker}, as_msgpack=as_msgpack), as_msgpack
         )
 

@@ -47,7 +47,7 @@ class Imports(Handlers):
             raise errors.BadRequest(str(invalid)) from None
         view = await context.view(request)
         page, after = imports.unfinished(view, zone, after, context.page_rows(request), context.limits.page_bytes_max)
-        return context.answer(request, {"imports": page, "next": after})
+        return context.respond(request, {"imports": page, "next": after})
 
     async def batch(self, request: web.Request) -> web.Response:
         """Apply a batch of import operations, and respond with {"results": [{"ok"} or {"error"}, ...]} in order.
@@ -77,4 +77,4 @@ class Imports(Handlers):
             results = await context.propose_all(request, valid) if valid else []
         for position, refusal in refused.items():
             results.insert(position, refusal)
-        return context.answer(request, {"results": results})
+        return context.respond(request, {"results": results})

@@ -44,7 +44,7 @@ class Integrity:
         wanted = number_parameter(request.query, "index", int)
         report = self._checks.report(wanted)
         report |= {"archive": self._archive.status(), "errors": [*report["errors"], *self._archive.errors()]}
-        return self._context.answer(request, report)
+        return self._context.respond(request, report)
 
     async def scrub(self, request: web.Request) -> web.Response:
         """Start a scrub of all rows and archive files, and respond with {"pass": its number}.
@@ -55,5 +55,5 @@ class Integrity:
         number = self._checks.scrub()
         if number is None:
             raise errors.NotFound("this peer has no state to scrub", code="unknown_route")
-        self._archive.hurry()
-        return self._context.answer(request, {"pass": number})
+        self._archive.start_full_scrub()
+        return self._context.respond(request, {"pass": number})

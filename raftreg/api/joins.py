@@ -37,7 +37,7 @@ class Joins:
         if len(body.sealed) > SEALED_BYTES_MAX:
             raise errors.TooLarge(f"an invitation may have at most {SEALED_BYTES_MAX} characters")
         self._kept.keep(request.match_info["join"], body.sealed.encode())
-        return self._context.answer(request, {"kept_s": KEPT_S})
+        return self._context.respond(request, {"kept_s": KEPT_S})
 
     async def fetch(self, request: web.Request) -> web.Response:
         """Respond with the encrypted invitation, {"sealed"}. Only the first machine that presents the token gets it."""
@@ -47,4 +47,4 @@ class Joins:
                 f"{self._context.peer_name} has no such invitation, or it has expired: repeat the command that has "
                 "printed the token"
             )
-        return self._context.answer(request, {"sealed": sealed.decode()})
+        return self._context.respond(request, {"sealed": sealed.decode()})

@@ -25,5 +25,5 @@ class Leader(Handlers):
         """Transfer leadership, and respond with {"from", "to", "took_s"} once the other voter leads. For operators."""
         context = self._context
         body = await context.body(request, TransferBody, optional=True)
-        await context.leadership.known()
-        return context.answer(request, await context.leadership.transfer(body.to))
+        await context.leadership.wait_for_leader()
+        return context.respond(request, await context.leadership.transfer(body.to))

@@ -46,11 +46,11 @@ class Level:
         caller = context.caller(request)
         body = await context.body(request, RaiseBody, optional=True)
         ends = time.monotonic() + context.deadline_s(request) / 2
-        await context.leadership.known()
+        await context.leadership.wait_for_leader()
         target = self._levels.target(body.level)
         while (level := queries.level(context.reads.view())) < target and time.monotonic() < ends:
             command = {"op": "raise_level", "actor": caller.actor, "level": level + 1}
             (result,) = await context.propose_all(request, [command])
             if "error" in result:
                 raise errors.refusal(result["error"])
-        return context.answer(request, {"level": level, "more": level < target})
+        return context.respond(request, {"level": level, "more": level < target})

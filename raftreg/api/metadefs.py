@@ -50,7 +50,7 @@ class Metadefs(Handlers):
         view = await self._context.view(request)
         page, following = queries.list_metadefs(view, after, rows_max)
         found = {metadef["namespace"]: metadef for metadef in page}
-        return self._context.answer(request, {"metadefs": found, "next": following})
+        return self._context.respond(request, {"metadefs": found, "next": following})
 
     async def show(self, request: web.Request) -> web.Response:
         """Respond with one namespace of metadata definitions: {"metadef": metadef}."""
@@ -59,7 +59,7 @@ class Metadefs(Handlers):
         metadef = queries.get_metadef(view, name)
         if metadef is None:
             raise errors.NotFound(f"there is no namespace {name!r}", code="metadef_not_found")
-        return self._context.answer(request, {"metadef": metadef})
+        return self._context.respond(request, {"metadef": metadef})
 
     async def replace(self, request: web.Request) -> web.Response:
         """Create or replace the namespace. Repeating it changes nothing."""

@@ -31,4 +31,4 @@ class OpenApi:
 
     async def show(self, _request: web.Request) -> web.Response:
         """Respond with the OpenAPI document, always in JSON."""
-        return self._context.encoded(self._body, as_msgpack=False)
+        return self._context.respond_encoded(self._body, as_msgpack=False)

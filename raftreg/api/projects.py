@@ -35,13 +35,13 @@ class Projects(Handlers):
         rows_max = self._context.page_rows(request)
         view = await self._context.view(request)
         projects, following = queries.list_projects(view, request.query.get("after"), rows_max)
-        return self._context.answer(request, {"projects": projects, "next": following})
+        return self._context.respond(request, {"projects": projects, "next": following})
 
     async def show(self, request: web.Request) -> web.Response:
         """Respond with a project's usage and quota: {"project"}. The usage is 0 for a project that owns nothing."""
         name = _name(request)
         view = await self._context.view(request)
-        return self._context.answer(request, {"project": queries.get_project(view, name)})
+        return self._context.respond(request, {"project": queries.get_project(view, name)})
 
     async def set_quota(self, request: web.Request) -> web.Response:
         """Replace the quota. A field that is missing or null means no limit. Existing images are kept."""

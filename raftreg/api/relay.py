@@ -127,7 +127,7 @@ class Relay:
                 self._problem = None
 
     async def _send(self, beats: list[Beat]) -> None:
-        leader = await self._context.leadership.known()
+        leader = await self._context.leadership.wait_for_leader()
         url = self._context.addresses.api().get(leader)
         if url is None:
             raise errors.Unavailable(f"api.peers has no address of {leader}")

@@ -43,7 +43,7 @@ class Retirement(Handlers):
             raise errors.BadRequest(str(invalid)) from None
         except Refused as refused:
             raise errors.refusal(refused.refusal()) from None
-        return self._context.answer(request, report)
+        return self._context.respond(request, report)
 
     async def step(self, request: web.Request) -> web.Response:
         """Apply one step of a zone's retirement, and respond with {"zone", "more"}.

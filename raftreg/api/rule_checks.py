@@ -29,7 +29,7 @@ def check_stores(leases: LeaseKeeper, rule: Rule, *, refuse: bool) -> list[str]:
     lacking = []
     unknown = []
     for zone in _targets(zones, rule):
-        _, report = leases.heard(zone)
+        _, report = leases.last_heartbeat(zone)
         if report is None or not report.stores or not zones[zone]["live"]:
             unknown.append(zone)
             continue

@@ -39,7 +39,7 @@ class Rules(Handlers):
     async def list(self, request: web.Request) -> web.Response:
         """Respond with all replication rules and the totals of their images: {"rules": {name: rule}, "applying"}."""
         context = self._context
-        return context.answer(request, replication.report(await context.view(request), context.now_us()))
+        return context.respond(request, replication.report(await context.view(request), context.now_us()))
 
     async def missing(self, request: web.Request) -> web.Response:
         """Respond with a page of the images that lack a copy required by the rule: {"images", "next"}."""
@@ -53,7 +53,7 @@ class Rules(Handlers):
         if name not in replication.rules_of(view):
             raise errors.NotFound(f"there is no rule {name[:80]!r}; see `raftreg rule list`", code="rule_not_found")
         images, last = replication.missing_images(view, name, bytes.fromhex(after), rows_max)
-        return context.answer(request, {"images": images, "next": last and last.hex()})
+        return context.respond(request, {"images": images, "next": last and last.hex()})
 
     async def replace(self, request: web.Request) -> web.Response:
         """Create or replace a replication rule, or only check it with `dry_run`. Idempotent. The response has
@@ -69,7 +69,7 @@ class Rules(Handlers):
         except Invalid as invalid:
             raise errors.BadRequest(str(invalid)) from None
         # Only the leader has the heartbeats.
-        if (leader := await context.leadership.known(PATIENCE.get())) != context.peer_name:
+        if (leader := await context.leadership.wait_for_leader(PATIENCE.get())) != context.peer_name:
             raise errors.NotLeader(leader)
         view = await context.view(request)
         rules = replication.rules_of(view)
@@ -84,7 +84,7 @@ class Rules(Handlers):
         done: Mapping[str, Any] = {"name": name, "changed": is_new, "revision": queries.revision(view)}
         if not body.dry_run:
             done = await context.propose(request, command)
-        return context.answer(request, {**done, "warnings": warnings})
+        return context.respond(request, {**done, "warnings": warnings})
 
     async def delete(self, request: web.Request) -> web.Response:
         """Delete a replication rule. The copies made under it remain. Idempotent."""

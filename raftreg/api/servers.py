@@ -103,7 +103,7 @@ class Servers(Handlers):
             began_s = time.thread_time()
             document = self._page(view, wanted, bytes.fromhex(after), rows_max)
             self._next_at = time.monotonic() + (time.thread_time() - began_s) * _PAUSE_FACTOR
-        return context.answer(request, document)
+        return context.respond(request, document)
 
     def _page(self, view: View, wanted: Selection, after: bytes, rows_max: int) -> Document:
         for zone in filter(None, (*wanted.zones, wanted.only_in)):
@@ -126,7 +126,7 @@ class Servers(Handlers):
                 "The registry learns names and new servers from `zonegw server backup`"
             )
             raise errors.NotFound(message, code="server_not_found")
-        return context.answer(request, {"servers": found})
+        return context.respond(request, {"servers": found})
 
     async def forget(self, request: web.Request) -> web.Response:
         """Remove servers from the report, and respond with {"forgotten": how many were known}. Safe to repeat."""
@@ -148,7 +148,7 @@ class Servers(Handlers):
         rows_max = context.page_rows(request)
         zone = request.match_info["zone"][:255]
         images, following = kept.page(await context.view(request), zone, after, rows_max)
-        return context.answer(request, {"images": images, "next": following})
+        return context.respond(request, {"images": images, "next": following})
 
     async def set_doubts(self, request: web.Request) -> web.Response:
         """Store a zone's health report on its copies, and respond with {"changed"}.
@@ -160,7 +160,7 @@ class Servers(Handlers):
         body = await context.body(request, DoubtsBody)
         view = await self._view(request)
         if (body.doubts, body.verified or {}) == (rows.doubts_of(view, zone[:255]), rows.verified_in(view, zone[:255])):
-            return context.answer(request, {"changed": False, "revision": queries.revision(view)})
+            return context.respond(request, {"changed": False, "revision": queries.revision(view)})
         verified = {"verified": body.verified} if body.verified else {}
         return await context.write(request, {"op": "set_doubts", "zone": zone, "doubts": body.doubts, **verified})
 
@@ -186,4 +186,4 @@ class Servers(Handlers):
             view = await context.view(request)
         sharers = places.sharers(view, zone, places.places_of(view, zone).values())
         zones = (zone, *sharers, *places.all_sharers(view), *body.others)
-        return context.answer(request, {"zones": {name: places.places_of(view, name) for name in zones}})
+        return context.respond(request, {"zones": {name: places.places_of(view, name) for name in zones}})

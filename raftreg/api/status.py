@@ -42,12 +42,12 @@ class Status:
         leader = freshness["leader"]
         # An observer may know the leader long before it has caught up with it.
         if leader is not None and not (self._context.config.observer and freshness["staleness_s"] is None):
-            return self._context.answer(request, {"serves": "linearizable", "leader": leader})
+            return self._context.respond(request, {"serves": "linearizable", "leader": leader})
         if self._context.status().get("recovering"):
             raise errors.Unavailable(
                 "this peer has no leader and is recovering; its state may be outdated", serves="nothing"
             )
-        return self._context.answer(request, {"serves": "stale", "leader": leader})
+        return self._context.respond(request, {"serves": "stale", "leader": leader})
 
     async def metrics(self, _request: web.Request) -> web.Response:
         """Respond with the metrics in the Prometheus text format."""
@@ -65,4 +65,4 @@ class Status:
             "requests_running": context.running,
             **context.status(),
         }
-        return context.answer(request, body)
+        return context.respond(request, body)

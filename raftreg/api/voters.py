@@ -73,14 +73,14 @@ class Voters:
 
         The body is {"voters": {name: {"votes", "raft", "api", "connected", "behind"}}, "removed": [name]}.
         """
-        return self._context.answer(request, {"voters": self._changes.members(), "removed": self._changes.removed()})
+        return self._context.respond(request, {"voters": self._changes.members(), "removed": self._changes.removed()})
 
     async def add(self, request: web.Request) -> web.Response:
         """Add a learner, which gets the log but doesn't vote; respond with {"incarnation", "voters"}. For operators."""
         body = await self._context.body(request, AddBody)
         await self._apply_once(request, self._changes.add, body.name, body.raft, body.api)
         answer = {"incarnation": self._changes.incarnation(body.name), "voters": self._changes.members()}
-        return self._context.answer(request, answer)
+        return self._context.respond(request, answer)
 
     async def promote(self, request: web.Request) -> web.Response:
         """Promote a learner that has caught up to a voter. For operators."""
@@ -108,7 +108,7 @@ class Voters:
         delayed request still finds its key, since no peer forwards it. The key's age is not checked: voters must be
         replaceable while clocks are wrong.
         """
-        await self._context.leadership.known()
+        await self._context.leadership.wait_for_leader()
         key = request.headers.get(wire.HEADER_KEY)
         caller = self._context.caller(request).subject.key
         name = sha256(ascii((caller, key, request.method, request.path, arguments)).encode()).digest()

@@ -111,7 +111,7 @@ class Zones:
             raise errors.BadRequest(f"after={after[:60]!r} must be the name of a zone")
         view = await self._context.view(request)
         zones, following = queries.list_zones(view, after, rows_max)
-        return self._context.answer(request, {"zones": {zone["zone"]: zone for zone in zones}, "next": following})
+        return self._context.respond(request, {"zones": {zone["zone"]: zone for zone in zones}, "next": following})
 
     async def directory(self, request: web.Request) -> web.Response:
         """Respond with the gateways of all zones, encoded once for all callers: {"digest", "directory"}.
@@ -123,7 +123,7 @@ class Zones:
         await context.view(request)
         digest = f"{context.epoch}.{context.leases.zones.digest()}"
         directory = None if request.query.get("known") == digest else context.leases.zones.directory()
-        return context.answer(request, {"digest": digest, "directory": directory})
+        return context.respond(request, {"digest": digest, "directory": directory})
 
     async def show(self, request: web.Request) -> web.Response:
         """Respond with one registered zone: {"zone": zone}."""
@@ -132,7 +132,7 @@ class Zones:
         zone = queries.get_zone(view, name) if len(name) <= IDENTIFIER_CHARS_MAX else None
         if zone is None:
             raise errors.NotFound(f"zone {name[:80]!r} is not registered", code="zone_not_found")
-        return self._context.answer(request, {"zone": zone})
+        return self._context.respond(request, {"zone": zone})
 
     async def register(self, request: web.Request) -> web.Response:
         """Register the zone, or change its endpoint and capabilities. Idempotent."""
@@ -169,7 +169,7 @@ class Zones:
         after = number_parameter(request.query, "after")
         view = await context.view(request)
         page, following = queries.blocks(view, gateway=request.query.get("gateway"), after=after or 0, limit=rows_max)
-        return context.answer(request, {"blocks": page, "next": following})
+        return context.respond(request, {"blocks": page, "next": following})
 
     async def grant(self, request: web.Request) -> web.Response:
         """Grant an ID block to a gateway's session, and respond with {"first", "last", "token"}."""
@@ -199,7 +199,7 @@ class Zones:
         view = await self._context.view(request)
         sessions, following = queries.list_sessions(view, after and after.lower(), rows_max)
         found = {session["session"]: session for session in sessions}
-        return self._context.answer(request, {"sessions": found, "next": following})
+        return self._context.respond(request, {"sessions": found, "next": following})
 
     async def session(self, request: web.Request) -> web.Response:
         """Respond with one gateway session: {"session": session}. For operators."""
@@ -208,7 +208,7 @@ class Zones:
         session = queries.get_session(view, name.lower()) if _UUID.fullmatch(name) else None
         if session is None:
             raise errors.NotFound(f"session {name[:80]!r} is unknown", code="session_unknown")
-        return self._context.answer(request, {"session": session})
+        return self._context.respond(request, {"session": session})
 
     async def open_session(self, request: web.Request) -> web.Response:
         """Open a gateway's session, or return a known session's progress. A new session fences the previous one."""
@@ -264,7 +264,7 @@ class Zones:
                     raise ConnectionResetError("the gateway has abandoned the batch")
         is_proposed = self._order.proposed(session, body.operations[-1].sequence)
         is_proposed.set()
-        return context.answer(request, {"results": await context.propose_all(request, proposed)})
+        return context.respond(request, {"results": await context.propose_all(request, proposed)})
 
 
 def _session_operation(operation: OperationBody, session: str, gateway: str, caller: Caller) -> Unchecked:

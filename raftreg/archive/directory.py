@@ -96,7 +96,7 @@ class Directory(Files):
         except FileNotFoundError:
             return record_in(self.path / f"{name}.damaged", number)
 
-    def set_aside(self, name: str) -> None:
+    def mark_corrupt(self, name: str) -> None:
         """Mark an archive file as corrupt by renaming it."""
         (self.path / name).replace(self.path / f"{name}.damaged")
 
@@ -109,7 +109,7 @@ class Directory(Files):
             marked.replace(self.path / name)
         return is_sound
 
-    def sweep(self, listed: Sequence[File], added: int) -> set[int]:
+    def collect_garbage(self, listed: Sequence[File], added: int) -> set[int]:
         """Delete the archive files that have expired or belong to another epoch, and return the serials of the `listed`
         files that are present.
 

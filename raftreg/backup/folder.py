@@ -101,7 +101,7 @@ class Folder:
         if self._files.path.exists():
             self._files.sync()
 
-    def sweep(self) -> None:
+    def collect_garbage(self) -> None:
         """Delete the archive files that none of this peer's backups refers to; renamed backups count too.
 
         If a backup is unreadable, keep every file that is not newer than it.

@@ -86,7 +86,7 @@ def run(job: Job, emit: Tell, go_on: Callable[[], bool], now_us: int) -> None:
     expired = backup_retention.expired(before, made, keep=job.keep, keep_daily=job.keep_daily)
     emit("removed", count=backup_retention.remove(expired))
     if go_on():  # otherwise a restarted peer may be filling the folder
-        folder.sweep()
+        folder.collect_garbage()
 
 
 def _make(job: Job, directory: Path, folder: Folder, emit: Tell, go_on: Callable[[], bool], now_us: int) -> Kept:

@@ -204,7 +204,7 @@ def _renew(arguments: argparse.Namespace) -> int:
         asyncio.run(renew())
     except ValueError as error:
         raise InitError(f"{files.cert} can't be renewed: {cause_of(error)}") from None
-    end = datetime.datetime.fromtimestamp(holder.ends()[0], datetime.UTC).date()
+    end = datetime.datetime.fromtimestamp(holder.expiry_times()[0], datetime.UTC).date()
     return print_result(arguments, {"end": str(end)}, f"{files.cert} now expires on {end}")
 
 

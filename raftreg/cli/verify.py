@@ -106,7 +106,7 @@ class Verification:
             return _NOT_COMPARED
         return _AGREES if digest == right else _DEVIATES
 
-    def damages(self) -> list[str]:
+    def integrity_errors(self) -> list[str]:
         """Return a line for each integrity error or corruption that a peer reports in its own data."""
         sentences = []
         for answer in self.answers.values():
@@ -119,7 +119,7 @@ class Verification:
 
     @property
     def sound(self) -> bool:
-        return not self.troubles and not self.damages() and set(self.verdicts().values()) == {_AGREES}
+        return not self.troubles and not self.integrity_errors() and set(self.verdicts().values()) == {_AGREES}
 
 
 def _online(arguments: argparse.Namespace) -> int:
@@ -247,7 +247,7 @@ def _document(result: Verification) -> dict[str, Any]:
     return {
         "sound": result.sound,
         "index": result.index,
-        "troubles": [*result.troubles, *result.damages()],
+        "troubles": [*result.troubles, *result.integrity_errors()],
         "peers": peers,
     }
 
@@ -264,7 +264,7 @@ def _show(result: Verification) -> None:
         digest = (result.digest(url) or "")[:_DIGEST_SHOWN]
         table.add_row(answer["name"], answer["role"], str(answer["applied"]), digest, _scrub_state(answer), verdict)
     print_table(table)
-    for line in [*result.troubles, *result.damages(), *_request_errors(result)]:
+    for line in [*result.troubles, *result.integrity_errors(), *_request_errors(result)]:
         print(line)
     if result.index is None and len(_request_errors(result)) < len(result.answers):
         print(f"the peers had no digest at a common log index within {_COMMON_INDEX_S:g} s: one may lag behind")

@@ -48,7 +48,7 @@ def build_local_app(registry: Client, token: str) -> web.Application:
     files = page.Page("registry")
     app = web.Application(middlewares=[guard])
     app.add_routes(files.routes())
-    app.router.add_get("/", files.enter)
+    app.router.add_get("/", files.redirect)
     app.router.add_get(f"{wire.PREFIX}/overview", show_overview)
     app.router.add_get(f"{wire.PREFIX}/images", read)
     app.router.add_get(wire.PREFIX + "/images/{image:[0-9a-fA-F-]+}", read)

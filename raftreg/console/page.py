@@ -44,11 +44,11 @@ class Page:
     def routes(self) -> list[web.RouteDef]:
         bare, *files = ROUTES
         return [
-            web.get(bare, self.enter, allow_head=False),
+            web.get(bare, self.redirect, allow_head=False),
             *(web.get(path, self.file, allow_head=False) for path in files),
         ]
 
-    async def enter(self, _request: web.Request) -> web.Response:
+    async def redirect(self, _request: web.Request) -> web.Response:
         """Redirect to the console's page. The location is relative, since a proxy may have added a path prefix."""
         return web.Response(status=302, headers={"Location": PATH.lstrip("/")})
 

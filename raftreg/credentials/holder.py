@@ -166,7 +166,7 @@ class Holder:
         """Return whether the cluster's authority has signed the revocation."""
         return revocation.is_signed_by(self._loaded.authorities)
 
-    def learn(self, revocations: Iterable[Revocation]) -> None:
+    def add_revocations(self, revocations: Iterable[Revocation]) -> None:
         """Refuse the revoked certificates from now on, also on open connections. Ignore forged revocations."""
         for revocation in revocations:
             known = self._revocations.get((revocation.role, revocation.name))
@@ -201,7 +201,7 @@ class Holder:
 
     # -- renewal --------------------------------------------------------------------------------------------------
 
-    def renewal_of(self, origin: x509.Certificate) -> bytes | None:
+    def sign_renewal(self, origin: x509.Certificate) -> bytes | None:
         """Sign a renewal of another process's certificate. Return it as PEM, or None if this process can't sign
         renewals.
         """
@@ -302,7 +302,7 @@ class Holder:
 
     # -- status ---------------------------------------------------------------------------------------------------
 
-    def ends(self) -> tuple[float, float]:
+    def expiry_times(self) -> tuple[float, float]:
         """Return the expiry times of the certificate in use and of its authority, in seconds since 1970."""
         return self._loaded.certificate.not_valid_after_utc.timestamp(), self._authority.not_valid_after_utc.timestamp()
 

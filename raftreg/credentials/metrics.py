@@ -28,6 +28,6 @@ class CertificateMetrics(Collector):
         ends = GaugeMetricFamily(name, "When a certificate in use expires.", labels=["certificate"])
         for labels, holder in self._holders.items():
             if holder is not None:
-                for label, end in zip(labels, holder.ends(), strict=True):
+                for label, end in zip(labels, holder.expiry_times(), strict=True):
                     ends.add_metric([label], end)
         yield ends

@@ -124,7 +124,7 @@ class Founding:
         finally:
             link.abort()
         if not received:
-            return f"{address}: {link.ending()}"
+            return f"{address}: {link.close_reason()}"
         try:
             answer: Empty | Standing = msgspec.convert(received[0], Empty | Standing)
         except msgspec.ValidationError:

@@ -121,7 +121,7 @@ class FrameProtocol(asyncio.Protocol):
         if not self.closed.done():
             self.closed.set_result(None)
 
-    def ending(self) -> str:
+    def close_reason(self) -> str:
         """Return a message that explains why the connection ended before the handshake's response."""
         return "the connection ended during the Raft handshake" if self._lost_by is None else cause_of(self._lost_by)
 

@@ -159,7 +159,7 @@ class VoterLinks:
             link.send(hello_of(self._raft, self._levels, ""), self._limits.transport_buffer_max_bytes)
             await asyncio.wait({answered, link.closed}, return_when=asyncio.FIRST_COMPLETED)
             if not answered.done() and link.certified_name() == voter:
-                self._abort_refused(voter, link, link.ending())
+                self._abort_refused(voter, link, link.close_reason())
         except BaseException:
             link.abort()
             raise
@@ -172,7 +172,7 @@ class VoterLinks:
             )
             return
         self._refusals.pop(voter, None)
-        self._raft.membership_changes.hear(answer.get("members"))
+        self._raft.membership_changes.adopt_committed(answer.get("members"))
         link.accept(voter, self._on_frame, self._limits.frame_bytes_max)
         self._network.add(voter, link)
         link.closed.add_done_callback(lambda _: self._closed(voter, link))

@@ -78,7 +78,7 @@ class Pulse:
         """Signal the keepalive thread to end, which it does within one period."""
         self._is_stopped = True
 
-    def accompany(self, link: FrameProtocol, name: str, address: str) -> None:
+    def add_target(self, link: FrameProtocol, name: str, address: str) -> None:
         """Maintain a keepalive connection to a voter for as long as its Raft `link` is open."""
         self._targets = self._targets | {link: (name, address)}
         link.closed.add_done_callback(lambda _: self._forget(link))

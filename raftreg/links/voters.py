@@ -351,11 +351,11 @@ class PeerLinks:
             link.transport.write(encode_frame(hello_of(self._raft, self._levels, self._addresses.logged())))
             await asyncio.wait({answered, link.closed}, return_when=asyncio.FIRST_COMPLETED)
             if not answered.done():
-                self._abort_refused(name, link, link.ending())
+                self._abort_refused(name, link, link.close_reason())
                 return None
             takes_pulse = answered.result().get("takes_pulse")
             if self._pulse is not None and takes_pulse:
-                self._pulse.accompany(link, name, address)
+                self._pulse.add_target(link, name, address)
             if (peer := self._peers.get(name)) is not None:
                 peer.lacks_pulse = self._pulse is not None and not takes_pulse
             return self._on_hello_ack(name, link, answered.result())
@@ -384,7 +384,7 @@ class PeerLinks:
             self._wake()
             self._abort_refused(name, link, "dialling again as a recovering voter")
             return None
-        self._raft.membership_changes.hear(answer.get("members"))
+        self._raft.membership_changes.adopt_committed(answer.get("members"))
         self._peers[name].refusal = None
         if answer.get("takes_zstd"):
             link.compress(_COMPRESSED_FROM_ROUND_TRIP_S)
@@ -452,7 +452,7 @@ class PeerLinks:
             removed = self._is_removed(name, link)
             if not removed:
                 # A peer that was unreachable, or has lost its disk, may know none of the current voters.
-                self._raft.membership_changes.hear(hello.get("members"))
+                self._raft.membership_changes.adopt_committed(hello.get("members"))
                 removed = self._is_removed(name, link)
             error = _REMOVED.format(name=name, program=self._program) if removed else self._non_member_error(name)
         if error is not None or name is None:

@@ -79,11 +79,11 @@ class Admission:
         """
         return None
 
-    async def answer(self, request: web.Request, handler: Handler, route: Route) -> web.StreamResponse:
+    async def respond(self, request: web.Request, handler: Handler, route: Route) -> web.StreamResponse:
         """Run the handler and return its response. Subclasses override this to check, delay or refuse the request."""
         return await handler(request)
 
-    def without_room(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
+    def respond_over_budget(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
         """Return the response to send when the caller's unread responses exceed its memory budget.
 
         By default that is `response` itself; subclasses return an error instead.
@@ -115,19 +115,19 @@ class Admission:
         began = time.perf_counter()
         try:
             with self._connections.serving(request.protocol):
-                response = await self.answer(request, handler, route)
+                response = await self.respond(request, handler, route)
                 took_s = time.perf_counter() - began
                 is_begun = sent_at_once(request, response, self.stamp) or response.prepared
-                if not is_begun and not self._answers.has_room(request, response):
-                    response = self.without_room(request, response)
+                if not is_begun and not self._answers.fits_budget(request, response):
+                    response = self.respond_over_budget(request, response)
                 if self._counts is not None:
                     self._counts.count(route.name, response.status, took_s)
                 if not is_begun:
                     await self._answers.send(request, response)
         except BaseException as error:
-            self._log.raised(request, error, began)
+            self._log.log_exception(request, error, began)
             raise
-        self._log.answered(request, response, began)
+        self._log.log_response(request, response, began)
         return response
 
     def _route(self, matched: web.AbstractRoute) -> Route:

@@ -43,7 +43,7 @@ class Answers:
         self._limits = limits
         self._bytes = Shares(limits.answers_max_bytes)
 
-    def has_room(self, request: web.Request, response: web.StreamResponse) -> bool:
+    def fits_budget(self, request: web.Request, response: web.StreamResponse) -> bool:
         """Return whether the response fits into its caller's memory budget. A response that has started always fits."""
         owner = self.connections.owner(request.protocol)
         return response.prepared or self._bytes.free_for(owner, _COPIES * (response.content_length or 0))

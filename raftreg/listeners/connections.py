@@ -223,7 +223,7 @@ class Connections:
         return self._parsing.arrivals, time.monotonic() // _MOMENT_S
 
     @property
-    def hold_requests(self) -> bool:
+    def has_queued_requests(self) -> bool:
         """Whether any requests have arrived that are queued for a later loop iteration."""
         return self._parsing.inputs.is_holding or self._requests.is_holding
 
@@ -251,7 +251,7 @@ class Connections:
             self._idle_timer = loop.call_later(_IDLE_CHECK_S, self._close_idle)
         return listener
 
-    def accepted(
+    def register_socket(
         self, plain: socket.socket, address: str, factory: Factory, tls: ssl.SSLContext | None
     ) -> asyncio.Task[None]:
         """Register an accepted socket, and return the task that opens its connection, including any TLS handshake.
@@ -315,7 +315,7 @@ class Connections:
         """
         return self._by_protocol.get(protocol) or contextlib.nullcontext()
 
-    async def turn(self, protocol: asyncio.BaseProtocol | None) -> None:
+    async def wait_for_turn(self, protocol: asyncio.BaseProtocol | None) -> None:
         """Wait until fair scheduling lets a request on this connection start.
 
         Requests queue per caller, or per address if the caller is unknown. Raises ConnectionResetError if the
@@ -374,7 +374,7 @@ class Connections:
             connection.is_checked = is_checked
             self._join(connection)
 
-    def identified(self, protocol: asyncio.BaseProtocol | None, caller: str) -> None:
+    def assign_caller(self, protocol: asyncio.BaseProtocol | None, caller: str) -> None:
         """Assign a connection to the caller that its current request has authenticated as."""
         connection = self._by_protocol.get(protocol) if protocol is not None else None
         if connection is not None and connection.owner != caller:
@@ -486,7 +486,7 @@ class Connections:
         self._report("")
         self._idle_timer = asyncio.get_running_loop().call_later(_IDLE_CHECK_S, self._close_idle)
 
-    def refused(self, error: OSError) -> None:
+    def handle_accept_error(self, error: OSError) -> None:
         """Log that `accept` failed for lack of descriptors or memory, and close the least recently used connection."""
         logger.error("a connection can't be accepted: %s; closing the least recently used one", error.strerror)
         self._cut_longest_unused("open_files")
@@ -555,12 +555,12 @@ class Listener:
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             except OSError as error:
-                self._connections.refused(error)
+                self._connections.handle_accept_error(error)
                 loop = asyncio.get_running_loop()
                 loop.remove_reader(listening)
                 loop.call_later(_PAUSE_S, self._resume, listening)
                 return
-            handshake = self._connections.accepted(accepted, address[0], self._factory, self._tls)
+            handshake = self._connections.register_socket(accepted, address[0], self._factory, self._tls)
             self._handshakes.add(handshake)
             handshake.add_done_callback(self._handshakes.discard)
         self._left_waiting_at = time.monotonic()
@@ -598,7 +598,7 @@ class Site(web.BaseSite):
         server = self._runner.server
         if server is None:
             raise RuntimeError("the runner has no server: call its setup() first")
-        factory = partial(malformed.RefusingInTurns, server, self._connections.turn)
+        factory = partial(malformed.RefusingInTurns, server, self._connections.wait_for_turn)
         listener = await self._connections.listen(factory, *self._address, self._ssl_context)
         self._server = listener  # type: ignore[assignment]  # it has what aiohttp uses: sockets and close()
 

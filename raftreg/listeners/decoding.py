@@ -45,7 +45,7 @@ class Decoding:
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._turns = Turns(BODIES_AT_ONCE)
 
-    async def decoded(self, caller: str, body: bytes, decode: Callable[[bytes], Decoded]) -> Decoded:
+    async def decode(self, caller: str, body: bytes, decode: Callable[[bytes], Decoded]) -> Decoded:
         """Return `decode(body)`. A large body first waits for its turn. Errors of `decode` propagate."""
         if len(body) <= _SMALL_BYTES:
             return decode(body)

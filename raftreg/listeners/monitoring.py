@@ -82,7 +82,7 @@ async def serve_monitoring(
     @web.middleware
     async def in_turns(request: web.Request, handler: Handler) -> web.StreamResponse:
         with connections.serving(request.protocol):
-            await connections.turn(request.protocol)
+            await connections.wait_for_turn(request.protocol)
             return await handler(request)
 
     app = web.Application(middlewares=[in_turns])

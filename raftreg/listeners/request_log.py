@@ -98,12 +98,12 @@ class RequestLog:
         self._api = api
         self._reads = reads
 
-    def answered(self, request: web.Request, response: web.StreamResponse, began: float) -> None:
+    def log_response(self, request: web.Request, response: web.StreamResponse, began: float) -> None:
         is_plain_read = request.method in _READS and response.status < 400 and "broken" not in notes_of(request)
         if not is_plain_read or logs.REQUESTS.isEnabledFor(logging.DEBUG):
             self._write(request, response, began)
 
-    def raised(self, request: web.Request, error: BaseException, began: float) -> None:
+    def log_exception(self, request: web.Request, error: BaseException, began: float) -> None:
         if isinstance(error, web.HTTPException):
             notes_of(request).setdefault("reason", error.text)
             self._write(request, error, began)

@@ -40,7 +40,7 @@ class Shares:
         self._taken += 1
         return True
 
-    def give_back(self, caller: str, count: int = 1) -> None:
+    def release(self, caller: str, count: int = 1) -> None:
         """Release `count` units that the caller holds."""
         self._taken -= count
         if left := self._own.pop(caller, 0) - count:
@@ -68,4 +68,4 @@ class _Taken:
         self._shares.take(self._caller, self._count)
 
     def __exit__(self, *_error: object) -> None:
-        self._shares.give_back(self._caller, self._count)
+        self._shares.release(self._caller, self._count)

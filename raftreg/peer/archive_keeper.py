@@ -100,7 +100,7 @@ class ArchiveKeeper:
             if isinstance(error, Damaged) or error.errno in (errno.EIO, errno.EACCES):
                 logger.error("archive file %s is corrupt, and will be fetched from another peer: %s", file.name, error)
                 with suppress(OSError):
-                    await self._in_thread(self._directory.set_aside, file.name)
+                    await self._in_thread(self._directory.mark_corrupt, file.name)
                     self._damaged += 1
             elif not isinstance(error, FileNotFoundError):
                 logger.error("an archive file cannot be read: %s", error)
@@ -219,7 +219,7 @@ class ArchiveKeeper:
         held: set[int] = set()
         try:
             if totals.added:
-                held = await self._in_thread(self._directory.sweep, files, totals.added)
+                held = await self._in_thread(self._directory.collect_garbage, files, totals.added)
         finally:
             self._totals = totals
             self._files = files
@@ -273,7 +273,7 @@ class ArchiveKeeper:
 
     # -- scrub and status -----------------------------------------------------------------------------------------
 
-    def hurry(self) -> None:
+    def start_full_scrub(self) -> None:
         """Start verifying all archive files. `status` reports `scrubbing` until that is done."""
         self._hurry.set()
 

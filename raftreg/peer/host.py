@@ -260,7 +260,7 @@ class Host(ABC):
 
     def _before_tick(self) -> None:
         if stalled_s := self.raft.stalls.end():
-            self.raft.status.excuse_silence(stalled_s)
+            self.raft.status.postpone_timeouts(stalled_s)
 
     def _busy(self) -> Busy | None:
         """Return the keepalive to send if a tick is overdue but this peer doesn't hang, or else None. Runs in the
@@ -279,7 +279,7 @@ class Host(ABC):
 
     def _apply(self, view: View, index: int, payload: bytes | None) -> Any:
         result = self._machine.apply(view, index, payload)
-        self._ticks.progressed()
+        self._ticks.record_progress()
         return result
 
     def _rest_s(self) -> float:

@@ -62,4 +62,4 @@ class Integrity:
         """Start a full-speed scrub of all rows, unless one is running. Return the pass number, which `status` later
         reports as finished, or None if there is no scrubber.
         """
-        return None if self._scrubber is None else self._scrubber.hurry()
+        return None if self._scrubber is None else self._scrubber.start_fast_pass()

@@ -85,7 +85,7 @@ class Leadership:
         """Name of the leader as far as this peer knows."""
         return self._raft.leader
 
-    def patience(self) -> float:
+    def wait_deadline(self) -> float:
         """Return the deadline until which a request that arrives now waits for a leader. `is_over` may extend it."""
         return self._clock() + self._limits.leader_wait_s
 
@@ -105,15 +105,15 @@ class Leadership:
         since = self._leaderless_since
         return since is not None and self._clock() - since > self._limits.leader_wait_s
 
-    async def known(self, until: float | None = None, latest: float = math.inf) -> str:
+    async def wait_for_leader(self, until: float | None = None, latest: float = math.inf) -> str:
         """Wait until a leader is known, and return its name. Raises NoQuorum at the deadline; see `is_over`."""
-        deadline = self.patience() if until is None else until
+        deadline = self.wait_deadline() if until is None else until
         while (leader := self._raft.leader) is None:
-            if not await self.changed(self.version, deadline, latest):
+            if not await self.wait_for_change(self.version, deadline, latest):
                 raise self.no_quorum()
         return leader
 
-    async def changed(self, version: int, until: float, latest: float = math.inf) -> bool:
+    async def wait_for_change(self, version: int, until: float, latest: float = math.inf) -> bool:
         """Wait until the leadership has changed since `version`, and return True. Return False at the deadline; see
         `is_over`.
         """

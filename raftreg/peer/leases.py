@@ -91,7 +91,7 @@ class LeaseKeeper:
             await self._propose([row], live=True)
         return lease
 
-    def relayed(self, heartbeats: Iterable[tuple[str, str, int, float, ZoneReport | None]]) -> None:
+    def record_relayed(self, heartbeats: Iterable[tuple[str, str, int, float, ZoneReport | None]]) -> None:
         """Renew leases from heartbeats that another peer has received and relayed.
 
         Each is (zone, gateway, level, age in seconds, report). They never revive an expired lease. Raises NotLeader,
@@ -146,7 +146,7 @@ class LeaseKeeper:
             raise errors.ZoneRetired(f"zone {zone} is retired and has no lease; stop its gateways", zone=zone)
         return row, {"zone": zone, "gateway": gateway, "live": True, "lease_s": self._lease_s, "level": head.level}
 
-    def heard(self, zone: str) -> tuple[float | None, ZoneReport | None]:
+    def last_heartbeat(self, zone: str) -> tuple[float | None, ZoneReport | None]:
         """Return the seconds since a zone's last heartbeat, and its last report. The time counts at most from the start
         of this leadership. Both are None if this peer does not lead.
         """

@@ -103,7 +103,7 @@ class Peer(Host):
             full=self.full,
             admit=lambda commands: admit(self.store.view(), commands),
             now_us=self.time.now_us,
-            may_date=self.time.may_date,
+            may_date=self.time.may_timestamp,
             clock=now,
         )
 
@@ -131,7 +131,7 @@ class Peer(Host):
         return results
 
     def _batch_grows(self) -> bool:
-        return (self.proposer.pending or self.reads.pending) >= _BUSY_REQUESTS and self.connections.hold_requests
+        return (self.proposer.pending or self.reads.pending) >= _BUSY_REQUESTS and self.connections.has_queued_requests
 
     def _rest_s(self) -> float:
         return 0.0 if self.proposer.pending else super()._rest_s()

@@ -142,7 +142,7 @@ class Proposer:
     ) -> list[Result]:
         """Replicate the commands in this order, with no other command in between, and return one result for each.
 
-        `patience` is the deadline for finding a leader, by default `Leadership.patience`. Definite failures are
+        `patience` is the deadline for finding a leader, by default `Leadership.wait_deadline`. Definite failures are
         NotLeader when another peer leads, NoQuorum, Overloaded, StorageFull, TooLarge and the errors of `admit`. After
         OutcomeUnknown the commands may have been applied, or may still be: repeat them only with the same idempotency
         key or session sequence.
@@ -152,7 +152,7 @@ class Proposer:
         deadline = self._clock() + deadline_s
         self._commands_waiting += len(commands)
         try:
-            leader_deadline = self._leadership.patience() if patience is None else patience
+            leader_deadline = self._leadership.wait_deadline() if patience is None else patience
             return await self._propose(commands, deadline, min(deadline, leader_deadline))
         finally:
             self._commands_waiting -= len(commands)
@@ -173,7 +173,7 @@ class Proposer:
     async def _until_leader(self, until: float, latest: float) -> None:
         """Return when this peer leads. Raises NotLeader as soon as another peer does."""
         while not self._raft.is_leader:
-            leader = await self._leadership.known(until, latest)
+            leader = await self._leadership.wait_for_leader(until, latest)
             if leader != self._raft.name:
                 raise errors.NotLeader(leader)
 

@@ -89,7 +89,7 @@ class Reads:
         self._waiting += 1
         try:
             deadline = self._clock() + max(self._deadline_s, self._raft.pace.path_stall_s)
-            index = await self._confirmed(min(deadline, self._leadership.patience()), deadline)
+            index = await self._confirmed(min(deadline, self._leadership.wait_deadline()), deadline)
             if self._raft.applied < index:
                 await self._applied(index, deadline)
         finally:
@@ -102,7 +102,7 @@ class Reads:
             index = await self._read_index(until, deadline)
             if index is not None:
                 return index
-            if not await self._leadership.changed(version, until, deadline):
+            if not await self._leadership.wait_for_change(version, until, deadline):
                 raise self._leadership.no_quorum()
 
     async def _read_index(self, until: float, deadline: float) -> int | None:

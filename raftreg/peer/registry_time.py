@@ -59,7 +59,7 @@ class RegistryTime:
             self._compared_at = now()
         return self._extrapolated_us()
 
-    def may_date(self) -> bool:
+    def may_timestamp(self) -> bool:
         """Return whether a leader may timestamp a new entry. Unless the voters' clocks have agreed, it must first apply
         all older entries, to continue from the latest timestamp.
         """
@@ -78,7 +78,7 @@ class RegistryTime:
         elif self._source != "voters" and (state_us := self._state_us()):
             self._follow(state_us)
         elif self._source == "median":
-            self._known = self._wall_us() + round((self._clocks.middle_s() or 0.0) * 1e6), now()
+            self._known = self._wall_us() + round((self._clocks.median_skew_s() or 0.0) * 1e6), now()
 
     def _follow(self, state_us: int) -> None:
         """Adopt the latest entry's timestamp as the current time, if it is the first one seen or has jumped by more

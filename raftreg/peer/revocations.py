@@ -25,4 +25,4 @@ class RevocationWatch:
         row = self._peer.store.view().get(REVOCATIONS)
         if row is not None and row != self._row:
             self._row = row
-            self._peer.holder.learn(msgspec.msgpack.decode(row, type=list[Revocation]))
+            self._peer.holder.add_revocations(msgspec.msgpack.decode(row, type=list[Revocation]))

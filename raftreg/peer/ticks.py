@@ -98,7 +98,7 @@ class TickLoop:
         if self._loop.time() >= self._period_ends_at:  # the timer was postponed while the node was idle
             self._begin_period()
 
-    def progressed(self) -> None:
+    def record_progress(self) -> None:
         """Reset the watchdog, because the running tick has applied an entry. After a restart, one tick may have to
         apply many.
         """

@@ -30,7 +30,7 @@ class AppendWindow:
                 return entries[: max(count, 1)]
         return entries
 
-    def sent(self, peer: str, entries: list[LogEntry]) -> None:
+    def record_sent(self, peer: str, entries: list[LogEntry]) -> None:
         size = sum(len(entry.command) for entry in entries)
         self._in_flight[peer].append((entries[-1].log_index, size))
         self._bytes[peer] += size
@@ -38,7 +38,7 @@ class AppendWindow:
     def is_full(self, peer: str) -> bool:
         return self._bytes[peer] >= self._bytes_max
 
-    def answered(self, peer: str, index: int) -> None:
+    def record_acknowledged(self, peer: str, index: int) -> None:
         """Remove the batches up to log index `index` from the window of a peer that has acknowledged them."""
         in_flight = self._in_flight[peer]
         while in_flight and in_flight[0][0] <= index:

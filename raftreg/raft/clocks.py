@@ -66,17 +66,17 @@ class Clocks:
         if now() - self._asked_at >= _REQUEST_PERIOD_S:
             self._asked_at = now()
             for voter in self._status.connected:
-                self.ask(voter)
+                self.request_time(voter)
 
-    def ask(self, voter: str) -> None:
+    def request_time(self, voter: str) -> None:
         """Request the wall-clock time of a connected voter. The response is lost if the voter's link to this peer is
         not open yet.
         """
-        self._mailbox.say_now(voter, ClockQuestion(type="clock", asked_at=now()))
+        self._mailbox.send_now(voter, ClockQuestion(type="clock", asked_at=now()))
 
     def _on_question(self, peer: str, message: ClockQuestion) -> None:
         reply = ClockReply(type="clock_reply", asked_at=message["asked_at"], time_us=max(0, self._wall_us()))
-        self._mailbox.say_now(peer, reply)
+        self._mailbox.send_now(peer, reply)
 
     def _on_reply(self, voter: str, message: ClockReply) -> None:
         asked_at = message["asked_at"]
@@ -121,7 +121,7 @@ class Clocks:
             return None
         return Skew(statistics.median(skew.ahead_s for skew in best), error_s)
 
-    def middle_s(self) -> float | None:
+    def median_skew_s(self) -> float | None:
         """Return the median skew of the voters' clocks against this peer's, or None if no majority of them is known."""
         known = self._known()
         return statistics.median(skew.ahead_s for skew in known) if len(known) >= self._status.majority else None

@@ -30,14 +30,14 @@ class CommitNotices:
         self._expects_entry = False
         self.due_at: float | None = None
 
-    def appended(self, size_bytes: int) -> None:
+    def record_append(self, size_bytes: int) -> None:
         self._expects_entry = size_bytes <= SMALL_ENTRY_BYTES and now() < self._expected_until
 
-    def committed(self) -> float:
+    def record_commit(self) -> float:
         """Record that the commit index has risen. Return the time at which to announce it, or 0 for at once."""
         self._expected_until = now() + self._wait_s
         self.due_at = (self.due_at or self._expected_until) if self._expects_entry else None
         return self.due_at or 0.0
 
-    def sent(self) -> None:
+    def record_sent(self) -> None:
         self.due_at = None

@@ -119,7 +119,7 @@ class Damage:
                 self._stop(reason)
         elif status.leader is not None:
             report = DamageReport(type="damage", term=status.term, index=status.applied, reason=reason)
-            self._mailbox.say(status.leader, report)
+            self._mailbox.send_after_commit(status.leader, report)
 
     def may_stop(self, peer: str, index: int) -> bool:
         """Return whether a majority of healthy voters holds the log up to `index` without `peer`, so that `peer` may
@@ -160,7 +160,7 @@ class Damage:
         self._reported[peer] = message["reason"]
         if self.may_stop(peer, message["index"]):
             self._stopping_peers.add(peer)
-            self._mailbox.say(peer, DamageStop(type="damage_stop", term=status.term))
+            self._mailbox.send_after_commit(peer, DamageStop(type="damage_stop", term=status.term))
 
     def _on_damage_stop(self, peer: str, message: DamageStop) -> None:
         if self.found is not None and (peer, message["term"]) == (self._status.leader, self._status.term):

@@ -224,7 +224,7 @@ class Digests:
         self._checkpoint = _Checkpoint(index, {self._status.name: self._noted[index]})
         for peer in self._linked():
             question = DigestWanted(type="digest_wanted", term=self._status.term, index=index, version=self.version)
-            self._mailbox.say(peer, question)
+            self._mailbox.send_after_commit(peer, question)
 
     def _due_index(self) -> int:
         """Return the log index at which to compare next: the last multiple of `digest_every_entries`, which the others
@@ -276,7 +276,7 @@ class Digests:
             version=self.version,
             digest=self._noted[question.index],
         )
-        self._mailbox.say(question.leader, reply)
+        self._mailbox.send_after_commit(question.leader, reply)
 
     def _on_digest(self, peer: str, message: DigestReply) -> None:
         checkpoint = self._checkpoint
@@ -317,7 +317,7 @@ class Digests:
                 version=self.version,
                 digests=checkpoint.counting,
             )
-            self._mailbox.say(peer, verdict)
+            self._mailbox.send_after_commit(peer, verdict)
         self._compare(checkpoint.index, checkpoint.counting)
         if checkpoint.deviating and self._status.name not in checkpoint.deviating:
             self.mismatches += 1  # `_compare` counts a mismatch of this peer itself

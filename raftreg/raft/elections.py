@@ -80,8 +80,8 @@ class Elections:
                 last_log_index=journal.last_index,
                 last_log_term=journal.last_term,
             )
-            self._clocks.ask(peer)
-            self._mailbox.say(peer, question)
+            self._clocks.request_time(peer)
+            self._mailbox.send_after_commit(peer, question)
 
     def _restart_election_timeout(self) -> None:
         timeout_s = random.uniform(self._pace.election_min_s, self._pace.election_max_s)
@@ -92,7 +92,7 @@ class Elections:
         postpones timeouts as a heartbeat or its acknowledgement does.
         """
         status = self._status
-        self._pace.heard_pulse()
+        self._pace.record_pulse()
         if (message["term"], message["leader"]) != (status.term, status.core.leader):
             return
         if peer == status.core.leader and not status.core.transfer_in_progress:
@@ -132,7 +132,7 @@ class Elections:
             return
         own = (status.journal.last_term, status.journal.last_index)
         if (message["last_log_term"], message["last_log_index"]) >= own:
-            self._mailbox.say(peer, PreVoteGranted(type="pre_vote_granted", term=message["term"]))
+            self._mailbox.send_after_commit(peer, PreVoteGranted(type="pre_vote_granted", term=message["term"]))
 
     def _on_pre_vote_granted(self, peer: str, message: PreVoteGranted) -> None:
         """Count a granted pre-vote. With a majority, let pysyncobj's next tick start the election."""
@@ -148,7 +148,7 @@ class Elections:
 
     def tell_term(self, peer: str) -> None:
         """Send the current term to a peer that is in a lower term."""
-        self._mailbox.say(peer, CurrentTerm(type="term", term=self._status.term))
+        self._mailbox.send_after_commit(peer, CurrentTerm(type="term", term=self._status.term))
 
     def _on_term(self, _peer: str, message: CurrentTerm) -> None:
         if message["term"] > self._status.term:

@@ -261,7 +261,7 @@ class Core(SyncObj):  # type: ignore[misc]
     def _call_private(self, name: str, *args: Any) -> None:
         getattr(self, _PRIVATE + name)(*args)
 
-    def keep_pace(self, pace: Pace) -> None:
+    def update_timeouts(self, pace: Pace) -> None:
         """Copy the current election and leader timeouts from `pace` into pysyncobj's configuration."""
         self.conf.raftMinTimeout = pace.election_min_s
         self.conf.raftMaxTimeout = pace.election_max_s
@@ -380,9 +380,9 @@ class Core(SyncObj):  # type: ignore[misc]
         sends_at = self._SyncObj__newAppendEntriesTime
         self.doTick(0)
         if self._SyncObj__newAppendEntriesTime != sends_at or not self.is_leader:
-            self.notices.sent()
+            self.notices.record_sent()
         elif self._SyncObj__raftLastApplied != applied:
-            self._SyncObj__newAppendEntriesTime = min(sends_at, self.notices.committed())
+            self._SyncObj__newAppendEntriesTime = min(sends_at, self.notices.record_commit())
             return self.notices.due_at is None
         return False
 
@@ -411,7 +411,7 @@ class Core(SyncObj):  # type: ignore[misc]
             if error == FAIL_REASON.SUCCESS:
                 applied(result)
 
-        self.notices.appended(len(entry))
+        self.notices.record_append(len(entry))
         self.private("commandsQueue").put_nowait((entry, done))
 
     def transfer_leadership(self, to: str | None = None) -> bool:

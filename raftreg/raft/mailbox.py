@@ -28,7 +28,8 @@ class Network(Protocol):
 class Mailbox:
     """The outbox of one node, and the handlers of the message types that this project adds to Raft.
 
-    If `sends` is given, `say` and `say_now` drop all other types. This keeps an observer out of elections and recovery.
+    If `sends` is given, `send_after_commit` and `send_now` drop all other types. This keeps an observer out of
+    elections and recovery.
     """
 
     def __init__(self, network: Network, status: Status, sends: Collection[str] | None = None) -> None:
@@ -52,12 +53,12 @@ class Mailbox:
 
     # -- out ------------------------------------------------------------------------------------------------------
 
-    def say(self, peer: str, message: AnyMessage) -> None:
+    def send_after_commit(self, peer: str, message: AnyMessage) -> None:
         """Queue a message until after the tick's disk commit, unless `sends` excludes its type."""
         if self._sends is None or message["type"] in self._sends:
             self.put(peer, message)
 
-    def say_now(self, peer: str, message: AnyMessage) -> None:
+    def send_now(self, peer: str, message: AnyMessage) -> None:
         """Send a message at once, unless `sends` excludes its type. It must not depend on anything being durable."""
         if self._sends is None or message["type"] in self._sends:
             self._send(peer, message)

@@ -36,7 +36,7 @@ class MembershipChanges:
         self._members = status.members
         self._wanted: tuple[Membership, Callable[[str | None], None]] | None = None
         self._queued = False  # a change is queued in pysyncobj, but not in the log yet
-        mailbox.register("members", lambda _peer, message: self.hear(message["members"]))
+        mailbox.register("members", lambda _peer, message: self.adopt_committed(message["members"]))
         self._members.on_change(self._take_effect)
         self._members.on_commit(self._committed)
 
@@ -91,7 +91,7 @@ class MembershipChanges:
 
     # -- every node -----------------------------------------------------------------------------------------------
 
-    def hear(self, encoded: object) -> None:
+    def adopt_committed(self, encoded: object) -> None:
         """Adopt a committed membership that another peer has sent, and step down if it changes the set in effect.
 
         A peer that was unreachable may know none of the current voters. A candidate or leader steps down because its
@@ -112,7 +112,7 @@ class MembershipChanges:
                 self._positions.forget(name)
         # Others may not be linked with the leader, or not know where it is.
         for peer in (*self._status.connected, *self._status.observers):
-            self._mailbox.say(peer, CommittedMembers(type="members", members=self._members.encoded()))
+            self._mailbox.send_after_commit(peer, CommittedMembers(type="members", members=self._members.encoded()))
 
     def _take_effect(self) -> None:
         """Update the links and pysyncobj's voters for a new membership. This may run while pysyncobj handles a message

@@ -267,7 +267,7 @@ class RaftNode:
 
         `complete` is called with the index, or with None if no leader can confirm one. The caller may then retry.
         """
-        self.reads.ask(complete)
+        self.reads.request(complete)
 
     def append(self, payload: bytes, done: Callable[[Any], None]) -> None:
         """Append one entry to the log. Call it only from an `on_take_entries` listener.
@@ -301,9 +301,9 @@ class RaftNode:
     def _forget_process(self, peer: str) -> None:
         """Drop the queued messages, pending reads and reports of a peer whose process may have been replaced."""
         self._inbox = [item for item in self._inbox if item[0] != peer]
-        self.reads.lost(peer)
+        self.reads.forget_peer(peer)
         self.storage_reports.forget(peer)
-        self.pace.lost(peer)
+        self.pace.forget(peer)
         self.slowness.forget(peer)
 
     def link_up(self, peer: str, *, observer: bool = False) -> None:
@@ -313,9 +313,9 @@ class RaftNode:
             self.transport.observer_up(peer)
         else:
             self.transport.link_up(peer)
-            self.clocks.ask(peer)
-            self._pace_reports.tell(peer)
-            self.storage_reports.tell(peer)
+            self.clocks.request_time(peer)
+            self._pace_reports.send_to(peer)
+            self.storage_reports.send_to(peer)
 
     def link_down(self, peer: str) -> None:
         """Stop exchanging messages with a peer whose link broke or timed out. Its queued frames are dropped."""
@@ -343,7 +343,7 @@ class RaftNode:
         for peer, message in inbox:
             self._handle(peer, message)
         if housekeeping:
-            self.core.keep_pace(self.pace)
+            self.core.update_timeouts(self.pace)
         if not self.core.is_leader:
             self._seek_votes()
         self.reads.open_round()
@@ -533,7 +533,7 @@ class RaftNode:
             self.status.heard_leader()
             self.reads.heard_leader(message)
             if MEMBERSHIP in message:
-                self.membership_changes.hear(message[MEMBERSHIP])
+                self.membership_changes.adopt_committed(message[MEMBERSHIP])
         else:
             self.elections.tell_term(peer)
 
@@ -592,7 +592,7 @@ class RaftNode:
         if not self.is_leader or now() - self._shared_at < _SHARE_PERIOD_S:
             return
         self._shared_at = now()
-        self._position_reports.tell()
+        self._position_reports.broadcast()
         if self.membership_changes.none_pending():
             self.recovery.set_goals(self.reads.round + 1, self.reads.committed())
 

@@ -59,12 +59,12 @@ class Pace:
         self.slowest_s = max(slow, self.slowest_s * 0.5 ** (passed / _HALF_LIFE_S))
         self._quicker = {voter: self._quicker.get(voter, 0) + 1 for voter in self._others if self._is_quicker(voter)}
 
-    def heard(self, voter: str, slowest_s: float) -> None:
+    def record_report(self, voter: str, slowest_s: float) -> None:
         """Record the duration of the slowest recent disk commit that another voter has reported."""
         if slowest_s >= 0:  # not NaN
             self._others[voter] = slowest_s
 
-    def heard_pulse(self) -> None:
+    def record_pulse(self) -> None:
         """Extend the timeouts for a while, because another voter has signalled that it is too busy to run its ticks."""
         self._busy_until = now() + _BUSY_S
 
@@ -88,7 +88,7 @@ class Pace:
     def others_are_busy(self) -> bool:
         return now() < self._busy_until
 
-    def lost(self, peer: str) -> None:
+    def forget(self, peer: str) -> None:
         """Drop the reported commit time of a peer whose link broke."""
         self._others.pop(peer, None)
 

@@ -34,9 +34,9 @@ class PaceReports:
             self._reported_at = now()
             self._reported_s = self._pace.slowest_s
             for voter in self._status.connected:
-                self.tell(voter)
+                self.send_to(voter)
 
-    def tell(self, voter: str) -> None:
+    def send_to(self, voter: str) -> None:
         """Send this peer's commit time, blocked share and recovery status to one voter now."""
         own = self._slowness.own
         report = PaceReport(
@@ -46,11 +46,11 @@ class PaceReports:
             blocked_share=own.blocked_share,
             has_resigned=own.has_resigned,
         )
-        self._mailbox.say_now(voter, report)
+        self._mailbox.send_now(voter, report)
 
     def _on_report(self, peer: str, message: PaceReport) -> None:
-        self._pace.heard(peer, message["slowest_s"])
-        self._status.core.keep_pace(self._pace)
+        self._pace.record_report(peer, message["slowest_s"])
+        self._status.core.update_timeouts(self._pace)
         self._status.note_recovery(peer, message["recovering"])
         share = message.get("blocked_share")
         if isinstance(share, float):

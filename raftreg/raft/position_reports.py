@@ -20,7 +20,7 @@ class PositionReports:
         self._positions = positions
         mailbox.register("positions", self._on_report)
 
-    def tell(self) -> None:
+    def broadcast(self) -> None:
         """Send the log positions of all voters to the connected voters. Call it regularly on the leader, since a report
         may be lost.
         """
@@ -28,7 +28,7 @@ class PositionReports:
         own = Position(status.term, status.journal.last_index, status.store.identity.store_id)
         for peer in status.connected:
             positions = {**self._positions.shared(), status.name: own}
-            self._mailbox.say(peer, KnownPositions(type="positions", positions=positions))
+            self._mailbox.send_after_commit(peer, KnownPositions(type="positions", positions=positions))
 
     def _on_report(self, peer: str, message: KnownPositions) -> None:
         status = self._status

@@ -67,7 +67,7 @@ class ReadIndex:
         fresh_at = self._freshness.fresh_at
         return None if fresh_at is None else max(0.0, age_now() - fresh_at)
 
-    def ask(self, complete: Complete) -> None:
+    def request(self, complete: Complete) -> None:
         """Request a read index. `complete` is called with it, or with None if no leader can confirm one."""
         status = self._status
         if status.core.is_leader and not self._damage.stopping:
@@ -78,7 +78,7 @@ class ReadIndex:
         if leader is None or number is None:
             complete(None)
         else:
-            self._mailbox.say_now(leader, ReadIndexRequest(type="read_index", id=number))
+            self._mailbox.send_now(leader, ReadIndexRequest(type="read_index", id=number))
 
     # -- every tick -----------------------------------------------------------------------------------------------
 
@@ -132,7 +132,7 @@ class ReadIndex:
         if isinstance(number, int):
             self._rounds.echo(peer, number)
 
-    def lost(self, peer: str) -> None:
+    def forget_peer(self, peer: str) -> None:
         """Drop the reads that a disconnected peer has requested, and fail those that were forwarded to it."""
         self._rounds.forget(peer)
         self._completed += self._forwarded.lost(peer)
@@ -141,7 +141,7 @@ class ReadIndex:
         number = message["id"]
 
         def answer(index: int | None) -> None:
-            self._mailbox.say_now(peer, ReadIndexReply(type="read_index_reply", id=number, index=index))
+            self._mailbox.send_now(peer, ReadIndexReply(type="read_index_reply", id=number, index=index))
 
         if self._status.core.is_leader and not self._damage.stopping:
             self._rounds.ask(answer, peer)

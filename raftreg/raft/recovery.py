@@ -114,4 +114,6 @@ class VoterRecovery:
         for peer, goal in list(self._goals.items()):
             if all(echoed(other) >= goal.number for other in self._status.others if other != peer):
                 del self._goals[peer]
-                self._mailbox.say(peer, CaughtUp(type="caught_up", term=self._status.term, index=goal.index))
+                self._mailbox.send_after_commit(
+                    peer, CaughtUp(type="caught_up", term=self._status.term, index=goal.index)
+                )

@@ -52,7 +52,7 @@ class Scrubber:
         self._findings: list[str] = []
         self.begun = self.finished = 0
 
-    def hurry(self) -> int:
+    def start_fast_pass(self) -> int:
         """Start a full-speed scrub pass, unless one is running. Return the number of the pass."""
         if not (self._fast and self._pass is not None):
             self._drop()

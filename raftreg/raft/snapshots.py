@@ -123,7 +123,7 @@ class Snapshots:
         )
         self._senders: dict[str, _Sender] = {}
         self._served: dict[str, _Served] = {}
-        self._heard: dict[str, tuple[Held | None, bool]] = {}  # see `heard`
+        self._heard: dict[str, tuple[Held | None, bool]] = {}  # see `record_acknowledgement`
         self._incoming: Content | None = None
         self._chunk_came_at = 0.0
         self._uncommitted_bytes = 0
@@ -231,7 +231,7 @@ class Snapshots:
 
     # -- peers ----------------------------------------------------------------------------------------------------
 
-    def heard(self, peer: str, held: Held | None, matches: int | None, *, is_slow: bool) -> None:
+    def record_acknowledgement(self, peer: str, held: Held | None, matches: int | None, *, is_slow: bool) -> None:
         """Record a follower's acknowledgement, and stop keeping the log for it once it has nearly caught up.
 
         `held` is its progress in a snapshot, and `matches` the index up to which its log matches. `is_slow` means that

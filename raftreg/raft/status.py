@@ -141,7 +141,7 @@ class Status:
             self._leader_heard_at, now() - self._pace.stalls.present_s - self._pace.election_max_s
         )
 
-    def excuse_silence(self, seconds: float) -> None:
+    def postpone_timeouts(self, seconds: float) -> None:
         """Postpone the timeouts for other peers by `seconds`, during which this node was stalled and could not
         receive.
         """

@@ -44,12 +44,12 @@ class StorageReports:
         free_bytes = self._status.store.free_disk_bytes()
         self._own_report = StorageReport(type="storage", refusal=refusal, free_bytes=free_bytes)
         for voter in sorted(self._status.connected):
-            self.tell(voter)
+            self.send_to(voter)
 
-    def tell(self, voter: str) -> None:
+    def send_to(self, voter: str) -> None:
         """Send this peer's latest disk space report to one voter."""
         if self._own_report is not None:
-            self._mailbox.say_now(voter, self._own_report)
+            self._mailbox.send_now(voter, self._own_report)
 
     def has_space(self, voter: str) -> bool:
         """Return whether another voter currently reports free disk space. Releases up to 0.4.0 never do; as leaders

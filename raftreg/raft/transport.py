@@ -50,7 +50,7 @@ class Transmissions(Protocol):
 
     def cancel(self, peer: str) -> None: ...
 
-    def heard(self, peer: str, held: Held | None, matches: int | None, *, is_slow: bool) -> None: ...
+    def record_acknowledgement(self, peer: str, held: Held | None, matches: int | None, *, is_slow: bool) -> None: ...
 
     def is_sending(self, peer: str) -> bool: ...
 
@@ -212,7 +212,7 @@ class RaftTransport:
         if peer not in self._held and message["entries"]:
             entries = message["entries"] = self._window.cut(peer, message["entries"])
             self._core.set_next_index(peer, entries[-1][1] + 1)
-            self._window.sent(peer, entries)
+            self._window.record_sent(peer, entries)
             if self._window.is_full(peer):
                 self._hold(peer)
             return message
@@ -267,11 +267,11 @@ class RaftTransport:
         if not self._status.is_voter(peer) and peer not in self._observers:
             return  # it was removed a moment ago
         matches = message["next_node_idx"] - 1 if message["success"] else None
-        self._window.answered(peer, matches or 0)
+        self._window.record_acknowledged(peer, matches or 0)
         if message["reset"] or peer in self._flows:
             self._update_flow(peer, message)
         is_slow = peer in self._flows and self._flows[peer].is_slow
-        self._snapshots.heard(peer, snapshot_held(message), matches, is_slow=is_slow)
+        self._snapshots.record_acknowledgement(peer, snapshot_held(message), matches, is_slow=is_slow)
         if message.get(RECOVERING) and message["success"]:
             message["success"] = False  # a voter that may have forgotten promises commits nothing
         before = self._core.next_index(peer)

@@ -190,7 +190,7 @@ def atomic(ctx: Context, command: Atomic) -> AtomicDone:
     def action() -> AtomicDone:
         return {"results": _apply_operations(ctx, command), "revision": ctx.head.revision}
 
-    return ctx.attempt(action)
+    return ctx.run_atomically(action)
 
 
 def _apply_operations(ctx: Context, command: Atomic) -> list[Result]:

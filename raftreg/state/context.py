@@ -258,7 +258,7 @@ class Context:
 
     # -- all or nothing -------------------------------------------------------------------------------------------
 
-    def attempt(self, action: Callable[[], _Done]) -> _Done:
+    def run_atomically(self, action: Callable[[], _Done]) -> _Done:
         """Run `action`, and undo its writes if it raises Refused. The action must not change sessions."""
         outer = self.view
         counters = self.head.counters()
@@ -323,13 +323,13 @@ class Context:
     # -- projects -------------------------------------------------------------------------------------------------
 
     def project(self, project: str) -> Project:
-        """Return a project. Don't change it: pass a changed copy to `charge`."""
+        """Return a project. Don't change it: pass a changed copy to `save_project`."""
         row = self._projects.get(project)
         if row is None:
             row = self._projects[project] = self.row(project_key(project)) or new_project(project)
         return row
 
-    def charge(self, row: Project) -> None:
+    def save_project(self, row: Project) -> None:
         """Replace a project's usage and quota by `row`, which `close` writes to the state."""
         self._projects[row["project"]] = row
         self._changed_projects.add(row["project"])
@@ -357,7 +357,7 @@ class Context:
             return NUMBER_MAX + 1 - self.head.next_id
         return EPOCH_IDS - 1 - (self.head.next_id - 1) % EPOCH_IDS
 
-    def issue(self, count: int) -> int:
+    def issue_ids(self, count: int) -> int:
         """Issue `count` image numbers of the epoch's range; return the first."""
         first = self.head.next_id
         left = self.ids_left()

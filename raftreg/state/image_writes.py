@@ -46,7 +46,7 @@ def save_new(
     image["number"] = ctx.head.next_id if number is None else number
     packed = packed_row(ctx, image)
     if number is None:
-        number = ctx.issue(1)
+        number = ctx.issue_ids(1)
     ctx.next_revision()
     level = ctx.head.format
     if level >= image_rows.LEVEL:
@@ -58,7 +58,7 @@ def save_new(
     if ctx.layout is PLAIN:
         ctx.put_index_keys(index_keys(image))
     for project in charged:
-        ctx.charge(project)
+        ctx.save_project(project)
     if "replication" in image:
         replication.count(ctx, None, image)
     if level >= backups.LEVEL:
@@ -105,7 +105,7 @@ def save_changed(
     else:
         ctx.replace(image_key(image["number"]), packed, new)
     for project in charged:
-        ctx.charge(project)
+        ctx.save_project(project)
     if "replication" in image or "replication" in before:
         replication.count(ctx, before, image)
     if ctx.head.format >= backups.LEVEL:
@@ -120,7 +120,7 @@ def save_changed(
 def remove(ctx: Context, image: Image) -> None:
     """Remove an image's row, its rows in the listing indexes, and its share of the totals of projects and rules."""
     for project in charges(ctx, image, None):
-        ctx.charge(project)
+        ctx.save_project(project)
     replication.count(ctx, image, None)
     row = ctx.get(image_key(image["number"]))
     assert row is not None

@@ -193,7 +193,7 @@ class Layout:
 
     sorts: Mapping[str, Callable[[Any], bytes]] = SORTS
 
-    def place(self, row: Image | Tombstone, sort: str) -> bytes:
+    def sort_position(self, row: Image | Tombstone, sort: str) -> bytes:
         """Return the bytes that give an image's position in a listing sorted by `sort`."""
         return index_definitions.sort_end(row, sort)
 
@@ -216,7 +216,7 @@ class Layout:
     def _prefixes(self, index: Index, equal: Mapping[str, Any]) -> list[bytes]:
         return [index.prefix + (b"" if index.scope is None else tables.scope_value(equal[index.scope]))]
 
-    def lists(self, view: View, name: str, value: Any) -> list[bytes]:
+    def value_prefixes(self, view: View, name: str, value: Any) -> list[bytes]:
         """Return the key prefixes under which all images with `value` for the attribute `name` are indexed.
 
         `name` must be in LISTED. The rows under each prefix are ordered by creation time.
@@ -231,7 +231,7 @@ class Layout:
 class _Compact(Layout):
     sorts = SORTS | {"created_at": _time, "updated_at": _time, "size": _size}
 
-    def place(self, row: Image | Tombstone, sort: str) -> bytes:
+    def sort_position(self, row: Image | Tombstone, sort: str) -> bytes:
         fields: Mapping[str, Any] = row
         return _end(row) if sort == "created_at" else self.sorts[sort](fields[sort]) + _end(row)
 
@@ -278,11 +278,11 @@ class _Compact(Layout):
             return [b"j" + hashed + (_HOME if scope == "home_zone" else _DATA), b"j" + hashed + _BOTH]
         return [(_OF_OWNER[index.sort] if scope == "owner" else _OF_VALUES[scope]) + hashed]
 
-    def lists(self, view: View, name: str, value: Any) -> list[bytes]:
+    def value_prefixes(self, view: View, name: str, value: Any) -> list[bytes]:
         """Return the key prefixes under which images with this value are indexed. This layout also supports
         `held_by`.
         """
-        return [_OF_VALUES[name] + _hashed(value)] if name in _OF_VALUES else super().lists(view, name, value)
+        return [_OF_VALUES[name] + _hashed(value)] if name in _OF_VALUES else super().value_prefixes(view, name, value)
 
     def number_with_data(self, view: View, key: str) -> int | None:
         prefix = _data_key_prefix(key)

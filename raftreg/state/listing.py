@@ -201,7 +201,9 @@ def _other_lists(view: View, layout: Layout, path: _Path, wanted: _Filters) -> l
     Looking up an image there is cheaper than reading and decoding it.
     """
     others = [(name, value) for name, value in wanted.equal if name in LISTED and _RANK[name] not in path.ranks]
-    return [prefixes for name, value in others if len(prefixes := layout.lists(view, name, value)) <= _LOOKUPS_MAX]
+    return [
+        prefixes for name, value in others if len(prefixes := layout.value_prefixes(view, name, value)) <= _LOOKUPS_MAX
+    ]
 
 
 def _is_in_all(view: View, lists: list[list[bytes]], end: bytes) -> bool:
@@ -225,7 +227,7 @@ def _read_few_matches(view: View, layout: Layout, wanted: _Filters, path: _Path)
         return None
     rows_max = SCAN_ROWS_MAX if name in _SELECTIVE else RARE_ROWS_MAX
     keys: list[bytes] = []
-    for prefix in layout.lists(view, name, value):
+    for prefix in layout.value_prefixes(view, name, value):
         for key, _ in view.scan(prefix, prefix + b"\xff"):
             if len(keys) == rows_max:
                 return None
@@ -266,9 +268,11 @@ def _paths(layout: Layout, wanted: _Filters, sort: str) -> Iterator[_Path]:
             continue
         ranks = () if index.scope is None else (_RANK[index.scope],)
         if index.sort in equal and sort in (index.sort, "created_at"):
-            yield _Path(index, lambda row: layout.place(row, "created_at"), tuple(sorted((*ranks, _RANK[index.sort]))))
+            yield _Path(
+                index, lambda row: layout.sort_position(row, "created_at"), tuple(sorted((*ranks, _RANK[index.sort])))
+            )
         elif index.sort == sort:
-            yield _Path(index, lambda row: layout.place(row, sort), ranks, *_bounds(layout, wanted, sort))
+            yield _Path(index, lambda row: layout.sort_position(row, sort), ranks, *_bounds(layout, wanted, sort))
 
 
 def _bounds(layout: Layout, wanted: _Filters, sort: str) -> tuple[bytes, bytes]:

@@ -29,7 +29,7 @@ from raftreg.state.zones import gateway_row
 def allocate_ids(ctx: Context, command: AllocateIds) -> IdsAllocated:
     """Issue numbers to the caller, for use outside of the registry. This makes no change record."""
     count = command["count"]
-    first = ctx.issue(count)
+    first = ctx.issue_ids(count)
     return {"first": first, "last": first + count - 1, "revision": ctx.head.revision}
 
 
@@ -42,7 +42,7 @@ def grant_block(ctx: Context, command: GrantBlock) -> BlockGranted:
             f"token {command['token']} is not the session's ({session['token']}); open the session again",
             token=session["token"],
         )
-    first = ctx.issue(command["size"])
+    first = ctx.issue_ids(command["size"])
     if len(session["blocks"]) >= BLOCKS_PER_SESSION_MAX:
         _seal(ctx, session["blocks"].pop(0))
     last = first + command["size"] - 1

@@ -18,8 +18,8 @@ SUM_MAX = 2**63 - 1
 def charges(ctx: Context, before: Image | None, after: Image | None, *, by_quota: bool = True) -> list[Project]:
     """Return the project rows with their usage updated for an image's change from `before` to `after`.
 
-    None means that the image does not exist. Pass each row to `Context.charge`. Raises Refused with `quota_exceeded` if
-    the usage would rise above the quota; without `by_quota`, only above SUM_MAX.
+    None means that the image does not exist. Pass each row to `Context.save_project`. Raises Refused with
+    `quota_exceeded` if the usage would rise above the quota; without `by_quota`, only above SUM_MAX.
     """
     old_owner, old_bytes = _owned(before)
     new_owner, new_bytes = _owned(after)
@@ -87,7 +87,7 @@ def set_quota(ctx: Context, command: SetQuota) -> QuotaSet:
     }
     if new == row:
         return {"project": row, "revision": ctx.head.revision}
-    ctx.charge(new)
+    ctx.save_project(new)
     revision = ctx.next_revision()
     ctx.record("project", command, {}, "project", pack(new))
     return {"project": new, "revision": revision}

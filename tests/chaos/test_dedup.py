@@ -48,7 +48,7 @@ def test_a_disk_that_loses_power_keeps_only_what_was_synced(tmp_path):
 
     place.mkdir()
     try:
-        disks.put_under(place, 8 << 20)
+        disks.move_to_small_disk(place, 8 << 20)
         assert any(map(loses, range(10)))  # the kernel may write at any time
     finally:
         disks.remove_all()

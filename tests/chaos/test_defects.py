@@ -67,7 +67,7 @@ class FeedSourceAlone(Partition):
     name = "feed-source-alone"
 
     def _choose(self, cluster: ClusterUnderTest, chance: random.Random) -> tuple[Aim, Sequence[str]]:
-        statuses = {peer: cluster.ask_peer(peer) or {} for peer in cluster.peers}
+        statuses = {peer: cluster.query_peer(peer) or {} for peer in cluster.peers}
         followed = [peer for peer, status in statuses.items() if status.get("feed_consumers")]
         leader = cluster.wait_leader()
         one = chance.choice([peer for peer in followed if peer != leader] or followed or cluster.peers)

@@ -69,9 +69,9 @@ def test_states_that_differ_at_the_end_are_found(checker: Checker, life: Life, t
     life.do(create("image"))
     with a_state(tmp_path, "other") as other:
         with pytest.raises(Violation, match="differ at the end"):
-            checker.agree({"A": life.view, "B": other})
+            checker.check_same_state({"A": life.view, "B": other})
         machine.apply(other, 1, pack([1, START_US, [create("image")]]))
-        checker.agree({"A": life.view, "B": other})
+        checker.check_same_state({"A": life.view, "B": other})
 
 
 def test_rows_that_contradict_their_digest_are_found(checker: Checker, life: Life) -> None:
@@ -79,7 +79,7 @@ def test_rows_that_contradict_their_digest_are_found(checker: Checker, life: Lif
     (key, value) = next(iter(life.view.scan(b"I", b"J")))
     life.view.put(key, bytes(value).replace(b"queued", b"active"))
     with pytest.raises(Violation, match="contradict its digest"):
-        checker.agree({"A": life.view})
+        checker.check_same_state({"A": life.view})
 
 
 def test_a_time_that_was_right_and_is_wrong_again_is_found(checker: Checker, life: Life) -> None:
@@ -87,9 +87,9 @@ def test_a_time_that_was_right_and_is_wrong_again_is_found(checker: Checker, lif
     life.do(create("image"))
     checker.applied("A", 1, pack([1, START_US, []]), [], life.view, START_US + CLOCK_OFF_MAX_US * 2)
     with pytest.raises(Violation, match="never right"):
-        checker.agree({"A": life.view})
+        checker.check_same_state({"A": life.view})
     checker.applied("A", 2, pack([1, START_US, []]), [], life.view, START_US)
-    checker.agree({"A": life.view})
+    checker.check_same_state({"A": life.view})
     with pytest.raises(Violation, match="hours off after entry 3"):
         checker.applied("A", 3, pack([1, START_US, []]), [], life.view, START_US + CLOCK_OFF_MAX_US * 2)
 
@@ -232,11 +232,11 @@ def test_a_number_of_a_lost_image_is_never_issued_again(checker: Checker, life: 
     with a_state(tmp_path, "next epoch") as view:
         next_life = Life(view)
         next_life.ok(create("kept"))
-        assert checker.nothing_lost(view).keys() == {1, 2}
+        assert checker.check_nothing_lost(view).keys() == {1, 2}
         again = created(checker, next_life, "other")
         assert again["number"] == ok["number"]
         with pytest.raises(Violation, match="number 2 belongs to"):
-            checker.nothing_lost(view)
+            checker.check_nothing_lost(view)
 
 
 def test_what_a_backup_lacks_may_be_lost_and_what_it_has_may_not(checker: Checker, life: Life, tmp_path: Path) -> None:
@@ -248,9 +248,9 @@ def test_what_a_backup_lacks_may_be_lost_and_what_it_has_may_not(checker: Checke
     with a_state(tmp_path, "next epoch") as view:
         checker.begin_epoch([(1, entry), (2, b"the new epoch")], from_backup=True)
         with pytest.raises(Violation, match="lost: the create"):
-            checker.nothing_lost(view)
+            checker.check_nothing_lost(view)
         checker.begin_epoch([(1, b"the new epoch")], from_backup=False)
-        checker.nothing_lost(view)
+        checker.check_nothing_lost(view)
 
 
 # -- the final state ----------------------------------------------------------------------------------------------
@@ -258,7 +258,7 @@ def test_what_a_backup_lacks_may_be_lost_and_what_it_has_may_not(checker: Checke
 
 def test_what_was_acknowledged_and_is_there_is_accepted(checker: Checker, life: Life) -> None:
     first, second = created(checker, life, "one"), created(checker, life, "two")
-    assert checker.nothing_lost(life.view) == {first["number"]: uuid_of("one"), second["number"]: uuid_of("two")}
+    assert checker.check_nothing_lost(life.view) == {first["number"]: uuid_of("one"), second["number"]: uuid_of("two")}
 
 
 def test_a_lost_write_is_found(checker: Checker, life: Life) -> None:
@@ -267,21 +267,21 @@ def test_a_lost_write_is_found(checker: Checker, life: Life) -> None:
         checker, "create", 9, {"uuid": uuid_of("two"), "number": 9, "version": 1}, uuid=uuid_of("two"), name="two"
     )
     with pytest.raises(Violation, match="lost: the create"):
-        checker.nothing_lost(life.view)
+        checker.check_nothing_lost(life.view)
 
 
 def test_an_image_under_another_number_is_found(checker: Checker, life: Life) -> None:
     ok = life.ok(create("one"))
     acknowledged(checker, "create", 1, {**ok, "number": ok["number"] + 1}, uuid=uuid_of("one"), name="one")
     with pytest.raises(Violation, match="was acknowledged as number 2, but is 1"):
-        checker.nothing_lost(life.view)
+        checker.check_nothing_lost(life.view)
 
 
 def test_a_lost_update_is_found(checker: Checker, life: Life) -> None:
     ok = created(checker, life, "one")
     acknowledged(checker, "update", 7, {**ok, "version": 2}, uuid=uuid_of("one"), name="new")
     with pytest.raises(Violation, match="was acknowledged in version 2, but has version 1"):
-        checker.nothing_lost(life.view)
+        checker.check_nothing_lost(life.view)
 
 
 def test_an_update_with_another_value_in_its_version_is_found(checker: Checker, life: Life) -> None:
@@ -289,21 +289,21 @@ def test_an_update_with_another_value_in_its_version_is_found(checker: Checker, 
     ok = life.ok({"op": "update_image", "image": {"uuid": uuid_of("one")}, "set": {"name": "new"}})
     acknowledged(checker, "update", ok["revision"], ok, uuid=uuid_of("one"), name="newer")
     with pytest.raises(Violation, match="acknowledged as 'newer'"):
-        checker.nothing_lost(life.view)
+        checker.check_nothing_lost(life.view)
 
 
 def test_a_deletion_that_is_forgotten_is_found(checker: Checker, life: Life) -> None:
     ok = created(checker, life, "one")
     acknowledged(checker, "delete", 7, ok, uuid=uuid_of("one"))
     with pytest.raises(Violation, match="deletion was acknowledged"):
-        checker.nothing_lost(life.view)
+        checker.check_nothing_lost(life.view)
 
 
 def test_a_number_that_was_issued_twice_is_found(checker: Checker, life: Life) -> None:
     ok = created(checker, life, "one")
     acknowledged(checker, "allocate", 7, {"first": ok["number"], "last": ok["number"]}, count=1)
     with pytest.raises(Violation, match=r"belongs to|issued twice"):
-        checker.nothing_lost(life.view)
+        checker.check_nothing_lost(life.view)
 
 
 def test_numbers_that_do_not_rise_with_the_commits_are_found(checker: Checker, life: Life) -> None:
@@ -311,7 +311,7 @@ def test_numbers_that_do_not_rise_with_the_commits_are_found(checker: Checker, l
     acknowledged(checker, "create", 1, second, uuid=uuid_of("two"), name="two")
     acknowledged(checker, "create", 2, first, uuid=uuid_of("one"), name="one")
     with pytest.raises(Violation, match="do not rise"):
-        checker.nothing_lost(life.view)
+        checker.check_nothing_lost(life.view)
 
 
 # -- the final state of a gateway ---------------------------------------------------------------------------------

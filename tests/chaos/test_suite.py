@@ -91,7 +91,7 @@ def test_a_small_disk_is_full_for_good_and_gives_back_what_it_holds(tmp_path: Pa
         pytest.skip(disks.missing)
     store.mkdir()
     (store / "row").write_bytes(b"kept")
-    disks.put_under(store, config.SMALL_DISK_BYTES_MIN)
+    disks.move_to_small_disk(store, config.SMALL_DISK_BYTES_MIN)
     try:
         disks.fill(store, 0)
         with pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
@@ -99,7 +99,7 @@ def test_a_small_disk_is_full_for_good_and_gives_back_what_it_holds(tmp_path: Pa
         assert os.path.ismount(store)
         (store / "more").unlink()
     finally:
-        disks.take_away(store)
+        disks.move_to_host(store)
     assert not os.path.ismount(store)
     assert [(path.name, path.read_bytes()) for path in store.iterdir()] == [("row", b"kept")]
     assert list((tmp_path / "disks").iterdir()) == []

@@ -62,7 +62,7 @@ class Edge:
             return all(row["fate"] == "live" and row.get("registered", True) for row in rows)
 
         await self.synced()
-        self.ams.role.blobs.unseen.ask()
+        self.ams.role.blobs.unseen.wake()
         await until(is_settled, "the deletion status of missing images")
 
     async def compact(self):

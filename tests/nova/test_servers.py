@@ -88,7 +88,7 @@ def test_an_upload_that_breaks_costs_neither_the_earlier_backup_nor_the_disk(clo
         cloud.cluster.links.heal(link)
         # Nova does not rewind its file, so no repetition can make a whole image.
         alice.settled(name)
-        cloud.cluster.groups[HOME].wait_whole()
+        cloud.cluster.groups[HOME].wait_healthy()
         assert alice.nova.repeated_uploads() > repetitions
         assert alice.image(image).get("status") != "active"
 

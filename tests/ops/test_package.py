@@ -88,7 +88,7 @@ def test_a_peer_and_a_gateway_tell_systemd_when_they_listen_and_when_they_stop(t
             ready, status = systemd.recv(4096).decode().splitlines()
             assert (ready, status.partition("=")[0]) == ("READY=1", "STATUS")
             assert status.endswith(cluster.wiring.listen(listener))
-            assert cluster.ask_peer(name) if name == "a" else cluster.gateway_status(name)
+            assert cluster.query_peer(name) if name == "a" else cluster.gateway_status(name)
             cluster.stop_process(name)
             assert systemd.recv(4096).startswith(b"STOPPING=1\n")
             assert cluster.processes[name].exit_status == 0

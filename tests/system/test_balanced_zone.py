@@ -36,6 +36,6 @@ async def test_an_image_outlives_the_disk_of_the_leader(make_cluster: MakeCluste
 
         await asyncio.to_thread(group.wipe, leader)
         await asyncio.to_thread(cluster.start_process, leader)
-        await asyncio.to_thread(group.wait_whole)
+        await asyncio.to_thread(group.wait_healthy)
         for peer in group.peers:
             assert await (await http.get(group.url(peer) + file)).read() == DATA

@@ -81,7 +81,7 @@ async def travel(here: ImagesApi, there: ImagesApi) -> None:
     path = f"/v2/images/{(await here.expect(201, 'POST', '/v2/images?wait=registry', json=formats)).document()['id']}"
     await here.expect(204, "PUT", f"{path}/file?wait=registry", data=data, headers=OCTETS)
     async with asyncio.timeout(READY_TIMEOUT_S):
-        while (await there.ask("GET", path)).document().get("status") != "active":  # noqa: ASYNC110 - by the feed
+        while (await there.request("GET", path)).document().get("status") != "active":  # noqa: ASYNC110 - by the feed
             await asyncio.sleep(0.05)
     assert (await there.expect(200, "GET", f"{path}/file")).body == data
 
@@ -159,7 +159,7 @@ async def test_certificates_are_issued_renewed_under_load_revoked_and_refused(tm
         doors = [f"https://{cluster.wiring.listen(f'interzone-{n}')}{READY_PATH}" for n in cluster.groups["fra"].peers]
         async with thief(stolen) as http, cluster.client() as registry:
             assert [await gets(http, door) for door in doors] == [200, 200]
-            cursor = (await ams.ask("GET", "/v2/images")).headers["X-Zonegw-Revision"]
+            cursor = (await ams.request("GET", "/v2/images")).headers["X-Zonegw-Revision"]
             following = [await http.get(feed, params={"after": cursor}) for feed in feeds]
             assert {feed.status for feed in following} == {200}
             print(await cluster.command("certificate", "revoke", "gateway", "ams-1", *config), end="")
@@ -186,7 +186,7 @@ async def test_certificates_are_issued_renewed_under_load_revoked_and_refused(tm
             await asyncio.to_thread(cluster.kill, *cluster.peers, "o", *cluster.groups["fra"].peers)
             for name in cluster.groups["fra"].peers:
                 cluster.start_process(name)
-            await asyncio.to_thread(cluster.groups["fra"].wait_whole)
+            await asyncio.to_thread(cluster.groups["fra"].wait_healthy)
             assert [await gets(http, door) for door in doors] == [None, None]
             for name in cluster.groups["fra"].peers:
                 assert (

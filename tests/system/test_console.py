@@ -155,7 +155,7 @@ async def test_the_page_says_when_its_server_hangs_and_shows_a_group_lose_its_le
     await timed("a lost gateway", asyncio.to_thread(cluster.kill, leader), away)
     await expect(page.get_by_role("region", name="Zones", exact=True)).to_contain_text("2 of 3 gateways")
     await asyncio.to_thread(cluster.start_and_wait, leader)
-    await asyncio.to_thread(cluster.groups["fra"].wait_whole)
+    await asyncio.to_thread(cluster.groups["fra"].wait_healthy)
 
 
 @pytest.mark.release

@@ -49,7 +49,7 @@ async def rejoin(cluster: Cluster, peer: str) -> None:
 
 
 def has_caught_up(cluster: Cluster, peer: str) -> bool:
-    status = cluster.ask_peer(peer)
+    status = cluster.query_peer(peer)
     return status is not None and not status["recovering"]
 
 

@@ -84,7 +84,7 @@ async def test_a_log_with_an_entry_that_ended_every_peer_is_applied_by_this_rele
         with pytest.raises(errors.InternalError, match="could not apply this command"):
             await client.allocate_ids(UNLUCKY, key=key)
         assert await client.allocate_ids(1) == (first[1] + 1, first[1] + 1)
-    status = cluster.ask_peer("a")
+    status = cluster.query_peer("a")
     assert status is not None
     assert any("allocate_ids of" in error for error in status["errors"]), status["errors"]
 

@@ -57,7 +57,7 @@ async def test_a_far_observer_answers_all_reads_and_refuses_writes(make_cluster:
         assert (beat.status, beat.error["code"]) == (503, "not_leader")
         status = (await ask("GET", "status")).body
         assert (status["role"], status["leader"]) == ("observer", leader)
-    seen = await asyncio.to_thread(cluster.ask_peer, leader)
+    seen = await asyncio.to_thread(cluster.query_peer, leader)
     assert seen is not None
     assert seen["observers"]["ams"]["connected"]
     assert set(seen["peers"]) == set(cluster.peers) - {leader}

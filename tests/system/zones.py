@@ -53,7 +53,7 @@ class Zones:
         listed = {image["id"] for image in await self.ams.images()}
         if not listed >= set(self.job.uuids):
             return False
-        return (await self.ams.ask("GET", f"/v2/images/{self.job.uuids[0]}/file")).status == 200
+        return (await self.ams.request("GET", f"/v2/images/{self.job.uuids[0]}/file")).status == 200
 
     async def read_all_in_ams(self) -> None:
         """Download every tenth backup in the other zone; the checker compares the data."""

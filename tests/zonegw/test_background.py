@@ -57,13 +57,13 @@ async def test_bad_rows_stop_neither_the_start_nor_any_task(tmp_path: Path) -> N
     async with running(tmp_path) as zone:
         await garbage_goes(zone)
         spoil(zone.gateway.machine.store)
-        zone.gateway.blobs.deletions.ask()
+        zone.gateway.blobs.deletions.wake()
         zone.gateway.sync.drainer.caught_up = False
         zone.gateway.sync.drainer.wake()
         zone.gateway.sync.retries.retry_all("session_lost")
-        await until(lambda: zone.gateway.sync.retries.under_way() is None, "the end of the retries")
+        await until(lambda: zone.gateway.sync.retries.current_job() is None, "the end of the retries")
         await garbage_goes(zone)
-        zone.gateway.copies.remote_uploads.settle()
+        zone.gateway.copies.remote_uploads.forget_owned()
         status = await zone.get("/zonegw/v1/status")
         assert status["tasks_failed"] == 0
         assert status["quarantined"] > len(BAD)

@@ -10,7 +10,7 @@ from zonegw.fair_queue import WAITING_MAX, FairQueue
 
 
 async def hold(queue, project, served, until):
-    async with queue.place(project):
+    async with queue.slot(project):
         served.append(project)
         await until.wait()
 
@@ -44,7 +44,7 @@ async def test_no_place_is_lost_whenever_clients_leave(seed):
     queue, tasks = FairQueue(places, "uploads"), []
 
     async def work(project, steps):
-        async with queue.place(project):
+        async with queue.slot(project):
             assert queue.running <= places
             for _ in range(steps):
                 await asyncio.sleep(0)

@@ -52,5 +52,5 @@ async def test_keystone_with_a_private_certificate_needs_its_file_and_nothing_el
             )
             keystone = Keystone(config, 2, now_us=lambda: 0, clock=lambda: 0)
             with pytest.raises(KeystoneAway, match=reason):
-                await keystone.ask("token", sender="s", allow_expired=False)
+                await keystone.validate_token("token", sender="s", allow_expired=False)
             await keystone.close()

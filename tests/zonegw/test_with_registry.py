@@ -207,7 +207,7 @@ async def test_clients_are_shown_and_told_only_what_is_on_the_disk(client: Clien
     image = await fra.create(name="before")
     await fra.drained()
     store, feed, status = fra.gateway.machine.store, fra.gateway.sync.feed, fra.gateway.status
-    await feed.confirmed()
+    await feed.wait_until_current()
     held = _Held(store.commit)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(store, "_commit_without_blocking", held)

@@ -18,7 +18,7 @@ _FILTERS = (CERTIFICATE_PROPERTY, f"property-{CERTIFICATE_PROPERTY}")
 class CertificateMap(IdMap):
     """Translates the property that names an image's signing certificate."""
 
-    def shown(self, image: Image) -> Image:
+    def to_local(self, image: Image) -> Image:
         """Translate an image's certificate ID to this zone's ID. Return the same object if nothing changes."""
         if not self._outward:
             return image
@@ -26,14 +26,14 @@ class CertificateMap(IdMap):
             return image | {"properties": image["properties"] | {CERTIFICATE_PROPERTY: local}}
         return image
 
-    def taken(self, properties: dict[str, Any]) -> dict[str, Any]:
+    def to_catalogue(self, properties: dict[str, Any]) -> dict[str, Any]:
         """Translate the certificate ID in a new image's unvalidated properties to the catalogue's ID."""
         sent = properties.get(CERTIFICATE_PROPERTY)
         if not isinstance(sent, str):
             return properties
         return properties | {CERTIFICATE_PROPERTY: self.inward(sent)}
 
-    def taken_update(self, values: dict[str, Any], image: Image) -> dict[str, Any]:
+    def update_to_catalogue(self, values: dict[str, Any], image: Image) -> dict[str, Any]:
         """Translate the certificate ID in an unvalidated update of `image` to the catalogue's ID.
 
         A client that writes back what it has read leaves the stored ID as it is, even if the map is wrong."""

@@ -69,7 +69,7 @@ class Policy:
         """Return the roles that any rule of this policy checks for by name, in lower case."""
         return self._rules.named_roles()
 
-    def recognise(self, who: Identity) -> Identity:
+    def resolve_admin(self, who: Identity) -> Identity:
         """Return `who` with its administrator status decided by this policy's rule `context_is_admin`."""
         if who.recognised is not None:
             who = replace(who, recognised=None)

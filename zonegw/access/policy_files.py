@@ -44,7 +44,7 @@ class Written:
     line: int | None = None
     is_extra: bool = False
 
-    def about(self, problem: str) -> str:
+    def format_problem(self, problem: str) -> str:
         """Prefix `problem` with the rule's location and name."""
         return at(self.file, self.line, f"{'' if self.file else 'policy.'}{self.name}: {problem}")
 
@@ -114,9 +114,15 @@ def _parse_rules(text: str, file: Path) -> dict[str, Written]:
                 continue
             written = rules[before.name] = replace(before, line=number)
             if before.line is not None:
-                warn(written.about(f"this replaces the rule in line {before.line}: remove one, or join them with `or`"))
+                warn(
+                    written.format_problem(
+                        f"this replaces the rule in line {before.line}: remove one, or join them with `or`"
+                    )
+                )
             if entry[4] == "!" and "!!" not in line:  # YAML drops an unquoted "!", so the rule would mean its opposite.
-                warn(written.about('this allows nothing; write "!" in quotes for that, or `not` before a term'))
+                warn(
+                    written.format_problem('this allows nothing; write "!" in quotes for that, or `not` before a term')
+                )
                 rules[before.name] = replace(written, rule=UNREADABLE)
     return rules
 

@@ -96,9 +96,9 @@ class Rules:
 
     def _report(self, written: Written, problem: str, *, is_error: bool) -> None:
         if is_error and not written.is_extra:
-            self._errors.append(written.about(problem))
+            self._errors.append(written.format_problem(problem))
         else:
-            warn(written.about(f"{problem} (as written, it grants nothing)"))
+            warn(written.format_problem(f"{problem} (as written, it grants nothing)"))
 
     def _read(self, written: Written) -> Check:
         rule = written.rule
@@ -130,11 +130,17 @@ class Rules:
             elif meant := _suggest_term(term):
                 self._suspect.add(str(term))
                 warn(
-                    written.about(f"{term} is unlikely to match, and grants nothing under `not`; did you mean {meant}?")
+                    written.format_problem(
+                        f"{term} is unlikely to match, and grants nothing under `not`; did you mean {meant}?"
+                    )
                 )
             elif only is not None and not only.issuperset(_FIELD.findall(term.match)):
                 known = ", ".join(sorted(only - {"tenant"})) or "none"
-                warn(written.about(f"{term} is always false, as in Glance; the fields of this action are: {known}"))
+                warn(
+                    written.format_problem(
+                        f"{term} is always false, as in Glance; the fields of this action are: {known}"
+                    )
+                )
 
     def _check_reference(self, written: Written, term: Check) -> None:
         """Report a `rule:NAME` term that is undefined or circular.
@@ -183,7 +189,7 @@ class Rules:
             else:
                 near = meant or nearest(word, DEFAULTS)
                 effect = ", so it is ignored; " + (f"did you mean {near}?" if near else "remove it")
-            warn(written[name].about(f"no action has this name and no rule refers to it{effect}"))
+            warn(written[name].format_problem(f"no action has this name and no rule refers to it{effect}"))
 
 
 @lru_cache(maxsize=256)

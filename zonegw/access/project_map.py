@@ -19,11 +19,11 @@ class ProjectMap(IdMap):
         """Return whether a local project is mapped to the catalogue's project ID `project`."""
         return project in self._outward
 
-    def taken(self, fields: _Owned) -> _Owned:
+    def to_catalogue(self, fields: _Owned) -> _Owned:
         """Translate `owner` in a client's unvalidated fields to the catalogue's project ID."""
         return _with_owner(fields, self._inward)
 
-    def shown(self, fields: _Owned) -> _Owned:
+    def to_local(self, fields: _Owned) -> _Owned:
         """Translate `owner` to this zone's project ID, for a response. Return the same object if the owner is not
         mapped.
         """

@@ -82,7 +82,9 @@ class PropertyProtections:
         read = ((protection.pattern.pattern, protection.roles["read"]) for protection in self._protections)
         return [pattern for pattern, roles in read if roles and NOBODY not in roles and not _has_role(who, roles)]
 
-    def refused(self, who: Identity, present: Iterable[str], written: Iterable[str], removed: Iterable[str]) -> str:
+    def first_forbidden(
+        self, who: Identity, present: Iterable[str], written: Iterable[str], removed: Iterable[str]
+    ) -> str:
         """Return the name of the first property that `who` may not write or remove, or "" if all changes are allowed.
 
         `present` names the image's existing properties: writing one of them is an update, and writing any other is a

@@ -109,12 +109,12 @@ class ImagesAdmission(Admission):
             path = f"/v2/{rest}"
         return None if path == given else request.clone(rel_url=url.with_path(path, encoded=True, keep_query=True))
 
-    async def answer(self, request: web.Request, handler: Handler, route: Route) -> web.StreamResponse:
+    async def respond(self, request: web.Request, handler: Handler, route: Route) -> web.StreamResponse:
         path = route.path
         try:
             begin(request, self._config.limits)
             if request.method == "OPTIONS" and is_preflight(request):
-                await self._connections.turn(request.protocol)
+                await self._connections.wait_for_turn(request.protocol)
                 return self._cors.permit(request)
             if self._status.is_retired() and not is_still_served(request.path):
                 raise ZoneRetired(self._config.zone)
@@ -132,7 +132,7 @@ class ImagesAdmission(Admission):
             await exhaust(request, self._config.limits)
         return refusal
 
-    def without_room(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
+    def respond_over_budget(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
         error = Unavailable(
             "too many responses are waiting for clients to read them (limits.answers_max_bytes); try again later",
             retry_after_s=1,
@@ -153,7 +153,7 @@ class ImagesAdmission(Admission):
         if request_state.get(IS_STALE):
             headers["X-Zonegw-Stale"] = "no-majority"
         if self._config.cors.allowed_origin:
-            self._cors.stamp(request, response)
+            self._cors.add_headers(request, response)
 
     # Authentication.
 
@@ -190,7 +190,7 @@ class ImagesAdmission(Admission):
                 return await self._authenticator.identify(credentials)
         except GatewayError:
             # Refusals queue behind each other, so that they don't delay requests with valid tokens.
-            await connections.turn(request.protocol)
+            await connections.wait_for_turn(request.protocol)
             raise
 
     def _admit(self, request: web.Request, client: Client, path: str | None) -> str:
@@ -199,7 +199,7 @@ class ImagesAdmission(Admission):
 
         Raises Forbidden if the route needs an administrator, and UnsupportedMediaType for a compressed body.
         """
-        who = request._state[IDENTITY] = self._config.policy.recognise(client.identity)
+        who = request._state[IDENTITY] = self._config.policy.resolve_admin(client.identity)
         notes = notes_of(request)
         caller = f"project {who.project}"
         notes["user"] = who.user
@@ -208,7 +208,7 @@ class ImagesAdmission(Admission):
         if client.is_cached:
             request[_IS_CACHED] = True
             self._metrics.cached_identities.inc()
-        self._connections.identified(request.protocol, caller)
+        self._connections.assign_caller(request.protocol, caller)
         if path in OPERATORS_ROUTES and not who.is_admin:
             raise Forbidden(f"{path} is for administrators; monitoring reads it at the address monitoring.listen")
         if request.headers.get("Content-Encoding", "") not in ("", "identity"):
@@ -227,7 +227,7 @@ class ImagesAdmission(Admission):
         if path == "/healthcheck" or path in PROBE_PATHS:
             await self._health_checks.begin(self._connections.owner(request.protocol))
         else:
-            await self._connections.turn(request.protocol)
+            await self._connections.wait_for_turn(request.protocol)
 
     async def _queue_and_handle(
         self, request: web.Request, handler: Handler, caller: str, needs_slot: bool
@@ -245,14 +245,14 @@ class ImagesAdmission(Admission):
             if needs_slot and not self._running.take_if_free(caller):
                 await self._running.take(caller)
             has_slot = needs_slot
-            await self._connections.turn(request.protocol)
+            await self._connections.wait_for_turn(request.protocol)
             if (client_cursor := request.headers.get(REVISION, "none")) != "none":
                 await self._status.reached(client_cursor)
             return await handler(request)
         finally:
             if has_slot:
-                self._running.give_back(caller)
-            self._admitted.give_back(caller)
+                self._running.release(caller)
+            self._admitted.release(caller)
 
 
 def begin(request: web.Request, limits: Limits) -> None:

@@ -30,7 +30,7 @@ class BackupsApi:
         return json_response(self.backups.page(identity(request), query.get("zone"), query.get("after")))
 
     async def lend(self, request: web.Request) -> web.Response:
-        await self.backups.lend(identity(request), request.match_info["image"])
+        await self.backups.grant_temporary_access(identity(request), request.match_info["image"])
         return web.Response(status=204)
 
     async def zone(self, request: web.Request) -> web.Response:

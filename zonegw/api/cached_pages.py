@@ -36,7 +36,7 @@ class CachedPages:
         self._version: object = None
         self._size_bytes = 0
 
-    async def answer(
+    async def respond_with_list(
         self, request: web.Request, render: Callable[[web.Request], Awaitable[Made]], *, variant: bool = False
     ) -> web.StreamResponse:
         """Respond to a list request from the cache, calling `render` to render the page on a miss.
@@ -57,7 +57,9 @@ class CachedPages:
             self._insert(key, pieces)
         return _response(pieces)
 
-    def single(self, request: web.Request, render: Callable[[web.Request], Made], *, variant: bool) -> web.Response:
+    def respond_with_image(
+        self, request: web.Request, render: Callable[[web.Request], Made], *, variant: bool
+    ) -> web.Response:
         """Respond to a request for one image from the cache, calling `render` on a miss. `render` must return the JSON
         in one piece.
         """

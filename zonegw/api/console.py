@@ -42,7 +42,7 @@ class State(Protocol):
 class Parked(Protocol):
     """The operations on parked writes that the console offers."""
 
-    def listed(self, after: int, rows: int) -> list[ParkedRow]: ...
+    def list_after(self, after: int, rows: int) -> list[ParkedRow]: ...
 
     async def retry(self, position: int, *, new_uuid: bool = False) -> dict[str, Any]: ...
 
@@ -104,7 +104,7 @@ class ParkedApi:
         after = whole("after", request.query.get("after", "0"))
         requested = whole("limit", request.query.get("limit", str(PARKED_ROWS_MAX)))
         limit = max(1, min(requested, PARKED_ROWS_MAX))
-        rows = self.parked.listed(after, limit + 1)
+        rows = self.parked.list_after(after, limit + 1)
         following = rows[limit - 1]["write"]["position"] if len(rows) > limit else None
         return json_response({"parked": [self._summary(row) for row in rows[:limit]], "next": following})
 

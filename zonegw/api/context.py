@@ -142,7 +142,7 @@ async def json_body(request: web.Request, limits: Limits, *, any_type: bool = Fa
         raise BodyTooLarge(f"the body is larger than {limits.json_body_max_bytes} bytes")
     body = await whole_body(request, limits)
     try:
-        return await request.app[DECODING].decoded(identity(request).project, body, orjson.loads)
+        return await request.app[DECODING].decode(identity(request).project, body, orjson.loads)
     except orjson.JSONDecodeError as error:
         raise BadRequest(f"Malformed JSON in request body: {error}") from None
 

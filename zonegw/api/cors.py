@@ -49,7 +49,7 @@ class Cors:
             headers["Access-Control-Allow-Headers"] = names
         return web.Response(headers=headers)
 
-    def stamp(self, request: web.Request, response: web.StreamResponse) -> None:
+    def add_headers(self, request: web.Request, response: web.StreamResponse) -> None:
         """Add the CORS headers that let a web page of an allowed origin read the response."""
         origin = self._allowed_origin(request)
         response.headers["Vary"] = "Origin"

@@ -54,7 +54,7 @@ class Downloads:
 
         Returns None if the image has no data. Raises Unavailable if too many downloads are waiting.
         """
-        async with self._slots.place(identity(request).project):
+        async with self._slots.slot(identity(request).project):
             for is_last in (False, True):
                 if (found := await find()) is None:
                     break
@@ -66,7 +66,7 @@ class Downloads:
                         raise
                 finally:
                     if self._reports and SENT_BYTES in request:
-                        self._reports.sent(identity(request), image, request[SENT_BYTES])
+                        self._reports.record_download(identity(request), image, request[SENT_BYTES])
         return None
 
 

@@ -59,7 +59,7 @@ def build_interzone_app(
 
     @web.middleware
     async def in_turn(request: web.Request, handler: Handler) -> web.StreamResponse:
-        await answers.connections.turn(request.protocol)
+        await answers.connections.wait_for_turn(request.protocol)
         return await handler(request)
 
     @web.middleware
@@ -144,7 +144,7 @@ class InterzoneHandlers:
 
     async def _data(self, request: web.Request) -> Data:
         key = request.match_info["key"]
-        data = await self._reader.for_zone(key) if keys.is_valid(key) else None
+        data = await self._reader.open_for_other_zone(key) if keys.is_valid(key) else None
         if data is None:
             raise web.HTTPNotFound(text="this zone has no image data under this key")
         return data
@@ -208,7 +208,7 @@ class InterzoneHandlers:
 
     @in_steps(Body.DATA)
     async def put(self, request: web.Request) -> web.Response:
-        async with self._puts.place(request[CALLER]):
+        async with self._puts.slot(request[CALLER]):
             uuid = request.headers.get(IMAGE_HEADER, "")
             body = self._receive_body(request)
             store = request.headers.get(STORE_HEADER)
@@ -222,7 +222,7 @@ class InterzoneHandlers:
         """
         uuid = request.headers.get(IMAGE_HEADER, "")
         store = request.headers.get(STORE_HEADER)
-        async with self._puts.place(request[CALLER]):
+        async with self._puts.slot(request[CALLER]):
             pieces = self._orders.carry_out(request[CALLER], uuid, _key(request), store)
             return await send_pieces(request, web.StreamResponse(), pieces, self._limits)
 

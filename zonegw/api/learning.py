@@ -51,7 +51,7 @@ class Waiting:
         self._images = images
         self._projects = projects
 
-    def before(self, route: web.RouteDef) -> web.RouteDef:
+    def wrap(self, route: web.RouteDef) -> web.RouteDef:
         if (wait := self._choose_wait(route.method, route.path)) is None:
             return route
         handler: Handler = route.handler

@@ -98,7 +98,7 @@ class MetadefsV2:
             key=lambda metadef: (_sort_value(metadef, key), metadef["namespace"]), reverse=direction == "desc"
         )
         shown, more = page(namespaces, query, self.limits.page_images_default, lambda metadef: metadef["namespace"])
-        outlines = [self.projects.shown(_render_namespace(metadef, (_ASSOCIATIONS,))) for metadef in shown]
+        outlines = [self.projects.to_local(_render_namespace(metadef, (_ASSOCIATIONS,))) for metadef in shown]
         body: Document = {"namespaces": outlines, "first": _NAMESPACES, "schema": "/v2/schemas/metadefs/namespaces"}
         if more:
             body["next"] = str(request.rel_url.update_query(marker=shown[-1]["namespace"]))
@@ -107,14 +107,14 @@ class MetadefsV2:
     async def create(self, request: web.Request) -> web.Response:
         body = await self._body(request, "namespace")
         metadef = await self.metadefs.create(identity(request), body.pop("namespace"), body)
-        shown = self.projects.shown(_render_namespace(metadef, _PARTS))
+        shown = self.projects.to_local(_render_namespace(metadef, _PARTS))
         return json_response(shown, status=201, headers={"Location": shown["self"]})
 
     async def show(self, request: web.Request) -> web.Response:
         actions = ("list_metadef_resource_types", *(f"get_metadef_{part}" for part in _SINGULAR))
         metadef = self._find_namespace(request, *actions)
         prefix = _prefix(metadef, request.query.get("resource_type"))
-        return json_response(self.projects.shown(_render_namespace(metadef, _PARTS, prefix)))
+        return json_response(self.projects.to_local(_render_namespace(metadef, _PARTS, prefix)))
 
     async def update(self, request: web.Request) -> web.Response:
         """Replace a namespace's own attributes. Its objects, properties, tags and resource type associations are
@@ -133,7 +133,7 @@ class MetadefsV2:
             definition.update({"visibility": "private", **owner, **body, **parts})
 
         metadef = await self.metadefs.change(identity(request), name, "modify_metadef_namespace", edit)
-        return json_response(self.projects.shown(_render_namespace(metadef, ())))
+        return json_response(self.projects.to_local(_render_namespace(metadef, ())))
 
     async def delete(self, request: web.Request) -> web.Response:
         await self.metadefs.delete(identity(request), request.match_info["namespace"])
@@ -277,7 +277,7 @@ class MetadefsV2:
         for part in _PARTS:
             if isinstance(body.get(part), list):
                 body[part] = [_writable_fields(item) if isinstance(item, dict) else item for item in body[part]]
-        return self.projects.taken(_writable_fields(body))
+        return self.projects.to_catalogue(_writable_fields(body))
 
 
 def _writable_fields(body: Document) -> Document:

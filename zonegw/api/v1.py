@@ -90,10 +90,10 @@ class ImagesV1:
     # Lists.
 
     async def index(self, request: web.Request) -> web.StreamResponse:
-        return await self.pages.answer(request, partial(self._page, v1_headers.summary))
+        return await self.pages.respond_with_list(request, partial(self._page, v1_headers.summary))
 
     async def detail(self, request: web.Request) -> web.StreamResponse:
-        return await self.pages.answer(request, partial(self._page, v1_headers.document))
+        return await self.pages.respond_with_list(request, partial(self._page, v1_headers.document))
 
     async def _page(self, render: Callable[[Image], dict[str, Any]], request: web.Request) -> Made:
         query = v1_query.parse(self.images.catalogue_query(request.query.items()), identity(request), self.limits)
@@ -110,7 +110,7 @@ class ImagesV1:
 
     async def download(self, request: web.Request) -> web.StreamResponse:
         image = await self._image(request)
-        source = partial(self.data.source, identity(request), image["uuid"])
+        source = partial(self.data.open_download, identity(request), image["uuid"])
         if (response := await self.downloads.send(request, source, self._data_headers)) is None:
             raise NotFound(f"Image {image['number']} has no data yet: its status is {image['status']}")
         return response
@@ -119,7 +119,7 @@ class ImagesV1:
     async def create(self, request: web.Request) -> web.StreamResponse:
         meta = self._meta(request)
         attributes, properties = v1_headers.new_image(meta)
-        properties = self.images.certificate_ids.taken(properties)
+        properties = self.images.certificate_ids.to_catalogue(properties)
         body = await self._body(request)
         if body is None:
             image = await self.images.create(caller(request), None, attributes, properties, [], numbered=True)
@@ -135,8 +135,8 @@ class ImagesV1:
         image = await self._image(request)
         meta = self._meta(request)
         purge = request.headers.get("x-glance-registry-purge-props", "true").lower() in v1_headers.TRUE_WORDS
-        changes = v1_headers.changes(meta, self.images.certificate_ids.shown(image), purge=purge)
-        changes = replace(changes, set=self.images.certificate_ids.taken_update(changes.set, image))
+        changes = v1_headers.changes(meta, self.images.certificate_ids.to_local(image), purge=purge)
+        changes = replace(changes, set=self.images.certificate_ids.update_to_catalogue(changes.set, image))
         body = await self._body(request)
         if body is not None and image["status"] not in ("queued", "saving"):
             raise Conflict("Cannot upload to an unqueued image")
@@ -172,7 +172,7 @@ class ImagesV1:
         if meta.source is not None:
             raise BadRequest(f"{meta.source} is not supported: send the data in the body, or use the Images API v2")
         self.stores.choose(meta.store)  # an unknown store is refused without data too
-        meta.attributes = self.images.projects.taken(meta.attributes)
+        meta.attributes = self.images.projects.to_catalogue(meta.attributes)
         return meta
 
     def _headers(self, image: Image) -> dict[str, str]:
@@ -203,7 +203,7 @@ class ImagesV1:
     async def list_members(self, request: web.Request) -> web.StreamResponse:
         image = await self._image(request)
         may_see = self.images.policy.allows("get_members", identity(request), image)
-        members = await self.members.of(identity(request), image["uuid"]) if may_see else []
+        members = await self.members.list_visible(identity(request), image["uuid"]) if may_see else []
         outward = self.images.projects.outward
         return json_response(
             {

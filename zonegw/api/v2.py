@@ -82,7 +82,9 @@ class ImagesV2:
     # Metadata.
 
     async def list(self, request: web.Request) -> web.StreamResponse:
-        return await self.pages.answer(request, self._page, variant=request.headers.get(ATTRIBUTES_HEADER) == "all")
+        return await self.pages.respond_with_list(
+            request, self._page, variant=request.headers.get(ATTRIBUTES_HEADER) == "all"
+        )
 
     async def _page(self, request: web.Request) -> Made:
         who = identity(request)
@@ -105,14 +107,16 @@ class ImagesV2:
 
     async def create(self, request: web.Request) -> web.Response:
         uuid, attributes, properties, tags = parse_create(await json_body(request, self.limits), self.limits)
-        attributes = self.images.projects.taken(attributes)
-        properties = self.images.certificate_ids.taken(properties)
+        attributes = self.images.projects.to_catalogue(attributes)
+        properties = self.images.certificate_ids.to_catalogue(properties)
         image = await self.images.create(caller(request), uuid, attributes, properties, tags)
         headers = {"Location": f"{self.links.base(request)}/v2/images/{image['uuid']}", **self.import_headers()}
         return encoded_response(self._encoder(request)(image), status=201, headers=headers)
 
     async def show(self, request: web.Request) -> web.Response:
-        return self.pages.single(request, self._render_image, variant=request.headers.get(ATTRIBUTES_HEADER) == "all")
+        return self.pages.respond_with_image(
+            request, self._render_image, variant=request.headers.get(ATTRIBUTES_HEADER) == "all"
+        )
 
     def _render_image(self, request: web.Request) -> Made:
         who = identity(request)
@@ -128,8 +132,8 @@ class ImagesV2:
             await self.data.adopt_snapshot(caller(request), uuid, str(added.uri), added.sha512, within_write=True)
             return encoded_response(self._encoder(request)(self.images.show_written(identity(request), current)))
         changes = parse_patch(content_type(request), body, current, self.limits)
-        changes = replace(changes, set=self.images.projects.taken(changes.set))
-        changes = replace(changes, set=self.images.certificate_ids.taken_update(changes.set, current))
+        changes = replace(changes, set=self.images.projects.to_catalogue(changes.set))
+        changes = replace(changes, set=self.images.certificate_ids.update_to_catalogue(changes.set, current))
         image = await self.images.update(caller(request), current["uuid"], changes)
         return encoded_response(self._encoder(request)(image))
 
@@ -166,7 +170,7 @@ class ImagesV2:
         """
         allows = partial(self.images.policy.allows, "get_image_location", who)
         if self.show_locations and allows(image):
-            return self.data.by_reference(image)
+            return self.data.location_urls(image)
         may_clone = who.is_service or (self.show_locations and allows(image | {"owner": who.project}))
         return self.data.cloneable(who, image) if may_clone else ()
 
@@ -179,7 +183,7 @@ class ImagesV2:
         except NotFound:  # it may be a retained copy that the caller can read
             image = self.images.show(identity(request), request.match_info["id"])
         self.images.policy.require("fetch_image_location", identity(request), image)
-        return json_response(self.data.by_reference(image))
+        return json_response(self.data.location_urls(image))
 
     async def delete(self, request: web.Request) -> web.Response:
         await self.encryption_keys.delete_image(caller(request), request.match_info["id"], client_tokens(request))
@@ -197,7 +201,7 @@ class ImagesV2:
 
     async def download(self, request: web.Request) -> web.StreamResponse:
         preferred = [name.strip() for name in request.query.get("prefer", "").split(",") if name.strip()]
-        source = partial(self.data.source, identity(request), request.match_info["id"], preferred)
+        source = partial(self.data.open_download, identity(request), request.match_info["id"], preferred)
         response = await self.downloads.send(request, source, _data_headers)
         return web.Response(status=204) if response is None else response
 

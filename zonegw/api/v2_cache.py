@@ -74,7 +74,7 @@ class CacheV2:
     async def delete(self, request: web.Request) -> web.Response:
         """Remove an image from the data cache, and from the queue of images to cache."""
         uuid = self._image(request, "cache_delete")["uuid"]
-        self.cached.ask_no_longer(uuid)
+        self.cached.cancel_request(uuid)
         with suppress(NotFound):
             self.management.evict(uuid)
         await self.cached.durable()
@@ -87,8 +87,8 @@ class CacheV2:
         if target not in ("", "cache", "queue"):
             raise BadRequest(f"{TARGET_HEADER} must be cache or queue, or be left out for both, not {target!r:.60}")
         if target != "cache":
-            for uuid in self.cached.asked():
-                self.cached.ask_no_longer(uuid)
+            for uuid in self.cached.requested():
+                self.cached.cancel_request(uuid)
         if target != "queue":
             self.management.evict_all()
         await self.cached.durable()

@@ -36,7 +36,7 @@ class SharingV2:
         ]
 
     async def list(self, request: web.Request) -> web.Response:
-        members = await self.members.of(identity(request), request.match_info["id"])
+        members = await self.members.list_visible(identity(request), request.match_info["id"])
         return json_response(
             {"members": [self._present(member) for member in members], "schema": "/v2/schemas/members"}
         )
@@ -52,7 +52,7 @@ class SharingV2:
 
     async def set_status(self, request: web.Request) -> web.Response:
         status = _string(await json_body(request, self.images.limits), "status")
-        member = await self.members.answer(caller(request), request.match_info["id"], self._member(request), status)
+        member = await self.members.set_status(caller(request), request.match_info["id"], self._member(request), status)
         return json_response(self._present(member))
 
     async def remove(self, request: web.Request) -> web.Response:

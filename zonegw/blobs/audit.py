@@ -141,7 +141,7 @@ class Audit:
         """
         seen = 0
         for store in self._stores:
-            if self._places.rival(store.name):
+            if self._places.shared_with(store.name):
                 continue
             async with aclosing(store.names()) as objects:
                 async for listed, size, modified_s in objects:

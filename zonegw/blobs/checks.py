@@ -193,7 +193,7 @@ class Checks:
         self.findings.sound_at.pop(copy, None)
         if copy.store == CACHE:
             self.cache.discard_damaged(copy.key)
-        elif data.chunked or not await self._own.set_aside(copy.store, copy.key):
+        elif data.chunked or not await self._own.quarantine_file(copy.store, copy.key):
             await self._report(NoteChecked(copy.key, measured, is_damaged=True))
 
     async def _report(self, step: NoteChecked) -> None:

@@ -92,7 +92,7 @@ class Collector:
             self._garbage.listed.clear()
             unreachable: Counter[str] = Counter()
             async for key in self._removable("garbage", unreachable):
-                with self._quarantine.row("garbage", key):
+                with self._quarantine.guard_row("garbage", key):
                     await self._remove(key.decode(), unreachable)
             await self._wait(self._garbage.listed, unreachable, "garbage")
 
@@ -102,7 +102,7 @@ class Collector:
             self._garbage.far_listed.clear()
             unreachable: Counter[str] = Counter()
             async for key in self._removable("far_garbage", unreachable):
-                with self._quarantine.row("far_garbage", key):
+                with self._quarantine.guard_row("far_garbage", key):
                     await self._withdraw(key.decode(), unreachable)
             await self._wait(self._garbage.far_listed, unreachable, "far_garbage")
 
@@ -180,7 +180,7 @@ class Collector:
         """
         rows: dict[str, GarbageRow] = {}
         for key in keys:
-            with self._quarantine.row("garbage", key.encode()):
+            with self._quarantine.guard_row("garbage", key.encode()):
                 row = self._store.read().row("garbage", key.encode())
                 if row and "image" in row and ("keys" not in row or retention.is_revocable(row)):
                     rows[key] = row | {"image": str(UUID(row["image"]))}
@@ -192,7 +192,9 @@ class Collector:
     async def _standing(self, key: str, row: GarbageRow, response: CopyStanding) -> Standing:
         if "keys" in row and response["standing"] != "last":
             return "deleted"
-        retained = [location["key"] for location in self._catalogue.retained(self._store.read(), row["image"])]
+        retained = [
+            location["key"] for location in self._catalogue.retained_locations(self._store.read(), row["image"])
+        ]
         if key in retained or (key in response["keys"] and response["standing"] != "live"):
             with self._store.transaction() as txn:
                 self._deletions.keep(txn, key, row)
@@ -215,7 +217,7 @@ class Collector:
         adopted: dict[str, str] = {}
         orphans: dict[str, str] = {}
         for key in keys:
-            with self._quarantine.row("garbage", key):
+            with self._quarantine.guard_row("garbage", key):
                 text = key.decode()
                 row = self._store.read().row("garbage", key) or {}
                 if is_adopted(text) and not is_borrowed(text):
@@ -223,7 +225,7 @@ class Collector:
                 elif row.get("is_orphan"):
                     orphans[text] = row.get("store", DEFAULT_STORE)
         try:
-            users = await self._users.of(adopted)
+            users = await self._users.find(adopted)
             if orphans:
                 await self._places.exchange()
         except (RegistryAway, RegistryRefused):
@@ -231,7 +233,9 @@ class Collector:
             staying = {*adopted, *orphans}
         else:
             rivals = {
-                key: other_store[0] for key, store in orphans.items() if (other_store := self._places.rival(store))
+                key: other_store[0]
+                for key, store in orphans.items()
+                if (other_store := self._places.shared_with(store))
             }
             staying = {*users, *rivals}
             for text, zone in rivals.items():
@@ -251,7 +255,7 @@ class Collector:
         """Remove the key from the garbage list without deleting its data, and log the reason."""
         with self._store.transaction() as txn:
             if (row := txn.row("garbage", key.encode())) is not None:
-                self._garbage.removed(txn, "garbage", key)
+                self._garbage.note_removed(txn, "garbage", key)
                 self._deletions.data_removed(txn, key, row)
         self._refused["garbage"].pop(key, None)
         logger.warning("garbage collection skips data key %s: %s", key, why)
@@ -270,7 +274,7 @@ class Collector:
             if table == "far_garbage" and (image["zone"], image["placed_by"]) != (row["zone"], self._own.zone):
                 return False
             if table == "garbage" and image["zone"] != self._own.zone:  # two zones use one container
-                self._garbage.removed(txn, table, key)
+                self._garbage.note_removed(txn, table, key)
             else:
                 self._garbage.keep(txn, table, key, image["uuid"])
             if table == "garbage" and row.get("number") != image["number"]:
@@ -316,7 +320,7 @@ class Collector:
             return
         with self._store.transaction() as txn:
             row = txn.row("garbage", key.encode()) or row
-            self._garbage.removed(txn, "garbage", key)
+            self._garbage.note_removed(txn, "garbage", key)
             self._garbage.add_copies(txn, key, name, left_at)
             if is_key(key) and self._own.may_have_manifests(name):
                 manifests.delete(txn, name, key, row.get("image", "") if retention.is_revocable(row) else "")
@@ -339,4 +343,4 @@ class Collector:
             unreachable[zone] += 1
             return
         with self._store.transaction() as txn:
-            self._garbage.removed(txn, "far_garbage", key)
+            self._garbage.note_removed(txn, "far_garbage", key)

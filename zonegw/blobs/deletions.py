@@ -71,7 +71,7 @@ class Deletions:
         self._registry = registry
         self._feed = db.feed_state
         self._wake = asyncio.Event()
-        registry.on_link_change(lambda _is_up: self.ask())
+        registry.on_link_change(lambda _is_up: self.wake())
 
     # In the transaction of a metadata change.
 
@@ -126,7 +126,7 @@ class Deletions:
             placed_by = location.get("placed_by")
             self._garbage.add(txn, location["key"], location["store"], image["number"], keys, placed_by)
             if self._zone in replicas.of(image) or image["home_zone"] != self._zone:
-                self._garbage.explain(txn, location["key"], ground, image["uuid"])
+                self._garbage.annotate(txn, location["key"], ground, image["uuid"])
 
     def data_removed(self, txn: Txn, key: str, row: GarbageRow) -> None:
         """Handle the removal of the garbage `row`: if it was a deleted image's last key, queue the confirmation."""
@@ -159,7 +159,7 @@ class Deletions:
 
     # Background.
 
-    def ask(self) -> None:
+    def wake(self) -> None:
         """Wake the background task, so that it checks the trash and the pending confirmations now."""
         self._wake.set()
 
@@ -196,13 +196,15 @@ class Deletions:
         if not self._is_confirmed():
             return
         if expired := self._trash.expired(self._store.read(), batch_max):
-            await each_row(expired, self._review_due, partial(self._db.quarantine.row, "graves_due"))
+            await each_row(expired, self._review_due, partial(self._db.quarantine.guard_row, "graves_due"))
             await self._store.pause()
             self._wake.set()  # there may be more
 
     async def _review_due(self, keys: list[bytes]) -> None:
         read = self._store.read()
-        await self.review([self._trash.at(read, due) for due in keys if read.get("graves_due", due) is not None])
+        await self.review(
+            [self._trash.get_by_due_key(read, due) for due in keys if read.get("graves_due", due) is not None]
+        )
 
     async def review(self, rows: list[TrashRow]) -> None:
         """Reassess these images in the trash, and purge the ones that no longer have a reason to be retained.
@@ -216,14 +218,14 @@ class Deletions:
             row = backups[image["uuid"]]
             if response["standing"] == "unknown" and trash.standing_of(row) == "given_up":
                 return "given_up", image  # the registry has lost its earlier decision, but doesn't contradict it
-            standing, image = await inquiry.of_deleted(image, response)
+            standing, image = await inquiry.examine_deleted(image, response)
             # A restored registry, or an older database, names copies that were removed long ago.
             is_new = trash.standing_of(row) == "undecided"
             if is_new and retention.reasons(Evidence(standing, self._trash.left_s(row))):
-                image = await inquiry.looked_for(image)
+                image = await inquiry.probe_locations(image)
             return standing, image
 
-        results = await inquiry.each([_copy(row) for row in backups.values()], examine)
+        results = await inquiry.examine_all([_copy(row) for row in backups.values()], examine)
         examined = dict(zip(backups, results, strict=True))
         is_confirmed = self._is_confirmed()
         for row in rows:
@@ -265,7 +267,7 @@ class Deletions:
     async def _confirm_all(self) -> None:
         batch_max = self._limits.deletions_batch_max
         while self._registry.up and (keys := list(islice(self._due_confirmations(), batch_max))):
-            await each_row(keys, self._confirm, partial(self._db.quarantine.row, "confirmations"))
+            await each_row(keys, self._confirm, partial(self._db.quarantine.guard_row, "confirmations"))
 
     def _due_confirmations(self) -> Iterator[bytes]:
         read = self._store.read()

@@ -106,7 +106,7 @@ class Inquiry:
         self._registry = registry
         self._failed_stores: dict[str, str] = {}
 
-    async def each(
+    async def examine_all(
         self, images: list[Image], examine: Callable[[Image, CopyStanding], Awaitable[Found]]
     ) -> list[Found]:
         """Query the registry about the images, call `examine(image, response)` for each, and return the results in
@@ -123,7 +123,7 @@ class Inquiry:
                 results.append(result)
         return results
 
-    async def of_deleted(self, image: Image, response: CopyStanding) -> tuple[Standing, Image]:
+    async def examine_deleted(self, image: Image, response: CopyStanding) -> tuple[Standing, Image]:
         """Determine the retention status of a replicated copy of a deleted backup, given the registry's response.
 
         Registers the copy again if the registry needs it and lacks it. Returns the status, and the image with its
@@ -139,7 +139,7 @@ class Inquiry:
         is_needed = standing in ("unknown", "live", "last") or replicas.keep_s(image, self._own.zone)
         is_lacking = standing == "unrecorded" or (is_needed and not is_recorded)
         if is_lacking and self.may_offer(image, is_known=response["number"] is not None):
-            image = await self.looked_for(image)
+            image = await self.probe_locations(image)
             if await self.offer(image, response, is_deleted=True):
                 (response,) = await self._registry.standings([_reference(image)])
                 image["number"] = response["number"] or image["number"]
@@ -160,7 +160,7 @@ class Inquiry:
                 return True
         return False
 
-    async def looked_for(self, image: Image) -> Image:
+    async def probe_locations(self, image: Image) -> Image:
         """Probe the image's locations, and return it with the status `active` where data exist, and `pending` where
         not.
 

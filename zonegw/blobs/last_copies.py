@@ -42,7 +42,7 @@ _BySeries = dict[tuple[str | None, str | None], list[LastCopy]]
 
 
 class Registry(DeletionsRegistry, Protocol):
-    def kept_copies(self) -> AsyncIterator[list[Image]]: ...
+    def retained_copies(self) -> AsyncIterator[list[Image]]: ...
 
 
 class LastCopies:
@@ -75,7 +75,7 @@ class LastCopies:
         self._is_resynced = False
         kept.on_last_copy(self._wake.set)
 
-    def ask(self) -> None:
+    def wake(self) -> None:
         """Wake the background task, so that it reviews the last copies with the registry now."""
         self._wake.set()
 
@@ -193,7 +193,7 @@ class LastCopies:
             return True
         if not (self._registry.up and self._db.feed_state.is_current):
             return False
-        async for images in self._registry.kept_copies():
+        async for images in self._registry.retained_copies():
             for image in images:
                 with skipped("a retained copy"), self._store.transaction() as txn:
                     self._restore_trash_row(txn, image)

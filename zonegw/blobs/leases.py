@@ -47,7 +47,7 @@ class Jobs(Protocol):
 
     def holders(self) -> set[str]: ...
 
-    def pass_on(self, txn: Txn, holder: str, heir: str) -> None: ...
+    def reassign(self, txn: Txn, holder: str, heir: str) -> None: ...
 
 
 class Leases:
@@ -135,7 +135,7 @@ class Leases:
         keys = [ticket.key for ticket in self._arrivals.holders(txn) if ticket.holder == holder]
         for key in keys:
             self._arrivals.expire(txn, key)
-        self._jobs.pass_on(txn, holder, self._holder)
+        self._jobs.reassign(txn, holder, self._holder)
         if keys and gateway_of(holder):
             logger.warning(
                 "%d uploads are discarded: their process at gateway %s is gone", len(keys), gateway_of(holder)

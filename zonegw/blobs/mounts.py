@@ -44,7 +44,7 @@ class Mounts:
         for store in self._files:
             try:
                 identity = await store.disk.call(partial(identity_in, store.directory))
-                await store.mounted(self._is_known(store, identity))
+                await store.set_mounted(self._is_known(store, identity))
             except (DiskHangs, OSError) as error:
                 logger.error("can't check whether data store %s is mounted: %s", store.name, error)
                 failing.add(store.name)

@@ -73,7 +73,7 @@ class OtherUsers:
             if name.lower() != uuid:
                 self._by_name[name].add(uuid)
 
-    async def of(self, stores: dict[str, str]) -> dict[str, User]:
+    async def find(self, stores: dict[str, str]) -> dict[str, User]:
         """Return, for each data key whose object another image may use, one such image.
 
         `stores` maps the keys to their store names. Raises RegistryAway or RegistryRefused if a request fails; none is

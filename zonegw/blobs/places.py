@@ -88,7 +88,7 @@ class Places:
         place = self._zones.get(zone, {}).get(store)
         return {_UNKNOWN} if place is None else set(place["ids"])
 
-    def rival(self, store: str) -> tuple[str, str] | None:
+    def shared_with(self, store: str) -> tuple[str, str] | None:
         """Return (zone, store name) if another zone uses the same storage as `store` for its own data; otherwise
         None.
         """
@@ -98,7 +98,7 @@ class Places:
 
     @property
     def problem(self) -> str | None:
-        rivals = {store: other_store for store in self._own.offered if (other_store := self.rival(store))}
+        rivals = {store: other_store for store in self._own.offered if (other_store := self.shared_with(store))}
         if not rivals:
             return None
         pairs = "; ".join(

@@ -118,12 +118,12 @@ class Predecessors:
 
     def _last_state(self, txn: Txn, row: FormerName) -> Image | None:
         """Return the build as the registry has it, or had it at its delete; None if this zone can't be sure of that."""
-        if (image := self._catalogue.shared(txn, row["uuid"])) is not None:
+        if (image := self._catalogue.get_cached(txn, row["uuid"])) is not None:
             return None if "unregistered" in image else image
         if row.get("tombstone_epoch") != self._catalogue.epoch(txn):
             return None
         far = [location for location in row["deleted"]["locations"] if location["zone"] != self._own.zone]
-        return row["deleted"] | {"locations": [*self._catalogue.retained(txn, row["uuid"]), *far]}
+        return row["deleted"] | {"locations": [*self._catalogue.retained_locations(txn, row["uuid"]), *far]}
 
     def _former(self, txn: Txn, row: FormerName, image: Image | None) -> Former:
         if image is None:
@@ -139,9 +139,9 @@ class Predecessors:
         )
 
     def _rivals(self, txn: Txn, name: str, *, with_suffix: bool) -> list[Rival]:
-        images = list(former_names.namesakes(txn, self._catalogue.shared, name))
+        images = list(former_names.namesakes(txn, self._catalogue.get_cached, name))
         if with_suffix:
-            images += former_names.with_suffix(txn, self._catalogue.shared, name)
+            images += former_names.with_suffix(txn, self._catalogue.get_cached, name)
         listed = (withdrawals.applied(txn, image) for image in images if not image["os_hidden"])
         return [Rival(image, self.holds(txn, image)) for image in listed]
 
@@ -195,7 +195,7 @@ class Predecessors:
             self._has_names = version, former_names.exist(read)
         if not (self._has_names[1] and former_names.rows(read, uuid)):
             return None
-        is_for_service = who.is_service and self._catalogue.shared(read, uuid) is None
+        is_for_service = who.is_service and self._catalogue.get_cached(read, uuid) is None
         stand_in = (self._all() if is_for_service else self.stand_ins(who)).get(uuid)
         return stand_in.image if stand_in else None
 

@@ -66,7 +66,7 @@ class Reader:
                 raise DataUnavailable(message, cause=error) from None
             raise problem or error from None
 
-    async def without_link(self, image: Image) -> Data | None:
+    async def open_in_zone(self, image: Image) -> Data | None:
         """Return the image's data if this zone's stores or caches have them complete; None otherwise.
 
         No other zone is contacted.
@@ -100,7 +100,7 @@ class Reader:
             self._own.misses += 1
         return data
 
-    async def for_zone(self, key: str) -> Data | None:
+    async def open_for_other_zone(self, key: str) -> Data | None:
         """Return the data under `key` for another zone's request, or None if this zone lacks them.
 
         Cached data count too, because their home zone may have lost them. Raises Unavailable if a store that may have

@@ -400,9 +400,9 @@ class Scrub:
     async def _restore_if_intact(self, files: FilesystemStore, key: str) -> None:
         """Move a quarantined file back if its sha512 is right again: the fault was in the I/O path, not in the data."""
         with _attempt(f"the check of data key {key}"):
-            measured = await self._checks.sha512(Data.in_file(*await files.aside(key)), is_paced=True)
+            measured = await self._checks.sha512(Data.in_file(*await files.quarantined_file(key)), is_paced=True)
             if measured == self._checks.expected(Copy(files.name, key)):
-                await files.put_back(key)
+                await files.restore_quarantined(key)
                 self._own.shortfalls += 1
 
     async def _check_used(self) -> None:

@@ -32,7 +32,7 @@ class Step(msgspec.Struct, Generic[Result]):
     # Whether an unknown outcome must be reported to the client.
     changes_image: ClassVar[bool] = False
 
-    def patience(self) -> float:
+    def leader_timeout_s(self) -> float:
         return self.patience_s
 
 

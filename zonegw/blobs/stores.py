@@ -135,7 +135,7 @@ class OwnStores:
         """Return the names of the group's gateways, this one first. The list is empty for a single gateway."""
         return []
 
-    def on_lack(self, give_way: GiveWay) -> None:
+    def on_full(self, give_way: GiveWay) -> None:
         """Register the callback that frees space when a store is full.
 
         `give_way(stores, size, key)` returns whether `size` bytes are being freed in these stores for the write of
@@ -143,7 +143,7 @@ class OwnStores:
         """
 
         async def for_files(store: FilesystemStore, size: int, key: str) -> bool:
-            is_over_quota = store.room() == store.max_bytes - store.used_bytes
+            is_over_quota = store.available_bytes() == store.max_bytes - store.used_bytes
             same_disk = [other.name for other in self.files() if other.device == store.device]
             return await give_way([store.name] if is_over_quota else same_disk, size, key)
 
@@ -151,10 +151,10 @@ class OwnStores:
         for store in self.files():
             store.on_full(partial(for_files, store))
 
-    def lacks_room(self) -> bool:
-        return any(store.lacks_room() for store in self.files())
+    def is_low_on_space(self) -> bool:
+        return any(store.is_low_on_space() for store in self.files())
 
-    def full(self) -> str | None:
+    def why_full(self) -> str | None:
         """Return a status message that names the full stores, or None if there are none.
 
         A remote store is known to be full only after it has refused a write.
@@ -356,7 +356,7 @@ class OwnStores:
         """Return a copy of the data at another gateway of the group. A single gateway always returns None."""
         return None
 
-    async def set_aside(self, name: str, key: str) -> bool:
+    async def quarantine_file(self, name: str, key: str) -> bool:
         """Try to move a corrupt file to its store's quarantine directory. Raises DataUnavailable.
 
         Return False for remote objects and for files adopted from another service, which stay where they are.
@@ -365,7 +365,7 @@ class OwnStores:
         if not isinstance(store, FilesystemStore) or keys.is_adopted(key):
             return False
         try:
-            await store.set_aside(key)
+            await store.quarantine_file(key)
         except OSError as error:  # the next check finds it again
             logger.error("the corrupt file of data key %s in store %s can't be quarantined: %s", key, name, error)
         self.shortfalls += 1

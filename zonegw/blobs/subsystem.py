@@ -80,7 +80,7 @@ class MachineBlobs:
         receiver = Receiver(self.link, own, self.cached.find, siblings)
         self.cache = DataCache(config.data_dir / "cache", receiver, self.cached, limits)
         for files in own.files():
-            files.on_lack(self.cache.give_way_to_upload)
+            files.on_low_disk(self.cache.evict_for_upload)
 
     async def close(self) -> None:
         await self.cache.close()
@@ -109,7 +109,7 @@ class Blobs(Subsystem):
         self.machine = machine
         self.own_stores = own
         self.cache = machine.cache
-        store.on_lack(self.cache.give_way)
+        store.on_low_space(self.cache.evict_for_space)
         self.steps = Steps(store, zone)
         ask = ask or self.steps.take
         self.ledger = ledger = Ledger(db)
@@ -125,7 +125,7 @@ class Blobs(Subsystem):
         self.upkeep = Upkeep(db, own, machine.findings, ask, lambda: len(client.endpoints(zone)) > 1, self.deletions)
         self.unseen = unseen.Unseen(db, ledger.unregistered, self.deletions, own, registry)
         self.last_copies = LastCopies(db, ledger.trash, self.deletions, registry, client.reaches)
-        evidence.on_news(db, own, registry, self.last_copies.ask)
+        evidence.on_news(db, own, registry, self.last_copies.wake)
         self.places = places.Places(config, store, own, registry)
         self.other_users = users = other_users.OtherUsers(db, self.places, registry)
         self.collector = Collector(db, ledger.garbage, own, client, registry, self.deletions, self.places, users)
@@ -133,7 +133,7 @@ class Blobs(Subsystem):
         self.orphans = Audit(
             store, catalogue, own.listing(), ledger.garbage, limits, self.places, self.last_copies.is_complete
         )
-        self.forecast = RoomForecast(self.room_left)
+        self.forecast = RoomForecast(self.free_space)
         manifest_steps = ManifestSteps(store, catalogue, zone, own.pack_stores)
         self.steps.add(self.leases, self.checks, self.scrub, self.verified, self.unconfirmed, manifest_steps)
 
@@ -193,7 +193,7 @@ class Blobs(Subsystem):
     def problems(self) -> Problems:
         own = self.own_stores
         return {
-            "data room": own.full(),
+            "data room": own.why_full(),
             "deduplication": self.upkeep.problem,
             "damage": self.scrub.problem,
             "scrub throughput": self.scrub_throughput.problem,
@@ -219,7 +219,7 @@ class Blobs(Subsystem):
             "retire` has them registered again; if it runs, see `zonegw parked list` there, or purge them"
         )
 
-    def room_left(self) -> dict[str, int]:
+    def free_space(self) -> dict[str, int]:
         """Return, for each disk and size limit, the bytes that remain until writes are refused.
 
         Cached data that can be evicted count as free space.

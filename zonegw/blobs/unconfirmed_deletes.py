@@ -103,7 +103,7 @@ class UnconfirmedDeletes:
         """Notify the leader while one of this gateway's file stores is low on space. Runs until cancelled."""
         while True:
             await asyncio.sleep(LOOK_S)
-            if self._own.lacks_room():
+            if self._own.is_low_on_space():
                 with suppress(GatewayError):
                     await self._ask(MakeRoom())
 
@@ -166,7 +166,7 @@ class UnconfirmedDeletes:
         registered = self._catalogue.registered(txn, uuid)
         create = overlay.pending_create(row)
         image = overlay.effective(registered, row | {"patches": patches[:-1]})
-        if image is None or self._catalogue.has_namesake(txn, uuid):
+        if image is None or self._catalogue.has_uuid_collision(txn, uuid):
             return None
         write = self._queue.get(txn, create["position"]) if create else None
         is_unsent = registered is None and write is not None and write.sequence is None

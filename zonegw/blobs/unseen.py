@@ -55,18 +55,18 @@ class Unseen:
         self._probed: set[str] = set()
         self._rechecks = own.rechecks
         self.homes: Counter[str | None] = Counter()
-        evidence.on_news(db, own, registry, self.ask)
+        evidence.on_news(db, own, registry, self.wake)
 
     def image_missing(self, txn: Txn, image: Image, *, in_new_epoch: bool = False) -> None:
         """Record that the image has left the catalogue, and keep its data until the registry reports its deletion
         status.
         """
-        if (in_new_epoch or row_of(txn, image["uuid"])) and self._unregistered.missing(txn, image):
+        if (in_new_epoch or row_of(txn, image["uuid"])) and self._unregistered.note_missing(txn, image):
             return
         if any(location["zone"] == self._own.zone for location in image["locations"]):
             fates.note_unseen(txn, {"image": image, "since_us": self._db.now_us(), "fate": None})
 
-    def ask(self) -> None:
+    def wake(self) -> None:
         """Wake the background task, so that it asks the registry about the vanished images now."""
         self._wake.set()
 
@@ -103,18 +103,18 @@ class Unseen:
         The row of an unregistered copy is only skipped, because it is the copy's sole record.
         """
         is_unregistered = pack("registered") in (self._store.read().get("unseen", key) or b"")
-        return skipped("an unregistered copy") if is_unregistered else self._db.quarantine.row("unseen", key)
+        return skipped("an unregistered copy") if is_unregistered else self._db.quarantine.guard_row("unseen", key)
 
     async def _review(self, homes: Counter[str | None], keys: list[bytes]) -> None:
         await self._store.durable()
         rows: list[UnseenRow] = [row for key in keys if (row := self._store.read().row("unseen", key)) is not None]
         inquiry = Inquiry(self._db, self._own, self._registry)
-        results = await inquiry.each([row["image"] for row in rows], partial(self._examine, inquiry))
+        results = await inquiry.examine_all([row["image"] for row in rows], partial(self._examine, inquiry))
         with self._store.transaction() as txn:
             for row, (status, image, is_outside) in zip(rows, results, strict=True):
                 if txn.row("unseen", key_of(image["uuid"])) != row:
                     self._probed.discard(image["uuid"])
-                    self.ask()
+                    self.wake()
                 elif is_outside:
                     self._unregistered.remove(txn, row)
                     self.image_missing(txn, image)
@@ -152,7 +152,7 @@ class Unseen:
         is_being_sent = self._catalogue.has_pending(read, uuid) or self._catalogue.pending_create(read, uuid)
         may_offer = inquiry.may_offer(image, is_known=is_known) and not is_being_sent
         if may_offer or uuid not in self._probed:
-            image = await inquiry.looked_for(image)
+            image = await inquiry.probe_locations(image)
             self._probed.add(uuid)
         if may_offer and await inquiry.offer(image, response, is_deleted=False):
             self.homes -= Counter([replicas.creator(image)])
@@ -180,5 +180,7 @@ class Unseen:
                 logger.warning("the registry does not know image %s: its data are retained", uuid)
         if is_unregistered and image != row["image"]:
             self._unregistered.add(txn, image, row["registered"])
-        elif is_lost and not is_unregistered and "imported" not in image and self._unregistered.missing(txn, image):
-            txn.after_commit(self.ask)
+        elif (
+            is_lost and not is_unregistered and "imported" not in image and self._unregistered.note_missing(txn, image)
+        ):
+            txn.after_commit(self.wake)

@@ -18,7 +18,7 @@ class CacheManagement:
         self._cached = cached
         self._prefetch = prefetch
 
-    def remote(self, uuid: str) -> tuple[Image, int]:
+    def cacheable_image(self, uuid: str) -> tuple[Image, int]:
         """Return the image and its size, after checking that it can be cached.
 
         Raises NotFound, or Conflict if the image has no data, has no known size, or has a permanent copy in this zone.
@@ -41,13 +41,13 @@ class CacheManagement:
 
         Raises NotFound, Conflict, or Unavailable if too many images are queued.
         """
-        image, size = self.remote(uuid)
+        image, size = self.cacheable_image(uuid)
         if not (self._cache.has(image["locations"]) or prefetched.in_zone(image, self._images.zone)):
-            self._prefetch.want(uuid, size)
+            self._prefetch.request_fetch(uuid, size)
 
     def queued(self) -> list[str]:
         """Return the UUIDs of the images whose data are queued for fetching or are being fetched."""
-        return sorted({*self._cached.asked(), *(fetch.uuid for fetch in self._cache.fetching().values())})
+        return sorted({*self._cached.requested(), *(fetch.uuid for fetch in self._cache.fetching().values())})
 
     def cached(self) -> list[tuple[CachedImage, str]]:
         """Return the cached images, each with the key of its data."""

@@ -108,7 +108,7 @@ class Copier:
     def has_store(self, name: str | None) -> bool:
         return name is None or name in self._own.offered
 
-    async def bring(
+    async def ensure_copy(
         self,
         uuid: str,
         store: str | None = None,
@@ -143,7 +143,7 @@ class Copier:
             await copying.places.take(project)
         copy = copying.running.get((uuid, name)) or self._start(_Copy(uuid, name, request, caches, is_prefetched))
         if needs_slot:
-            copy.task.add_done_callback(lambda _: copying.places.give_back(project))
+            copy.task.add_done_callback(lambda _: copying.places.release(project))
         copy.is_urgent |= request is not None
         await asyncio.wait([copy.task])
         if copy.task.cancelled():
@@ -171,7 +171,7 @@ class Copier:
             await self._ingest.renew()
         return bool(cancelled)
 
-    async def keep(self, image: Image, body: AsyncIterator[bytes]) -> None:
+    async def copy_from_stream(self, image: Image, body: AsyncIterator[bytes]) -> None:
         """Verify `body` and store it as the image's copy in the default store. Raises GatewayError.
 
         This is for an image whose data are no longer available at any location.
@@ -197,7 +197,7 @@ class Copier:
         return copy
 
     def _image(self, uuid: str) -> Image:
-        image = self._images.catalogue.shared(self._images.store.committed(), uuid)
+        image = self._images.catalogue.get_cached(self._images.store.committed(), uuid)
         if image is None:
             raise NotFound("the image was deleted")
         return image
@@ -207,7 +207,7 @@ class Copier:
             return not has_copy(self._image(uuid), self._own.zone, store)
         return False
 
-    async def sweep(self) -> None:
+    async def delete_stale_journals(self) -> None:
         """Periodically delete the journals of partial downloads that no copy will resume. Runs until cancelled."""
         while True:
             await asyncio.sleep(_JOURNAL_CLEANUP_S)
@@ -234,7 +234,9 @@ class Copier:
             step = FinishCopy(arrival.ticket, copy.uuid, placed, copy.request, link_bytes)
             await self._retry_during_outage(arrival.finish, step)
 
-    async def put_back(self, image: Image, lost: StoredLocation, caches: Sequence[Copy], *, is_damaged: bool) -> None:
+    async def restore_lost(
+        self, image: Image, lost: StoredLocation, caches: Sequence[Copy], *, is_damaged: bool
+    ) -> None:
         """Restore a lost copy from another source, as a whole object under its old key. Raises GatewayError.
 
         The location doesn't change, so this works without the registry.
@@ -308,7 +310,7 @@ class Copier:
             for source in sources
             if source.zone != self._own.zone and not source.is_lost and source not in copy.skipped
         ]
-        if not copy.skips_own and (data := await self._reader.without_link(image)) is not None:
+        if not copy.skips_own and (data := await self._reader.open_in_zone(image)) is not None:
             try:
                 placed = await self._write_verified(write, image, data.whole(self._limits.data_chunk_bytes))
             except (DataUnavailable, NotFound) as error:  # corrupt, or evicted from the cache

@@ -88,7 +88,7 @@ class Doubts:
                 continue
             try:
                 sent = None  # a request that fails may have been applied
-                await self._link.set_doubts(*report)
+                await self._link.report_copy_health(*report)
                 sent = due
             except (RegistryAway, RegistryRefused) as error:
                 logger.warning("can't send this zone's health report to the registry, will retry: %s", error)

@@ -46,7 +46,11 @@ class HeldImages:
         return self._newest
 
     def _lacking(self) -> list[tuple[Build, public_images.Why, str]]:
-        return [(build, *lack) for build in self._base_images() if build.lack and (lack := self._prefetch.lack(build))]
+        return [
+            (build, *lack)
+            for build in self._base_images()
+            if build.lack and (lack := self._prefetch.missing_reason(build))
+        ]
 
     def _rollouts(self) -> list[Rollout]:
         """Return the rollouts of new builds whose data have not arrived in this zone.

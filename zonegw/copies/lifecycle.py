@@ -69,7 +69,7 @@ class DataLifecycle:
         Data that this zone uploaded to other zones are removed there too, unless a replication rule protects them.
         """
         self._predecessors.image_deleted(txn, image, has_tombstone=False)
-        self._deletions.image_deleted(txn, self._unregistered.deleted(txn, image))
+        self._deletions.image_deleted(txn, self._unregistered.merge_into_deleted(txn, image))
         remote = (
             location
             for location in image["locations"]
@@ -125,14 +125,14 @@ class DataLifecycle:
         """
         if any(location["zone"] != self._zone for location in locations):
             return False
-        retained = {location["key"] for location in self._catalogue.retained(txn, uuid)}
+        retained = {location["key"] for location in self._catalogue.retained_locations(txn, uuid)}
         rest = [
             location
             for location in locations
             if location["key"] not in retained and owners.owner(txn, location["key"]) == uuid
         ]
-        txn.after_commit(self._unseen.ask)
-        image = self._catalogue.intact_copy(txn, key_of(uuid))
+        txn.after_commit(self._unseen.wake)
+        image = self._catalogue.get_if_intact(txn, key_of(uuid))
         if rest and image is not None and replicas.is_protected(image, self._zone):
             return self._retain(txn, image, rest)
         return not rest
@@ -145,13 +145,13 @@ class DataLifecycle:
         if self._deletes_keys:
             key_users.record(txn, image)
         image = prefetched.arriving(txn, image, self._zone)
-        if (merged := self._unregistered.arriving(txn, image, in_new_epoch=in_new_epoch)) is not image:
-            txn.after_commit(self._unseen.ask)
+        if (merged := self._unregistered.merge_into(txn, image, in_new_epoch=in_new_epoch)) is not image:
+            txn.after_commit(self._unseen.wake)
         return merged
 
     def _recheck_if_unseen(self, txn: Txn, image: Image) -> None:
         if txn.get("unseen", key_of(image["uuid"])) is not None:
-            txn.after_commit(self._unseen.ask)
+            txn.after_commit(self._unseen.wake)
 
     def image_deleted(self, txn: Txn, image: Image, by: Actor, *, has_namesake: bool) -> None:
         """Release this zone's data of an image whose tombstone has arrived in the changefeed.
@@ -163,7 +163,9 @@ class DataLifecycle:
         self._recheck_if_unseen(txn, image)
         by_other_zone = by.get("zone") not in (None, self._zone)
         self._predecessors.image_deleted(txn, image, has_tombstone=True, by_other_zone=by_other_zone)
-        self._deletions.image_deleted(txn, self._unregistered.deleted(txn, image), by_stranger=not is_trusted)
+        self._deletions.image_deleted(
+            txn, self._unregistered.merge_into_deleted(txn, image), by_stranger=not is_trusted
+        )
         self._last_copies.backup_changed(txn, image)
         rotation.deleted(txn, self._catalogue, image)
         if self._deletes_keys:
@@ -194,7 +196,7 @@ class DataLifecycle:
             txn, image | {"locations": [location for location in here if not is_borrowed(location["key"])]}
         )
         self._activity.image_deleted(txn, image["uuid"])
-        txn.after_commit(self._unseen.ask)
+        txn.after_commit(self._unseen.wake)
         txn.after_commit(partial(self.prefetch.image_changed, image))
         txn.after_commit(partial(self._cache.forget, image["uuid"], image["locations"]))
 
@@ -238,12 +240,12 @@ class DataLifecycle:
             is_retained = self._retain(txn, image, here)
         if not is_retained:
             self._garbage.discard(txn, here, "the copy was replaced" if others else "it was removed from its image")
-        if not self._cached.is_pinned(image["uuid"]):  # `Pins.settle` decides about pinned data
+        if not self._cached.is_pinned(image["uuid"]):  # `Pins.reconcile` decides about pinned data
             for location in locations:
                 txn.after_commit(partial(self._cache.evict, location["key"]))
 
     def _retain(self, txn: Txn, image: Image, locations: list[Location]) -> bool:
-        txn.after_commit(self._unseen.ask)
+        txn.after_commit(self._unseen.wake)
         return self._unregistered.add(txn, image | {"locations": locations}, image)
 
     def image_missing(self, txn: Txn, image: Image, *, in_new_epoch: bool = False) -> None:
@@ -258,7 +260,7 @@ class DataLifecycle:
         """Schedule new checks of this zone's data after the whole catalogue was read again from the registry."""
         if in_new_epoch:  # a restored registry names copies that were removed since
             self._own.misses += 1
-        self._unseen.ask()
+        self._unseen.wake()
         self._last_copies.resynced()
         self._other_users.resynced()
         self.prefetch.scan()

@@ -252,7 +252,7 @@ class LostData:
         created: dict[str, int] = {}
         for uuid, _ in lost:
             with skipped(f"image {uuid}"):
-                image = self._images.catalogue.shared(self._images.store.committed(), uuid)
+                image = self._images.catalogue.get_cached(self._images.store.committed(), uuid)
                 created[uuid] = image["created_at"] if image else 0
             await asyncio.sleep(0)
         for copy in sorted(lost, key=lambda copy: created.get(copy[0], 0)):
@@ -457,7 +457,7 @@ class LostData:
         store = lost["store"]
         key = lost["key"]
         if not own.has(store) and own.zone not in replicas.of(image):  # a rule's copy goes where the rule says
-            await self._copier.bring(uuid)
+            await self._copier.ensure_copy(uuid)
             return True
         if own.is_absent(store):
             return False
@@ -468,10 +468,10 @@ class LostData:
             if own.deduplicates(store) and sha512_of(image):
                 if not images.is_connected or has_copy(image, own.zone, store):
                     return False
-                await self._copier.bring(uuid, store, caches=caches)
+                await self._copier.ensure_copy(uuid, store, caches=caches)
                 logger.warning("the lost data of image %s were restored", uuid)
                 return True
-            await self._copier.put_back(image, lost, caches, is_damaged=is_damaged)
+            await self._copier.restore_lost(image, lost, caches, is_damaged=is_damaged)
             logger.warning("the lost data of image %s were restored", uuid)
             with images.store.transaction() as txn:
                 owners.note_checked(txn, key, lost["sha512"], is_damaged=False)

@@ -56,7 +56,7 @@ class Pins:
         """Return whether the data are cached under a key that is no longer a location of their image."""
         return known.key is not None and not self._cached.has_data(known.uuid, known.key)
 
-    def settle(self, target_of: Callable[[Image], Target | Why], predecessors: Collection[str]) -> list[str]:
+    def reconcile(self, target_of: Callable[[Image], Target | Why], predecessors: Collection[str]) -> list[str]:
         """Reconcile the cache with the catalogue, and return the UUIDs of the images that are to be fetched or rescued.
 
         This drops the data of deleted images, and the pins that the prefetch policy no longer wants. The data of an
@@ -131,14 +131,14 @@ class Pins:
             return False
         body = File(path, self._cache.disk).read(0, known.size, self._limits.data_chunk_bytes)
         async with aclosing(body):
-            await copier.keep(image, body)
+            await copier.copy_from_stream(image, body)
         logger.warning(
             "image %s had no copy left: its pinned data were copied from the cache into this zone's store",
             image["uuid"],
         )
         return True
 
-    def make_room(self, size: int, superseded: list[str]) -> None:
+    def unpin_superseded(self, size: int, superseded: list[str]) -> None:
         """Unpin `superseded` builds, in the given order, until a new pin of `size` bytes fits.
 
         Nothing is unpinned if it wouldn't fit anyway. A build is pinned again if the publisher rolls back to it.

@@ -102,7 +102,7 @@ class Prefetch:
     def is_running(self, uuid: str) -> bool:
         return uuid in self._running
 
-    def lack(self, build: Build) -> tuple[Why, str] | None:
+    def missing_reason(self, build: Build) -> tuple[Why, str] | None:
         """Return why this zone lacks the build's data, with the last error message; None if it has the data."""
         if build.lack is None:
             return None
@@ -116,14 +116,14 @@ class Prefetch:
 
     # What to fetch.
 
-    def want(self, uuid: str, size: int) -> None:
+    def request_fetch(self, uuid: str, size: int) -> None:
         """Queue a fetch of the image for an operator.
 
         It survives a restart. Raises Unavailable if the queue is full.
         """
-        if len(self._cached.asked()) >= self._limits.prefetch_queue_max:
+        if len(self._cached.requested()) >= self._limits.prefetch_queue_max:
             raise Unavailable("too many images wait to be fetched (limits.prefetch_queue_max)")
-        self._cached.ask(uuid, size)
+        self._cached.request_fetch(uuid, size)
         self._attempts.pop(uuid, None)
         self.scan()
 
@@ -250,7 +250,7 @@ class Prefetch:
             self._retry("no_space")
         self.builds = found
         self._superseded = superseded
-        due = [*self._pins.settle(self.target, needed), *(uuid for uuid, build in found.items() if build.is_due)]
+        due = [*self._pins.reconcile(self.target, needed), *(uuid for uuid, build in found.items() if build.is_due)]
         self._attempts = {uuid: self._attempts.get(uuid) or self._first_attempt(uuid) for uuid in due}
         self.spare.note_scan(list(reversed(found)), superseded, needed.keys())
 
@@ -354,7 +354,7 @@ class Prefetch:
             with skipped(f"image {uuid}"):
                 if image := self._catalogue.get(self._store.read(), uuid):
                     await self._fetch(copier, image, attempt)
-            self._cached.ask_no_longer(uuid)
+            self._cached.cancel_request(uuid)
             self.scan()
         except (GatewayError, OSError) as error:
             is_transient = isinstance(error, Unavailable | OutcomeUnknown | OSError) or self._is_superseded(uuid)
@@ -386,13 +386,13 @@ class Prefetch:
                 async with self.spare.space_for(image, target.store, self._replaced.get(uuid, 0), copier):
                     if attempt.why == "no_space" or self._link.up:
                         attempt.why = "fetching"
-                    return await copier.bring(uuid, target.store, is_prefetched=True)
+                    return await copier.ensure_copy(uuid, target.store, is_prefetched=True)
             except StorageFull:
                 if not self._pins.is_due(image):  # else an operator wants the image cached, so fall back to the cache
                     raise
                 target = None
         if target and target.is_store:
-            return await copier.bring(uuid, target.store)
+            return await copier.ensure_copy(uuid, target.store)
         is_final = target is not None and self._admit_to_cache(uuid, size, target)
         if attempt.why == "no_space" or self._link.up:
             attempt.why = "fetching"
@@ -410,10 +410,10 @@ class Prefetch:
         """
         known = self._cached.get(uuid)
         if target.place is Place.CACHE:
-            if not ((known and known.asked) or self._cache.has_room(size)):
+            if not ((known and known.asked) or self._cache.has_free_space(size)):
                 raise StorageFull("the data cache has no free space for the image (limits.data_cache_max_bytes)")
         elif not self._cached.is_pinned(uuid):
-            self._pins.make_room(size, [] if self._is_superseded(uuid) else self._superseded)
+            self._pins.unpin_superseded(size, [] if self._is_superseded(uuid) else self._superseded)
             try:
                 self._cache.pin(uuid, size, POLICY)
             except Conflict as error:

@@ -129,10 +129,10 @@ class RemoteUploads:
         self._recount()
         if self._remaining_bytes(zone) <= 0 or self._uploads[zone] >= self._limits.remote_uploads_max:
             raise self._full(zone)
-        self.settle()
+        self.forget_owned()
         row: UploadRow = {"uuid": step.uuid, "from": zone, "since_us": self._catalogue.now_us()}
         with self._store.transaction(grows=True) as txn:
-            self._arrivals.take_back(txn, step.ticket)
+            self._arrivals.undo_begin(txn, step.ticket)
             self._arrivals.begin(txn, step.ticket, target, row)
         return Grant(target, {"uuid": step.uuid}, Allowance(self._remaining_bytes(zone), _FULL))
 
@@ -199,9 +199,9 @@ class RemoteUploads:
         while True:
             await asyncio.sleep(self._limits.fates_ask_s)
             with suppress(RegistryAway, RegistryRefused):
-                await self.ask()
+                await self.query_owners()
 
-    async def ask(self) -> None:
+    async def query_owners(self) -> None:
         """Query the registry for the image that owns each remote upload, and record the results.
 
         The data of a deleted image are kept as long as data in the trash, and then removed.
@@ -212,11 +212,11 @@ class RemoteUploads:
             found = await self._registry.images_with_data(keys) if keys else {}
             uuids: dict[str, str] = {}
             for key in keys:
-                with self._quarantine.row("deposits", key.encode()):
+                with self._quarantine.guard_row("deposits", key.encode()):
                     uuids[key] = str(UUID(self._store.read().row("deposits", key.encode())["uuid"]))
             responses = await self._registry.standings([{"uuid": uuid} for uuid in uuids.values()]) if uuids else []
             for key, response in zip(uuids, responses, strict=True):
-                with self._quarantine.row("deposits", key.encode()), self._store.transaction() as txn:
+                with self._quarantine.guard_row("deposits", key.encode()), self._store.transaction() as txn:
                     self._compare(txn, key, found.get(key), response)
             after = rows[-1][0] + b"\x00"
 
@@ -273,13 +273,13 @@ class RemoteUploads:
             self._withdrawn.popitem(last=False)
         return NotFound("no such remote upload here")
 
-    def settle(self) -> None:
+    def forget_owned(self) -> None:
         """Stop tracking the remote uploads that an image now owns. Each call checks a bounded number of rows."""
         batch = self._limits.prune_batch_max
         keys = [key for key, _ in islice(self._store.read().scan("deposits", self._next), batch)]
         self._next = keys[-1] + b"\x00" if len(keys) == batch else b""
         for key in keys:
-            with self._quarantine.row("deposits", key), self._store.transaction() as txn:
+            with self._quarantine.guard_row("deposits", key), self._store.transaction() as txn:
                 if self._is_owned(txn, txn.row("deposits", key), key.decode()):
                     deposits.settle(txn, key.decode())
 

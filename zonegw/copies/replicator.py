@@ -179,7 +179,7 @@ class Replicator:
             store = next(filter(copier.has_store, stores), stores[0])
             if not await bounds.admits(image, store):
                 return
-            await copier.bring(image["uuid"], store)
+            await copier.ensure_copy(image["uuid"], store)
         with self._store.transaction() as txn:
             if self._owed(txn, key) is None:
                 txn.delete("meta", key)

@@ -69,7 +69,7 @@ class Rollouts:
         build = (self._prefetch.builds or {}).get(uuid)
         if build is None or not build.is_base_image:  # it was not scanned since its upload
             return self._predecessors.prefetches(self._store.read())
-        lack = self._prefetch.lack(build)
+        lack = self._prefetch.missing_reason(build)
         return lack is None or lack[0] in ("fetching", "unreachable", "failed")
 
     async def _is_awaited(self, successor: Image) -> bool:

@@ -64,7 +64,7 @@ class Seeding:
 
     async def _take(self, image: Image, body: AsyncIterator[bytes]) -> None:
         if not image["locations"]:  # they were lost with a retired zone, and the cache needs a location's key
-            await self._copier.keep(image, body)
+            await self._copier.copy_from_stream(image, body)
             return
         expected = expected_of(image["uuid"], image["locations"], image["size"])
         digests = {"sha512": sha512_of(image), "md5": expected.md5 or image["checksum"]}

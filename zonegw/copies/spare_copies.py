@@ -76,7 +76,7 @@ class SpareCopies:
         # The last write for which space was freed, and when.
         self._giving_way = asyncio.Lock()
         self._served = ("", -_FREEING_S)
-        self._own.on_lack(self._request_space)
+        self._own.on_full(self._request_space)
         link.on_link_change(lambda _is_up: self._wake.set())
 
     def note_scan(self, order: list[str], superseded: list[str], predecessors: Collection[str]) -> None:
@@ -143,7 +143,7 @@ class SpareCopies:
         store = self._own.get(name)
         if not isinstance(store, FilesystemStore):
             return held - replaced - self._limits.data_pinned_max_bytes
-        free = store.room() - coming
+        free = store.available_bytes() - coming
         return max(-free, (held - free) // 2 - replaced)
 
     def _superseded_excess(self) -> int:
@@ -250,7 +250,7 @@ class SpareCopies:
         read = self._store.read()
         device = self._store.directory.stat().st_dev if copies else None
         beside = [store.name for store in self._own.files() if store.device == device]
-        self._store.note_spare(sum(copy.stored_bytes for copy in copies if copy.location["store"] in beside))
+        self._store.set_evictable_bytes(sum(copy.stored_bytes for copy in copies if copy.location["store"] in beside))
         live = (copy for copy in copies if not self._ledger.trash.get(read, copy.image["uuid"]))
         if unwanted := [copy for copy in live if not is_wanted(copy.image)]:
             await self._evict(unwanted, 1 + sum(copy.stored_bytes for copy in unwanted), partly=True)

@@ -140,7 +140,7 @@ class CopySteps:
     async def _begin(self, step: BeginCopy) -> Grant:
         target = self._images.zone, step.store
         with self._store.transaction(grows=True) as txn:
-            self._arrivals.take_back(txn, step.ticket)
+            self._arrivals.undo_begin(txn, step.ticket)
             image = self._image_to_copy(txn, step.uuid, step.store, step.is_prefetched)
             if self._arrivals.is_writing(txn, step.uuid, step.store):
                 raise CopyNotNeeded(f"store {step.store} is already receiving a copy of the image")

@@ -86,7 +86,7 @@ class Copies(Subsystem):
             "rollouts": self.rollouts.run,
             "holdings": self.held.run,
         }
-        return {"journals": self.copier.sweep, **prefetch, **self._db.at_leader(writers)}
+        return {"journals": self.copier.delete_stale_journals, **prefetch, **self._db.at_leader(writers)}
 
     def document(self) -> dict[str, Any]:
         copied = totals(self._db.store.committed())

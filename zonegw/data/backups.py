@@ -103,7 +103,7 @@ class Backups:
             if (trashed := self._trash.get(read, uuid)) is None:
                 return None
             image = trashed["image"] | {"locations": trashed["locations"]}
-        if not (is_made_in(image, zone) and self._images.lists(who, image)):
+        if not (is_made_in(image, zone) and self._images.may_list(who, image)):
             return None
         if trashed is None:
             registered = self._images.catalogue.registered(read, uuid)
@@ -127,7 +127,7 @@ class Backups:
         self._images.policy.require(_RULE, who)
         return zone == self._images.zone or await self._reaches(zone)
 
-    async def lend(self, who: Identity, uuid: str) -> None:
+    async def grant_temporary_access(self, who: Identity, uuid: str) -> None:
         """Let the project of a deleted backup boot the retained copy by its UUID for one day.
 
         The copy's retention period doesn't change. Raises NotFound or Forbidden.
@@ -138,7 +138,7 @@ class Backups:
             if (
                 trashed is None
                 or recovery_points.server_of(trashed["image"]) is None
-                or not images.lists(who, trashed["image"])
+                or not images.may_list(who, trashed["image"])
             ):
                 raise NotFound(f"this zone has no retained copy of a deleted backup {uuid:.60}")
             require_owner(_RULE, who, trashed["image"])

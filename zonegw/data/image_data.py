@@ -70,16 +70,16 @@ class ImageData:
             on_admitted()
             # Do this before taking a transfer slot, so that a slow Barbican doesn't block unsigned uploads.
             verifier = await self._verifier(upload.uuid, grant.signature, tokens) if grant.signature else None
-            is_first = upload.may_be_a_rest and verifier is None and (earlier is None or earlier.size == 0)
-            async with self._ingest.transfers.places.place(image["owner"]):
+            is_first = upload.may_be_truncated and verifier is None and (earlier is None or earlier.size == 0)
+            async with self._ingest.transfers.places.slot(image["owner"]):
                 if earlier is not None and earlier.head:
                     body = completeness.beginning_like(earlier, body)
                 # Nova and Cinder never rewind, so a retry of theirs could match the fingerprint only by coincidence.
                 elif is_first and upload.size is None and not upload.request.who.is_service:
                     body = await completeness.noted(body, key, partial(self._note, upload))
                 inspection = None if upload.is_staged else self.inspection(image, is_volume=grant.is_volume)
-                body = inspection.of(body) if inspection else body
-                body = verifier.of(body) if verifier else body
+                body = inspection.inspect_stream(body) if inspection else body
+                body = verifier.hash_stream(body) if verifier else body
                 try:
                     placed = await arrival.write(body, f"project {image['owner']}", upload.size, upload.md5)
                     if verifier:
@@ -192,7 +192,7 @@ class ImageData:
         """Create an `Inspection` that checks uploaded data against this image's formats, with the zone's rules."""
         return Inspection(self._inspection, image, is_volume=is_volume)
 
-    async def source(self, who: Identity, uuid: str, preferred: Sequence[str] = ()) -> tuple[Image, Data] | None:
+    async def open_download(self, who: Identity, uuid: str, preferred: Sequence[str] = ()) -> tuple[Image, Data] | None:
         """Open the image's data for a download by `who`. Return the image and its data, or None if it has no data.
 
         The `preferred` stores are tried first, but this zone's stores always come before those of other zones. Raises
@@ -265,7 +265,7 @@ class ImageData:
             position = images.append_update(txn, request, image, Changes(), remove_locations=removed, conditional=False)
         await images.settle(image, position, request)
 
-    def by_reference(self, image: Image) -> list[dict[str, Any]]:
+    def location_urls(self, image: Image) -> list[dict[str, Any]]:
         """Return the image's locations as URLs, for services that read the stores directly.
 
         This zone's locations come first, starting with Ceph. Those that are marked corrupt are left out.
@@ -301,8 +301,8 @@ class ImageData:
     def _references(self, locations: list[Location]) -> list[dict[str, Any]]:
         return [{"url": self._url(location), "metadata": {"store": store_name(location)}} for location in locations]
 
-    async def at(self, who: Identity, url: str) -> Data:
-        """Open the image data at a location URL of this zone, as `by_reference` returns it.
+    async def open_url(self, who: Identity, url: str) -> Data:
+        """Open the image data at a location URL of this zone, as `location_urls` returns it.
 
         Raises Forbidden if `who` may not see such URLs, or BadRequest if no image that `who` sees has its data there.
         """

@@ -164,7 +164,7 @@ class Inspection:
         """Return the virtual disk's size for the inspected data of `size` bytes, or None if it is unknown."""
         return size if self._bare and self._format in PLAIN else self._virtual_size
 
-    async def of(self, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    async def inspect_stream(self, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         """Yield the data of `body` while inspecting them. Raises BadRequest as soon as they prove unacceptable."""
         run = asyncio.get_running_loop().run_in_executor
         pieces = aiter(body)

@@ -148,7 +148,7 @@ class StoreNames:
         results = await asyncio.gather(*(self._reaches(name) for name in names))
         return dict(zip(names, results, strict=True))
 
-    async def asked(self, names: list[str]) -> bool:
+    async def check_reachable(self, names: list[str]) -> bool:
         """Check that at least one of the stores is in this zone or in a reachable zone. Raises DataUnavailable.
 
         Returns whether the check needed a request to other zones.

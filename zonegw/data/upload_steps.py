@@ -59,7 +59,7 @@ class Upload(msgspec.Struct):
     is_repeated: bool = False
 
     @property
-    def may_be_a_rest(self) -> bool:
+    def may_be_truncated(self) -> bool:
         """Whether this upload could be a truncated retry that no checksum or stated file size would expose."""
         return self.new is None and self.md5 is None and not (self.is_measured and self.size)
 
@@ -80,7 +80,7 @@ class BeginUpload(Step[Grant]):
     wait_s: float = Step.patience_s
     verifies_signature: bool = False
 
-    def patience(self) -> float:
+    def leader_timeout_s(self) -> float:
         return self.wait_s
 
 
@@ -140,7 +140,7 @@ class UploadSteps:
             return self._grant(step)
         # Record a refused attempt too, or its truncated retry might be admitted.
         except (BodyTooLarge, MaybeARest, QuotaExceeded, StorageFull, Unavailable):
-            if upload.may_be_a_rest and self._store.is_writable:
+            if upload.may_be_truncated and self._store.is_writable:
                 with self._store.transaction() as txn:
                     _note_begin(txn, step)
                 await self._store.durable()
@@ -149,14 +149,14 @@ class UploadSteps:
     def _grant(self, step: BeginUpload) -> Grant:
         upload = step.upload
         with self._store.transaction(grows=True) as txn:
-            self._arrivals.take_back(txn, step.ticket)
+            self._arrivals.undo_begin(txn, step.ticket)
             image = self._uploadable(txn, upload)
             self._images.check_disk_format(image["disk_format"])
             stores = self._stores
             target = stores.staging if upload.is_staged else stores.target(stores.choose(upload.store))
             allowance = self._allowance(txn, upload, image["owner"])
             signature = _signature(image, upload) if step.verifies_signature else None
-            earlier = _note_begin(txn, step) if upload.may_be_a_rest else None
+            earlier = _note_begin(txn, step) if upload.may_be_truncated else None
             if signature is not None:
                 earlier = None  # the signature exposes a truncated retry
             if earlier and not earlier.head:
@@ -269,7 +269,7 @@ class UploadSteps:
             is_meant = upload.may_be_empty and not upload.is_staged and image["disk_format"] in ANY_DATA
             if not is_meant or completeness.is_snapshot(image):
                 raise completeness.incomplete(completeness.EMPTY)
-        is_checked = self._checks_raw and upload.may_be_a_rest and upload.size is None
+        is_checked = self._checks_raw and upload.may_be_truncated and upload.size is None
         if is_checked and (why := completeness.impossible_disk(image, size, partial(self._images.catalogue.get, txn))):
             raise completeness.incomplete(why)
 

@@ -91,7 +91,7 @@ class Catalogue(CatalogueWrites):
         if had_image or had_overlay:
             repair.note_dropped(txn, key)
 
-    def drop_damaged(self, txn: Txn, table: str, key: bytes) -> None:
+    def drop_corrupt(self, txn: Txn, table: str, key: bytes) -> None:
         """Delete an image's corrupt row in `table` and its catalogue row, and schedule a repair of the indexes."""
         txn.delete("catalogue", key)
         txn.delete(table, key)
@@ -231,7 +231,7 @@ class Catalogue(CatalogueWrites):
         return is_from_earlier_pass and current_pass == txn.row("meta", _EPOCH_PASS)
 
     def begin_bootstrap(self, txn: Txn) -> None:
-        """Start a new bootstrap pass. `unseen` later finds the images that this pass did not store again."""
+        """Start a new bootstrap pass. `find_unseen` later finds the images that this pass did not store again."""
         txn.put_row("meta", _PASS, self._pass(txn) + 1)
         if self.position(txn) is None:  # what an unfinished pass has left may be of any epoch
             txn.put_row("meta", _EPOCH_PASS, self._pass(txn))
@@ -240,7 +240,7 @@ class Catalogue(CatalogueWrites):
         """Return the number of the latest bootstrap pass. Each catalogue row is stored as [pass number, image]."""
         return self._pass(txn)
 
-    def unseen(self, txn: Txn, after: bytes, rows: int) -> tuple[list[bytes], bytes | None]:
+    def find_unseen(self, txn: Txn, after: bytes, rows: int) -> tuple[list[bytes], bytes | None]:
         """Find the images among the next `rows` that the current bootstrap pass has not stored.
 
         Returns their keys, and the key at which to continue or None at the end.
@@ -271,7 +271,7 @@ class Catalogue(CatalogueWrites):
         self._index(txn, before, overlay.effective(None, txn.row("overlay", key)))
         return [] if known is None else [known]
 
-    def acked_only(self, txn: Txn, after: bytes, rows: int) -> tuple[list[Image], bytes | None]:
+    def find_acked_only(self, txn: Txn, after: bytes, rows: int) -> tuple[list[Image], bytes | None]:
         """Find the images among the next `rows` overlay rows that are known from acks but have no catalogue row.
 
         Returns the images, and the key at which to continue or None at the end.

@@ -36,7 +36,7 @@ class CatalogueReads:
         key = key_of(uuid)
         return overlay.effective(self._registered(txn, key), txn.row("overlay", key))
 
-    def shared(self, txn: Txn, uuid: str) -> Image | None:
+    def get_cached(self, txn: Txn, uuid: str) -> Image | None:
         """Return the image as `get` does, but from a cache of decoded images. Readers share the result: don't modify
         it.
         """
@@ -68,7 +68,7 @@ class CatalogueReads:
         """
 
         def fits(entry: tuple[bytes, str]) -> bool:
-            if (image := self.shared(txn, entry[1])) is None or listing.place(image, sort) != entry[0]:
+            if (image := self.get_cached(txn, entry[1])) is None or listing.place(image, sort) != entry[0]:
                 return False
             return not set(scopes).isdisjoint(listing.image_scopes(image, self._zone))
 
@@ -126,7 +126,7 @@ class CatalogueReads:
         acked = [patch for patch in row["patches"] if patch["state"] == "acked"]
         return overlay.effective(self._registered(txn, key_of(uuid)), row | {"patches": acked})
 
-    def intact_copy(self, txn: Txn, key: bytes) -> Image | None:
+    def get_if_intact(self, txn: Txn, key: bytes) -> Image | None:
         """Return the image as the catalogue table stores it, without the overlay; None if its row is missing or
         corrupt.
         """
@@ -171,7 +171,7 @@ class CatalogueReads:
             return True
         return not overlay.is_pending(row) and row["acked"] <= (self.position(txn) or (0, 0))[1]
 
-    def has_namesake(self, txn: Txn, uuid: str) -> bool:
+    def has_uuid_collision(self, txn: Txn, uuid: str) -> bool:
         """Return whether this zone's pending or parked create collides with a different registered image of that
         UUID.
         """
@@ -198,7 +198,7 @@ class CatalogueReads:
         positions.update(patch["position"] for patch in row["patches"] if patch["position"] > after)
         return sorted(positions)[:rows]
 
-    def undecided(self, txn: Txn, uuid: str) -> int:
+    def count_undecided(self, txn: Txn, uuid: str) -> int:
         """Return how many pending or parked writes of this zone the overlay applies to the image."""
         row = txn.row("overlay", key_of(uuid)) or overlay.empty()
         return sum(folding.updates_in(patch) for patch in row["patches"] if patch["state"] != "acked")
@@ -210,10 +210,10 @@ class CatalogueReads:
         copies.
         """
         registered = self.registered(txn, uuid)
-        return [*(registered["locations"] if registered else ()), *self.retained(txn, uuid)]
+        return [*(registered["locations"] if registered else ()), *self.retained_locations(txn, uuid)]
 
     @staticmethod
-    def retained(txn: Txn, uuid: str) -> list[Location]:
+    def retained_locations(txn: Txn, uuid: str) -> list[Location]:
         """Return the locations of the image's data in the trash, and of its copies that the registry doesn't list."""
         trashed = txn.row("graves", key_of(uuid))
         unseen = txn.row("unseen", key_of(uuid))

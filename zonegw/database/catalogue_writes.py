@@ -51,7 +51,7 @@ class CatalogueWrites(CatalogueReads):
         self._index(txn, None, image)
         return image
 
-    def number_create(self, txn: Txn, uuid: str, number: int) -> None:
+    def assign_number(self, txn: Txn, uuid: str, number: int) -> None:
         """Assign an image number to an image whose create is still pending."""
         key = key_of(uuid)
         known, row, before = self._rows(txn, key)
@@ -155,7 +155,7 @@ class CatalogueWrites(CatalogueReads):
             row["acked"] = max(row["acked"], (self.position(txn) or (0, 0))[1] + 1)
         self._save(txn, key, row, before)
 
-    def delete_was_done(self, txn: Txn, uuid: str, position: int, revision: int | None) -> None:
+    def acknowledge_redundant_delete(self, txn: Txn, uuid: str, position: int, revision: int | None) -> None:
         """Acknowledge the pending delete at `position`, whose image the registry had already deleted.
 
         `revision` is that of the earlier delete, if known. The image stays hidden until the changefeed delivers that

@@ -164,7 +164,7 @@ class IdPool:
         """Return the pool's ID blocks, including sealed blocks, lowest numbers first."""
         return self._state(txn)["blocks"]
 
-    def wanted(self, txn: Txn, *, waiting: int = 0) -> int | None:
+    def wanted_block_size(self, txn: Txn, *, waiting: int = 0) -> int | None:
         """Return the size of the ID block to request from the registry now, or None if no block is needed.
 
         None is needed while over half of the target is free, or the pool has `id_blocks_max` unsealed blocks. `waiting`

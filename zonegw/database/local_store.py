@@ -232,7 +232,7 @@ class LocalStore(Store):
     def transaction(self, *, grows: bool = False, reserved: bool = False) -> Iterator[Txn]:
         parent = self._write_txn()
         if grows or reserved:
-            self.check_room(self.limits.store_reserve_bytes if reserved else 0)
+            self.check_free_space(self.limits.store_reserve_bytes if reserved else 0)
         child = self._child = self.env.begin(parent=parent, write=True)
         callbacks: Callbacks = {}
         try:
@@ -303,7 +303,7 @@ class LocalStore(Store):
     def commit_age_s(self) -> float:
         return 0.0 if self._under_way is None else time.perf_counter() - self._under_way.began
 
-    def hanging(self) -> str | None:
+    def hanging_problem(self) -> str | None:
         if (age_s := self.commit_age_s()) <= COMMIT_HEALTHY_MAX_S:
             return None
         return f"this gateway's disk has not finished a commit for {age_s:.0f} s"
@@ -312,7 +312,7 @@ class LocalStore(Store):
         """Raise Unavailable if a commit is hanging. This doesn't wait for a commit: a failed commit ends the
         process.
         """
-        if (problem := self.hanging()) is not None:
+        if (problem := self.hanging_problem()) is not None:
             raise Unavailable(problem, retry_after_s=1)
 
     async def pause(self) -> None:

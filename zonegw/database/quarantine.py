@@ -110,7 +110,7 @@ class Quarantine:
         return fits
 
     @contextmanager
-    def row(self, table: str, key: bytes) -> Iterator[None]:
+    def guard_row(self, table: str, key: bytes) -> Iterator[None]:
         """Quarantine a table row if the block fails because of that row, and suppress the error.
 
         If the quarantine is full, the row stays in its table and the error propagates.
@@ -142,18 +142,18 @@ class Quarantine:
         """
         for key, data in list(self._store.read().scan(table)):
             decoded: list[Row] = []
-            with suppress(NotLeader), self.row(table, key):
+            with suppress(NotLeader), self.guard_row(table, key):
                 decoded.append(msgspec.convert(unpack(data), form))
             yield from ((key, row) for row in decoded)
 
-    def sweep(self, table: str, check: Callable[[Any], object]) -> int:
+    def quarantine_invalid_rows(self, table: str, check: Callable[[Any], object]) -> int:
         """Quarantine the rows of `table` for which `check` raises, and return their number.
 
         This reads the whole table, so call it only after a failure.
         """
         before = self._store.read().count(table)
         for key in [key for key, _ in self._store.read().scan(table)]:
-            with self.row(table, key):
+            with self.guard_row(table, key):
                 check(self._store.read().row(table, key))
         return before - self._store.read().count(table)
 

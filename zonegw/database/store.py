@@ -165,13 +165,13 @@ class Txn(ABC):
         except (ValueError, TypeError):
             if table not in SHARED_TABLES:
                 raise
-            raise self.damaged(table, key, data) from None
+            raise self.report_corrupt(table, key, data) from None
         if not isinstance(row, SHARED_TABLES.get(table, object)):
-            raise self.damaged(table, key, data)
+            raise self.report_corrupt(table, key, data)
         return row
 
-    def damaged(self, table: str, key: bytes, data: bytes) -> DamagedRow:
-        """Report a corrupt row to the `Store.on_damage` listeners, and return the error for the caller to raise."""
+    def report_corrupt(self, table: str, key: bytes, data: bytes) -> DamagedRow:
+        """Report a corrupt row to the `Store.on_corruption` listeners, and return the error for the caller to raise."""
         error = DamagedRow(table, key, data)
         self._on_damage(error)
         return error
@@ -250,7 +250,7 @@ class Store(ABC):
         """Return for how many seconds a slow commit has been suspending writers; 0 without such a commit."""
         return 0.0
 
-    def hanging(self) -> str | None:
+    def hanging_problem(self) -> str | None:
         """Return a status message if the current commit has taken so long that the disk counts as hanging, else
         None.
         """
@@ -287,7 +287,7 @@ class Store(ABC):
         for listener in self._commit_listeners:
             listener(seconds)
 
-    def on_damage(self, listener: Callable[[DamagedRow], None]) -> None:
+    def on_corruption(self, listener: Callable[[DamagedRow], None]) -> None:
         """Call `listener` with each corrupt row that a reader finds. The reader may be in a transaction."""
         self._damage_listeners.append(listener)
 
@@ -295,21 +295,21 @@ class Store(ABC):
         for listener in self._damage_listeners:
             listener(row)
 
-    def note_spare(self, size: int) -> None:
+    def set_evictable_bytes(self, size: int) -> None:
         """Record how many bytes on this disk hold prefetched copies. They can be evicted, so `is_scarce` counts them as
         free.
         """
         self._spare_bytes = size
 
-    def on_lack(self, make_room: Callable[[Path, int], None]) -> None:
+    def on_low_space(self, make_room: Callable[[Path, int], None]) -> None:
         """Set the callback that frees disk space when little is left. It receives the directory and the bytes
         wanted.
         """
         self._make_room = make_room
 
-    def check_room(self, reserve_bytes: int = 0) -> None:
+    def check_free_space(self, reserve_bytes: int = 0) -> None:
         """Raise StorageFull if the quota plus `reserve_bytes` is used up, or the disk nearly full."""
-        problem = self._lack(reserve_bytes)
+        problem = self._space_problem(reserve_bytes)
         if not reserve_bytes and (problem is not None) != self._is_full:
             self._is_full = problem is not None
             logger.warning("%s", problem or "there is free space for new metadata again")
@@ -325,7 +325,7 @@ class Store(ABC):
                 asyncio.get_running_loop().call_soon(self._make_room, self.directory, wanted)
         return free
 
-    def _lack(self, reserve_bytes: int) -> str | None:
+    def _space_problem(self, reserve_bytes: int) -> str | None:
         """Return why there is no space for new metadata, or None. Also update `is_scarce` and `room_bytes`."""
         limits = self.limits
         used = self.used_bytes()
@@ -343,7 +343,7 @@ class Store(ABC):
         """Return why writes that add metadata are currently refused (quota or disk full), or None if they are
         accepted.
         """
-        return self._lack(0)
+        return self._space_problem(0)
 
 
 def call_back(callbacks: Iterable[Callable[[], object]]) -> None:

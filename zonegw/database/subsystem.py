@@ -91,7 +91,7 @@ class Database(Subsystem):
         read = self.store.committed()
         return {
             "zone": zone_end.retired_problem(read),
-            "disk": self.store.hanging(),
+            "disk": self.store.hanging_problem(),
             "metadata room": self.store.problem(),
             "quarantine": self.quarantine.problem(read),
         }

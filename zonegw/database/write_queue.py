@@ -149,10 +149,10 @@ class WriteQueue:
         reoffered: bool = False,
     ) -> int:
         """Queue `command` on image `uuid` and return its position. Raises StorageFull if the queue is full."""
-        self.check_room(txn)
+        self.check_capacity(txn)
         return self.requeue(txn, uuid, command, create_position, epoch=epoch, reoffered=reoffered)
 
-    def check_room(self, txn: Txn, writes: int = 1) -> None:
+    def check_capacity(self, txn: Txn, writes: int = 1) -> None:
         """Raise StorageFull if `writes` more writes would exceed the queue's maximum depth.
 
         An empty queue accepts any number, since writes that are retried together can't be split.
@@ -171,7 +171,7 @@ class WriteQueue:
         """
         if txn.count("queue") + 1 < (1 - self._limits.scarce_part) * self.depth_max:
             return
-        self.check_room(txn)
+        self.check_capacity(txn)
         own, _ = queue_shares.of(txn, project)
         if not has_share(min(own, int(self._limits.scarce_part * self.depth_max)), self.depth(txn), self.depth_max):
             raise _share_used_up(project)
@@ -189,7 +189,7 @@ class WriteQueue:
     def requeue(
         self, txn: Txn, uuid: str, command: Command, create_position: int | None, *, epoch: int, reoffered: bool
     ) -> int:
-        """Queue `command` without checking the depth limit, and return its position. The caller runs `check_room`
+        """Queue `command` without checking the depth limit, and return its position. The caller runs `check_capacity`
         first.
         """
         position = self._next_position(txn)
@@ -275,7 +275,7 @@ class WriteQueue:
         session.highest_hash = chain_hash(write.previous_hash, write.payload)
         _put_row(txn, "queue", write, write.row(), count)
 
-    def go_back(self, txn: Txn, session: Session, last: int, last_hash: bytes) -> None:
+    def reset_session(self, txn: Txn, session: Session, last: int, last_hash: bytes) -> None:
         """Reset the session to the sequence `last`, which is the last operation that the registry has.
 
         Pending writes that were already sent become unsent, and later get new sequences.
@@ -521,7 +521,7 @@ def read_retained(txn: Txn, key: bytes, data: bytes) -> RetainedRow:
     try:
         msgspec.convert(row, _RetainedForm)
     except msgspec.ValidationError:
-        raise txn.damaged("retained", key, data) from None
+        raise txn.report_corrupt("retained", key, data) from None
     return row
 
 

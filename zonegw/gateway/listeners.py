@@ -106,7 +106,7 @@ class Listeners:
         routes += FindingsApi(role.copies.findings, role.store, self._config).routes()
         # In a group, the leader's setting decides what the catalogue holds.
         if self._config.learn_tenants or self._config.group or learnt.is_partial(role.store.committed()):
-            return [*map(Waiting(role.images, role.sync.held_projects).before, routes)]
+            return [*map(Waiting(role.images, role.sync.held_projects).wrap, routes)]
         return routes
 
     def interzone_routes(self, role: Role) -> Routes:
@@ -120,7 +120,7 @@ class Listeners:
         blobs = role.blobs
         sync = role.sync
         garbage = role.blobs.ledger.garbage
-        wake = [garbage.listed.set, garbage.far_listed.set, blobs.deletions.ask, blobs.unseen.ask, sync.drainer.wake]
+        wake = [garbage.listed.set, garbage.far_listed.set, blobs.deletions.wake, blobs.unseen.wake, sync.drainer.wake]
         handler_groups: list[Handlers] = [
             ParkedHandlers(_parked_writes(role)),
             QuarantineHandlers(store, db.quarantine, sync.feed, wake),
@@ -231,7 +231,7 @@ def as_writers(store: Store, routes: Routes, *, but: Collection[str] = (), zone:
 
 def _parked_writes(role: Role) -> ParkedWrites:
     return ParkedWrites(
-        role.images, role.sync.retries, role.activity, role.blobs.ledger.garbage, role.sync.feed.confirmed
+        role.images, role.sync.retries, role.activity, role.blobs.ledger.garbage, role.sync.feed.wait_until_current
     )
 
 
@@ -255,7 +255,7 @@ def _glance_handlers(role: Role) -> GlanceHandlers:
         own,
         role.blobs.reader,
         uplink,
-        role.sync.feed.reached,
+        role.sync.feed.wait_for_position,
         zone,
         role.glance_copies,
     )

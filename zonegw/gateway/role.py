@@ -118,7 +118,7 @@ class Role:
     def _begin(self) -> None:
         db = self.db
         if not db.queue.is_parked_indexed(self.store.read()):
-            db.quarantine.sweep("parked", self.sync.retries.check)
+            db.quarantine.quarantine_invalid_rows("parked", self.sync.retries.check)
         damaged = DamagedRows(self.store, db.catalogue, db.queue, db.quarantine, self.sync.feed.fetch_lost_soon)
         while True:
             try:
@@ -161,5 +161,5 @@ class Role:
         """
         tasks = {name: run for subsystem in self.subsystems for name, run in subsystem.tasks().items()}
         if self.store.is_writable:
-            tasks["uplink"] = partial(self.uplink.probe, status)
+            tasks["uplink"] = partial(self.uplink.run_heartbeats, status)
         return tasks

@@ -75,7 +75,7 @@ class Status:
             raise BadRequest(f"X-Zonegw-Revision must be copied from a response, like 1.4711, not {cursor[:60]!r}")
         try:
             async with asyncio.timeout(self.config.limits.revision_wait_max_s):
-                await self.feed.reached((int(match[1]), int(match[2])))
+                await self.feed.wait_for_position((int(match[1]), int(match[2])))
         except TimeoutError:
             raise Unavailable(
                 f"this gateway has not reached revision {cursor} yet, it is at {self.cursor()}", retry_after_s=1

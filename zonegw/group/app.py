@@ -135,7 +135,7 @@ class PeerHandlers:
 
     async def tokens(self, request: web.Request) -> web.Response:
         changes = msgspec.msgpack.decode(await request.read(), type=list[tokens.TokenChange])
-        if not self._roles.takes(is_long=False):
+        if not self._roles.accepts_write(is_long=False):
             return misdirected(request)
         await self._roles.write(lambda role: tokens.record(role.store, changes))
         return web.Response(status=204)

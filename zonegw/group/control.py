@@ -137,7 +137,7 @@ class GroupHandlers:
         it.
         """
         if name == self._replica.name:
-            await self._roles.hand_over()
+            await self._roles.transfer_leadership()
             raise NotLeader(f"{name} has transferred leadership")
 
     async def _check_removable(self, name: str) -> None:
@@ -151,7 +151,9 @@ class GroupHandlers:
     async def transfer(self, request: web.Request) -> web.Response:
         to = (await json_object(request)).get("to")
         before = self._replica.name
-        return json_response({"from": before, "to": await self._roles.hand_over(None if to is None else str(to))})
+        return json_response(
+            {"from": before, "to": await self._roles.transfer_leadership(None if to is None else str(to))}
+        )
 
 
 async def _addresses(request: web.Request) -> tuple[str, str]:

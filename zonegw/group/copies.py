@@ -221,7 +221,7 @@ class ReplicatedStores(OwnStores):
         headers = {} if size is None else {SIZE_HEADER: str(size)}
         path = f"{COPIES_PATH}/{store}/{key}"
         max_s = self._limits.file_sync_max_s + self._limits.file_call_max_s
-        response = await self._peers.ask(name, "PUT", path, body, headers=headers, max_s=max_s)
+        response = await self._peers.request(name, "PUT", path, body, headers=headers, max_s=max_s)
         if response.status == StorageFull.http_status:
             raise StorageFull(
                 "another gateway of this zone has no free space for a copy", cause=f"{name}: {response.text}"
@@ -245,7 +245,7 @@ class ReplicatedStores(OwnStores):
             try:
                 return await self._find_at_connected(name, key, size)
             except GatewaysAway:
-                if now() > deadline or (linked == self._peers.linked() and not self._peers.returning()):
+                if now() > deadline or (linked == self._peers.linked() and not self._peers.recently_disconnected()):
                     raise
             await asyncio.sleep(self._limits.retry_delay_min_s)
 
@@ -297,7 +297,7 @@ class ReplicatedStores(OwnStores):
             return await self.sizes_here(store, keys)
         path = f"{COPIES_PATH}/{store}"
         max_s = max_s or self._limits.file_sync_max_s
-        response = await self._peers.ask(gateway, "POST", path, msgspec.json.encode(keys), max_s=max_s)
+        response = await self._peers.request(gateway, "POST", path, msgspec.json.encode(keys), max_s=max_s)
         if response.status != 200:
             raise PeerAway(gateway, response.text)
         return msgspec.json.decode(response.body, type=Sizes)
@@ -319,7 +319,7 @@ class ReplicatedStores(OwnStores):
         if gateway == self._peers.name:
             return await self.replicated[store].containers(digit)
         path = f"{COPIES_PATH}/{store}/containers/{digit}"
-        response = await self._peers.ask(gateway, "GET", path, max_s=self._limits.file_sync_max_s)
+        response = await self._peers.request(gateway, "GET", path, max_s=self._limits.file_sync_max_s)
         if response.status != 200:
             raise PeerAway(gateway, response.text)
         return msgspec.json.decode(response.body, type=list[tuple[str, int, float]])
@@ -349,7 +349,7 @@ class ReplicatedStores(OwnStores):
                 await self.get(store).delete(key)
                 return True
             path = f"{COPIES_PATH}/{store}/{key}"
-            response = await self._peers.ask(gateway, "DELETE", path, max_s=self._limits.file_sync_max_s)
+            response = await self._peers.request(gateway, "DELETE", path, max_s=self._limits.file_sync_max_s)
             if response.status != 204:
                 raise PeerAway(gateway, response.text)
         except (OSError, GatewayError) as error:

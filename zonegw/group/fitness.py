@@ -101,7 +101,7 @@ class Fitness:
             "this leader can't use %s; transferring leadership to %s", fault_names, candidates[0], extra=STATE_CHANGE
         )
         try:
-            await self._roles.hand_over(candidates[0])
+            await self._roles.transfer_leadership(candidates[0])
             self._rests_until = now() + _REST_S
             self._replica.raft.slowness.record_resignation()
         except GatewayError as error:
@@ -114,7 +114,7 @@ class Fitness:
         """
         max_s = self._limits.file_call_max_s + self._limits.uplink_deadline_s
         try:
-            response = await self._peers.ask(name, "GET", FITNESS_PATH, max_s=max_s)
+            response = await self._peers.request(name, "GET", FITNESS_PATH, max_s=max_s)
         except PeerAway:
             return None
         if response.status != 200:
@@ -151,7 +151,7 @@ class Fitness:
             return True
         try:
             async with IdleTimeout(partial(role.uplink.paths.extend_deadline, self._limits.uplink_deadline_s)):
-                await role.uplink.reach()
+                await role.uplink.check_reachable()
         except (RegistryAway, RegistryRefused, TimeoutError):
             return False
         return True

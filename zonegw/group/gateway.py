@@ -200,7 +200,7 @@ class GroupGateway:
 
     async def _record_tokens(self, changes: list[tokens.TokenChange]) -> None:
         async def send(leader: str) -> None:
-            response = await self._router.ask(leader, "POST", TOKENS_PATH, msgspec.msgpack.encode(changes))
+            response = await self._router.request_leader(leader, "POST", TOKENS_PATH, msgspec.msgpack.encode(changes))
             if response.status != 204:
                 raise Unavailable(
                     "the group's leader failed to store the validated Keystone tokens", cause=response.text
@@ -250,13 +250,13 @@ class GroupGateway:
         with suppress(TimeoutError):
             async with asyncio.timeout(self._rules.drain_max_s):
                 await self.machine.blobs.transfers.imports_ended()
-                await self._router.idle()
+                await self._router.wait_until_idle()
         await self._hand_over()  # it may have been elected meanwhile
 
     async def _hand_over(self) -> None:
         if self.roles.current.leads and self.replica.successor() is not None:
             try:
-                await self.roles.hand_over()
+                await self.roles.transfer_leadership()
             except GatewayError as error:
                 logger.warning("stopping without a leadership transfer: %s", error)
 

@@ -78,7 +78,7 @@ async def until_decided(step: Step[Result], attempt: Callable[[], Awaitable[Verd
 
     `attempt` raises Unavailable or OutcomeUnknown while no leader decides.
     """
-    deadline = now() + step.patience()
+    deadline = now() + step.leader_timeout_s()
     may_have_run = False
     while True:
         try:
@@ -127,7 +127,7 @@ class Leader:
         except (UnicodeError, OverflowError):
             raise BadRequest("the request has a string that is not UTF-8, or a number that is too large") from None
         kind: type = type(step)
-        response = await self._router.ask(leader, "POST", f"{STEPS_PATH}/{kind.__name__}", body)
+        response = await self._router.request_leader(leader, "POST", f"{STEPS_PATH}/{kind.__name__}", body)
         if response.status == web.HTTPNotFound.status_code:
             refusal = UnknownStep("this zone is being upgraded; try again", cause=f"{leader} has an earlier release")
             return Verdict(refusal=Refusal.of(refusal), is_unknown_step=True)
@@ -151,7 +151,7 @@ class Leader:
         if kind is None:
             raise errors.NotFound("this gateway's release doesn't support the requested kind of step")
         step = msgspec.msgpack.decode(await request.clone(client_max_size=_STEP_MAX_BYTES).read(), type=kind)
-        if not self._roles.takes(is_long=False):
+        if not self._roles.accepts_write(is_long=False):
             return misdirected(request)
         return web.Response(body=msgspec.msgpack.encode(await decide(self._roles, step)))
 

@@ -80,7 +80,7 @@ class PeerCaches:
         for gateway in self._peers.linked():
             with suppress(PeerAway):
                 path = f"{CACHED_PATH}/{key}/size"
-                response = await self._peers.ask(gateway, "GET", path, max_s=self._limits.fetch_idle_max_s)
+                response = await self._peers.request(gateway, "GET", path, max_s=self._limits.fetch_idle_max_s)
                 if response.status == 200:
                     return _PeerCacheFile(self._peers, gateway, key, int(response.body))
         return None
@@ -89,13 +89,13 @@ class PeerCaches:
         peers = self._peers
         failures = 0
         while not progress.is_complete and failures < self._limits.fetch_attempts_max:
-            gateway = fetcher(progress.expected.uuid, [peers.name, *peers.linked(), *peers.returning()])
+            gateway = fetcher(progress.expected.uuid, [peers.name, *peers.linked(), *peers.recently_disconnected()])
             if gateway == peers.name:
                 return
             if gateway in peers.linked():
                 failures += 1
             try:
-                async with self._slots[gateway].place(PROJECT.get()):
+                async with self._slots[gateway].slot(PROJECT.get()):
                     wanted = progress.wanted
                     if (key := await self._request_fetch(gateway, progress)) is None:
                         return
@@ -116,7 +116,7 @@ class PeerCaches:
             body = msgspec.json.encode(
                 _FetchRequest(progress.expected, progress.offset, progress.wanted, PROJECT.get())
             )
-            response = await self._peers.ask(
+            response = await self._peers.request(
                 gateway, "POST", CACHED_PATH, body, max_s=2 * self._limits.fetch_idle_max_s
             )
             if response.status != 202:

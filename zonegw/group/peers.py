@@ -220,7 +220,7 @@ class Peers:
         """Return a counter that grows whenever a voter connects. It reveals a restart between two calls of `linked`."""
         return self._replica.raft.transport.links_made
 
-    def returning(self) -> list[str]:
+    def recently_disconnected(self) -> list[str]:
         """Return the other gateways that disconnected within the last few seconds, and so may be about to reconnect."""
         return [name for name in self.others() if name in self._linked_at and name not in self.linked()]
 
@@ -252,7 +252,7 @@ class Peers:
 
     async def _probe(self, name: str) -> None:
         try:
-            response = await self.ask(name, "GET", SETTINGS_PATH, max_s=self._limits.fetch_idle_max_s)
+            response = await self.request(name, "GET", SETTINGS_PATH, max_s=self._limits.fetch_idle_max_s)
             if response.status != 200:
                 raise PeerAway(name, response.text)
         except PeerAway as error:
@@ -329,7 +329,7 @@ class Peers:
             options["headers"][request_log.HEADER] = request_id
         return await session.request(method, target, server_hostname=name, allow_redirects=False, **options)
 
-    async def ask(
+    async def request(
         self,
         name: str,
         method: str,

@@ -42,7 +42,7 @@ class AtGateway:
         broken.
         """
         for _ in range(_POLLS_MAX):
-            if self.gateway not in self.peers.returning():
+            if self.gateway not in self.peers.recently_disconnected():
                 break
             await asyncio.sleep(_POLL_INTERVAL_S)
         if self.gateway not in self.peers.linked():

@@ -208,7 +208,7 @@ class Roles:
 
     @staticmethod
     async def _close(role: Role) -> None:
-        await role.background.ended()
+        await role.background.wait_until_ended()
         await role.uplink.close()
 
     # Waiting for a change.
@@ -217,7 +217,7 @@ class Roles:
         self._changed.set()
         self._changed = asyncio.Event()
 
-    async def changed(self, wait_s: float) -> None:
+    async def wait_for_change(self, wait_s: float) -> None:
         """Wait up to `wait_s` for a possible change of the role, the leader, or the admission of writes."""
         with suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
@@ -226,11 +226,11 @@ class Roles:
     # Writes.
 
     @property
-    def holds(self) -> bool:
+    def is_holding_writes(self) -> bool:
         """Whether new writes are being held back for a leadership transfer, which takes a bounded time."""
         return bool(self._held)
 
-    def takes(self, *, is_long: bool) -> bool:
+    def accepts_write(self, *, is_long: bool) -> bool:
         """Return whether this gateway accepts a write now: it leads, and no leadership transfer holds such writes
         back.
         """
@@ -240,10 +240,10 @@ class Roles:
         """Run a use case that may write, as the leader. `is_long` marks one that waits for image data or for the
         registry.
 
-        Raises NotLeader unless this gateway accepts the write (`takes`), OutcomeUnknown if it loses leadership
+        Raises NotLeader unless this gateway accepts the write (`accepts_write`), OutcomeUnknown if it loses leadership
         meanwhile, and the errors of `work`.
         """
-        if not self.takes(is_long=is_long):
+        if not self.accepts_write(is_long=is_long):
             raise NotLeader("this gateway does not lead its zone now; try again")
         role = self.current
         written = self.current.store.written
@@ -284,7 +284,7 @@ class Roles:
 
     # Leadership transfer.
 
-    async def hand_over(self, to: str | None = None) -> str:
+    async def transfer_leadership(self, to: str | None = None) -> str:
         """Transfer leadership to the gateway `to`, by default the best candidate, and return the new leader's name.
 
         New writes wait meanwhile, and running writes get time to finish. Raises NotLeader, BadRequest, Conflict or
@@ -313,7 +313,7 @@ class Roles:
     def _hand_over_soon(self, to: str | None) -> None:
         async def attempt() -> None:
             try:
-                await self.hand_over(to)
+                await self.transfer_leadership(to)
             except GatewayError as error:
                 logger.warning("leadership was not transferred: %s", error)
 
@@ -345,7 +345,7 @@ class Roles:
                 while self._busy[is_long]:
                     await self._changed.wait()
                 while is_long and not self._keeps_uploads() and self.current.store.read().count("uploads"):
-                    await self.changed(self._rules.timing.tick_s)
+                    await self.wait_for_change(self._rules.timing.tick_s)
 
     async def _resign(self) -> None:
         """Switch to the follower role, after giving the background tasks time to stop and commit their last writes."""

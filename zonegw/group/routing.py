@@ -198,7 +198,7 @@ class Router:
             if not self._running:
                 self._idle.set()
 
-    async def idle(self) -> None:
+    async def wait_until_idle(self) -> None:
         """Wait until no request is being served."""
         while self._running:
             self._idle.clear()
@@ -226,7 +226,7 @@ class Router:
 
         async def there(leader: str) -> web.StreamResponse:
             is_limited = has_data and not self._peers.takes_steps.get(leader)
-            async with self._forwarded_uploads.place(PROJECT.get()) if is_limited else nullcontext():
+            async with self._forwarded_uploads.slot(PROJECT.get()) if is_limited else nullcontext():
                 return await self._forward(surface.prefix, request, has_data, leader)
 
         if kind is Kind.CONTROL:
@@ -267,7 +267,8 @@ class Router:
     async def at_leader(
         self, here: Callable[[], Awaitable[T]], there: Callable[[str], Awaitable[T]], *, is_long: bool = False
     ) -> T:
-        """Run work at the leader: `here()` if this gateway accepts writes, else `there(leader)`, which must use `ask`.
+        """Run work at the leader: `here()` if this gateway accepts writes, else `there(leader)`, which must use
+        `request_leader`.
 
         Raises NoQuorum, or PeerAway if the leader's API is unreachable, if no leader accepts the work within
         `leader_wait_s`. The time of a leadership transfer doesn't count.
@@ -275,7 +276,7 @@ class Router:
         roles = self._roles
         replica = self._replica
         left_s = self._rules.leader_wait_s
-        while not roles.takes(is_long=is_long):
+        while not roles.accepts_write(is_long=is_long):
             leader = replica.raft.leader
             version = replica.leadership.version
             if leader in self._peers.linked():
@@ -288,13 +289,13 @@ class Router:
             if left_s <= 0:
                 raise self._peers.leader_unreachable() or replica.no_quorum()
             began = now()
-            holds = roles.holds
-            await roles.changed(_RETRY_S)
+            holds = roles.is_holding_writes
+            await roles.wait_for_change(_RETRY_S)
             if not holds:
                 left_s -= now() - began
         return await here()
 
-    async def ask(
+    async def request_leader(
         self,
         leader: str,
         method: str,
@@ -307,7 +308,7 @@ class Router:
         Raises OutcomeUnknown if the leader fails during a request that may have taken effect.
         """
         try:
-            response = await self._peers.ask(
+            response = await self._peers.request(
                 leader, method, path, body, headers=headers, max_s=self._rules.answer_max_s
             )
         except PeerAway as error:
@@ -335,7 +336,9 @@ class Router:
                 headers += [("Content-Length", str(request.content_length))]
         elif request.body_exists:
             body = await request.read()
-        response = await self.ask(leader, request.method, prefix + request.rel_url.raw_path_qs, body, headers)
+        response = await self.request_leader(
+            leader, request.method, prefix + request.rel_url.raw_path_qs, body, headers
+        )
         note(request, forwarded_to=leader, reason=message_in(response.body) if response.status >= 400 else None)
         response_headers = [
             (name, value) for name, value in response.headers.items() if name.lower() not in _CONNECTION_HEADERS
@@ -376,9 +379,9 @@ class Router:
         """Wait until no leadership transfer holds the write back, then return whether this gateway accepts it as the
         leader.
         """
-        while self._roles.holds and not self._roles.takes(is_long=is_long):
-            await self._roles.changed(self._rules.leader_wait_s)
-        return self._roles.takes(is_long=is_long)
+        while self._roles.is_holding_writes and not self._roles.accepts_write(is_long=is_long):
+            await self._roles.wait_for_change(self._rules.leader_wait_s)
+        return self._roles.accepts_write(is_long=is_long)
 
 
 def misdirected(request: web.Request) -> web.Response:

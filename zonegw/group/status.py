@@ -93,14 +93,14 @@ class LeaderReports:
             complete_to = requested_at - document["staleness_s"]
             self._complete_to = max(complete_to, self._complete_to or complete_to)
 
-    async def ask(self) -> None:
+    async def fetch(self) -> None:
         """Fetch and cache the leader's status document, if another gateway leads and responds."""
         leader = self._replica.raft.leader
         requested_at = age_now()
         if leader is None or leader not in self._peers.linked():
             return
         with suppress(PeerAway):
-            response = await self._peers.ask(leader, "GET", STATUS_PATH, max_s=_VALID_S)
+            response = await self._peers.request(leader, "GET", STATUS_PATH, max_s=_VALID_S)
             if response.status != 200:
                 return
             document = orjson.loads(response.body)
@@ -135,7 +135,7 @@ class GroupStatus:
             requested_at = age_now()
             self._reports.note(self.document(), requested_at)
         else:
-            await self._reports.ask()
+            await self._reports.fetch()
 
     @property
     def state(self) -> str:

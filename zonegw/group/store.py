@@ -232,7 +232,7 @@ class ReplicatedStore(Store):
             advice = "`zonegw leader transfer NAME` chooses the leader"
             raise NotLeader("this gateway does not lead its zone now; try again", cause=advice)
         if grows or reserved:
-            self.check_room(self.limits.store_reserve_bytes if reserved else 0)
+            self.check_free_space(self.limits.store_reserve_bytes if reserved else 0)
         own: Tables = {}
         callbacks: Callbacks = {}
         counts = self._counts.copy()
@@ -287,11 +287,13 @@ class ReplicatedStore(Store):
         is_plenty = own >= self._scarce_below_bytes
         return own if is_plenty else max(own, self._log.free_bytes_of_others())
 
-    def _lack(self, reserve_bytes: int) -> str | None:
+    def _space_problem(self, reserve_bytes: int) -> str | None:
         """Return why there is no space for new metadata, at this gateway or at a majority of the group; None if there
         is.
         """
-        return super()._lack(reserve_bytes) or (self._log.refusal() if self._leads and not reserve_bytes else None)
+        return super()._space_problem(reserve_bytes) or (
+            self._log.refusal() if self._leads and not reserve_bytes else None
+        )
 
     # The log.
 

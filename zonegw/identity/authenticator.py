@@ -220,7 +220,7 @@ class KeystoneTokens:
     async def _validate_online(self, token: str, sender: str, by_service: bool) -> _CachedToken:
         key = sha256(token.encode()).digest()
         try:
-            seen = await self.keystone.ask(token, sender=sender, allow_expired=by_service)
+            seen = await self.keystone.validate_token(token, sender=sender, allow_expired=by_service)
         except KeystoneAway:
             if token not in self._known:
                 await self._seen.ready()

@@ -121,7 +121,7 @@ class Keystone:
         self._retry_at = 0.0
         self.problem: str | None = None
 
-    async def ask(self, token: str, *, sender: str, allow_expired: bool) -> SeenToken | None:
+    async def validate_token(self, token: str, *, sender: str, allow_expired: bool) -> SeenToken | None:
         """Validate a token with Keystone, and return its details, or None if it is invalid.
 
         Concurrent validations are bounded, and no single `sender` can take all slots. Raises KeystoneAway, Forbidden or
@@ -129,7 +129,7 @@ class Keystone:
         """
         self._check_pause()
         # A full queue must not count as an outage of Keystone, or any client could make revoked tokens valid again.
-        async with self._places.place(sender):
+        async with self._places.slot(sender):
             self._check_pause()
             return await self._track_outcome(self._validate_with_login(token, allow_expired))
 
@@ -218,7 +218,7 @@ class Keystone:
         if isinstance(found, int):
             raise ConnectionError(f"Keystone responded with {found} when validating the gateway's own token")
 
-    async def as_system(self, *paths: str) -> list[bytes]:
+    async def get_as_system(self, *paths: str) -> list[bytes]:
         """GET each path with a system-scoped token, and return the response bodies. Raises KeystoneAway."""
         async with self._long_timeout():
             token = await self._system_token()

@@ -130,7 +130,7 @@ class UnifiedLimits:
     async def _lists(self, *paths: str) -> list[_List]:
         if self._keystone is None:
             raise AssertionError("the configuration requires a Keystone for its limits")
-        return [msgspec.json.decode(body, type=_List) for body in await self._keystone.as_system(*paths)]
+        return [msgspec.json.decode(body, type=_List) for body in await self._keystone.get_as_system(*paths)]
 
     def _warning(self, limits: list[_Limit]) -> str | None:
         """Return a warning if the limits in force may differ from what the operator meant to register."""

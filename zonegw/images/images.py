@@ -230,7 +230,7 @@ class Images(ImageWrites):
     def _check_protected(
         self, who: Identity, present: Iterable[str], written: Iterable[str], removed: Iterable[str]
     ) -> None:
-        refused = self.protections.refused(who, present, written, removed)
+        refused = self.protections.first_forbidden(who, present, written, removed)
         if refused:
             raise Forbidden(f"Property '{refused}' is protected")
 

@@ -105,7 +105,7 @@ class ImportJobs:
     def holders(self) -> set[str]:
         return {job.holder for job in self.unfinished()}
 
-    def pass_on(self, txn: Txn, holder: str, heir: str) -> None:
+    def reassign(self, txn: Txn, holder: str, heir: str) -> None:
         """Reassign the unfinished jobs of the process `holder` to the process `heir`."""
         for job in self.unfinished():
             if job.holder == holder:

@@ -35,7 +35,7 @@ class Members:
         self._images = images
         self._shared_only = shared_only
 
-    async def of(self, who: Identity, uuid: str) -> list[SharedMember]:
+    async def list_visible(self, who: Identity, uuid: str) -> list[SharedMember]:
         """Return the image's members that `who` may see, sorted by project ID."""
         image = await self._readable_image(who, uuid, "get_members")
         if not self._images.policy.allows("get_member", who, image):
@@ -62,7 +62,7 @@ class Members:
         changes = Changes(set_members={project: {"can_share": can_share}})
         return _member(await self._images.change(request, uuid, changes, "add_member"), project)
 
-    async def answer(self, request: Request, uuid: str, project: str, status: str) -> SharedMember:
+    async def set_status(self, request: Request, uuid: str, project: str, status: str) -> SharedMember:
         """Set a member's status, such as `accepted`. Only that project or an administrator may do so."""
         if status not in visibility.MEMBER_STATUSES:
             raise BadRequest(f"status must be one of {', '.join(visibility.MEMBER_STATUSES)}, not {status!r:.60}")
@@ -141,7 +141,7 @@ class Members:
         txn = self._images.store.committed()
         for place, uuid in self._images.catalogue.walk(txn, scopes, "created_at", reverse=True, after=after):
             image = self._images.catalogue.get(txn, uuid)
-            if image is not None and image["number"] is not None and self._images.lists(who, image):
+            if image is not None and image["number"] is not None and self._images.may_list(who, image):
                 found.append((image["number"], _member(image, project)["can_share"]))
             if len(found) >= self._images.limits.page_images_max:
                 return None

@@ -280,7 +280,7 @@ def _image_if_listed(
     if image is None:
         return None
     shown = images.activity.present_committed(image)
-    if not query.matches(shown) or not images.lists(who, image):
+    if not query.matches(shown) or not images.may_list(who, image):
         return None
     return shown if scopes is None or set(scopes) & set(listing.image_scopes(image, images.zone)) else None
 
@@ -309,7 +309,7 @@ async def _sorted_page(images: Images, who: Identity, query: ListQuery, scopes: 
             raise BadRequest(
                 f"this sort order must scan {scanned} or more images for one page: sort by another key first"
             )
-        if query.matches(shown) and images.lists(who, image):
+        if query.matches(shown) and images.may_list(who, image):
             await candidates.add(image, shown, turn)
     found = await candidates.page(turn)
     return Page(found, found[-1]["uuid"] if candidates.fill_a_page() else None, size=candidates.size)

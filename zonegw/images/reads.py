@@ -56,7 +56,7 @@ class ImageReads:
         image = self.catalogue.by_number(txn, number) or self.predecessors.by_number(who, number)
         if image is None:
             self.require_catalogue(txn)
-        if image is None or not self.lists(who, image):
+        if image is None or not self.may_list(who, image):
             raise NotFound(f"No image found with ID {number}")
         return self.show(who, image["uuid"])
 
@@ -94,7 +94,7 @@ class ImageReads:
         return predecessor or self.find_committed(who, uuid)
 
     def _find_visible(self, txn: Txn, who: Identity, uuid: str) -> Image:
-        image = self.catalogue.shared(txn, uuid) if is_uuid(uuid) else None
+        image = self.catalogue.get_cached(txn, uuid) if is_uuid(uuid) else None
         if image is None:
             self.require_catalogue(txn)
         if image is None or not visibility.may_see(who, image):
@@ -106,7 +106,7 @@ class ImageReads:
         if self.catalogue.position(txn) is None:
             raise Unavailable("this zone has not received the images from the registry yet")
 
-    def lists(self, who: Identity, image: Image) -> bool:
+    def may_list(self, who: Identity, image: Image) -> bool:
         """Return whether visibility and policy allow the image to appear in lists for `who`."""
         return visibility.may_see(who, image) and self.policy.allows("get_image", who, image)
 
@@ -124,7 +124,7 @@ class ImageReads:
 
     def with_local_ids(self, image: Image) -> Image:
         """Return the image with the IDs that this zone's Keystone and Barbican have for its owner and certificate."""
-        return self.certificate_ids.shown(self.projects.shown(image))
+        return self.certificate_ids.to_local(self.projects.to_local(image))
 
     def catalogue_query(self, pairs: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
         """Translate the local project and certificate IDs in a client's list filters to the catalogue's IDs."""

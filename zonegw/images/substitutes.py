@@ -25,7 +25,7 @@ def substitutes_for(images: Images, who: Identity, query: ListQuery, scopes: lis
     if listing.PUBLIC not in scopes:
         return found
     for uuid, (image, replaces, is_listed) in images.predecessors.stand_ins(who).items():
-        if is_listed and query.matches(image) and images.lists(who, image):
+        if is_listed and query.matches(image) and images.may_list(who, image):
             if query.uuids is None and query.number is None:
                 found |= dict.fromkeys(replaces)
             found[uuid] = image
@@ -33,7 +33,7 @@ def substitutes_for(images: Images, who: Identity, query: ListQuery, scopes: lis
 
 
 def read(images: Images, txn: Txn, query: ListQuery, uuid: str) -> Image | None:
-    return query.substitutes[uuid] if uuid in query.substitutes else images.catalogue.shared(txn, uuid)
+    return query.substitutes[uuid] if uuid in query.substitutes else images.catalogue.get_cached(txn, uuid)
 
 
 def merged(

@@ -29,7 +29,7 @@ class Metadata(Subsystem):
             db, sync.drainer, data, activity, Quotas(bounds, db.catalogue, activity, db.store), events, predecessors
         )
         self.remapping = Remapping(self.images, config.auth.projects | config.auth.respelled)
-        self.metadefs = metadefs.Metadefs(db, sync.uplink, sync.feed.reached, self.images.turns, events)
+        self.metadefs = metadefs.Metadefs(db, sync.uplink, sync.feed.wait_for_position, self.images.turns, events)
 
     def tasks(self) -> Tasks:
         return self._db.at_leader({"remapping": self.remapping.run} if self._db.config.auth.projects else {})

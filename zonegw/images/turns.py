@@ -108,7 +108,7 @@ class Turn:
         await asyncio.sleep(0)
         await self.begin()
 
-    async def each(self, items: Iterable[Item]) -> AsyncIterator[Item]:
+    async def iterate(self, items: Iterable[Item]) -> AsyncIterator[Item]:
         """Yield the items, and let other requests run whenever the time slice is used up."""
         for item in items:
             yield item

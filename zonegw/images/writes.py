@@ -46,7 +46,7 @@ class Registry(Protocol):
 
     def available(self) -> bool: ...
 
-    async def verdict(self, position: int, wait_s: float) -> None: ...
+    async def wait_for_result(self, position: int, wait_s: float) -> None: ...
 
     def wake(self) -> None: ...
 
@@ -168,7 +168,7 @@ class ImageWrites(ImageReads):
 
         Queued writes depend on their image's create, and must not be attached to that of the other image.
         """
-        if self.catalogue.has_namesake(txn, image["uuid"]):
+        if self.catalogue.has_uuid_collision(txn, image["uuid"]):
             raise Conflict(
                 f"another image with ID {image['uuid']} was created in this zone and refused by the registry: its "
                 "operator must first retry or discard that one (`zonegw parked list`)"
@@ -275,7 +275,7 @@ class ImageWrites(ImageReads):
             command["undeleted"] = undeleted
         after = overlay.patched(image, cast("UpdatePatch", overlay.patch_of(0, 0, command)))
         check_growth(image, after, is_wide=self.is_wide(txn))
-        if self.catalogue.undecided(txn, image["uuid"]) >= self.limits.image_writes_max:
+        if self.catalogue.count_undecided(txn, image["uuid"]) >= self.limits.image_writes_max:
             raise Unavailable(
                 f"image {image['uuid']} has {self.limits.image_writes_max} changes that the registry has yet to decide "
                 "on (limits.image_writes_max): try again later"
@@ -387,7 +387,9 @@ class ImageWrites(ImageReads):
         await self.store.durable()
         wait_s = None if request is None else request.wait_s
         if position and (wait_s is not None or image["home_zone"] != self.zone):
-            await self._registry.verdict(position, self.limits.registry_wait_max_s if wait_s is None else wait_s)
+            await self._registry.wait_for_result(
+                position, self.limits.registry_wait_max_s if wait_s is None else wait_s
+            )
             await self.store.durable()
 
     async def settle_again(self, image: Image, position: int, keys: list[str], request: Request | None = None) -> None:

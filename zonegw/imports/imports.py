@@ -161,8 +161,8 @@ class Imports:
         if self._jobs.get(step.job) is None:
             targets = self._check_start(request, uuid, wanted)
             if wanted.method == LOCATION and wanted.uri is not None and not is_web(wanted.uri):
-                await self._image_data.at(request.who, wanted.uri)
-            await self._stores.asked(targets)
+                await self._image_data.open_url(request.who, wanted.uri)
+            await self._stores.check_reachable(targets)
         # This import or another one may have begun meanwhile.
         if self._jobs.get(step.job) is None and (targets := self._check_start(request, uuid, wanted)):
             if step.verifies_signature and (signature := self._unread_signature(step)):
@@ -297,7 +297,7 @@ class Imports:
             signature_check=step.check,
         )
 
-    async def sweep(self) -> None:
+    async def discard_stale_staged_data(self) -> None:
         """Periodically discard staged data that can no longer be imported. Runs at the leader until cancelled."""
         while True:
             try:
@@ -313,7 +313,7 @@ class Imports:
             with skipped(f"staged data of image {uuid}"):
                 read = self._images.store.read()
                 catalogue = self._images.catalogue
-                image = None if catalogue.has_namesake(read, uuid) else catalogue.get(read, uuid)
+                image = None if catalogue.has_uuid_collision(read, uuid) else catalogue.get(read, uuid)
                 if uuid in expired or (image is not None and image["status"] != "queued"):
                     with self._images.store.transaction() as txn:
                         self._staged.discard(txn, uuid)

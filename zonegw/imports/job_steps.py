@@ -183,7 +183,7 @@ class JobSteps:
 
     def _request(self, job: Job) -> Request:
         """Return the request context in which the job changes the image on behalf of the client that started it."""
-        return Request(self._images.policy.recognise(job.who), job.request_id)
+        return Request(self._images.policy.resolve_admin(job.who), job.request_id)
 
     def _image(self, txn: Txn, job: Job) -> Image:
         if self._jobs.is_cancelled(job):
@@ -196,7 +196,7 @@ class JobSteps:
         with self._store.transaction(grows=True) as txn:
             image = self._image(txn, job)
             allowance = self._quotas.allowance(txn, image["owner"], STAGE) if step.store is None else None
-            self._arrivals.take_back(txn, step.ticket)
+            self._arrivals.undo_begin(txn, step.ticket)
             self._arrivals.begin(txn, step.ticket, target, UploadRow(uuid=job.uuid, is_staged=step.store is None))
         return Grant(target, dict(image), allowance)
 

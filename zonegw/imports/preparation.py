@@ -84,7 +84,7 @@ class Preparation:
         self._meter.begin("inspecting")
         inspection = Inspection(rules, {"disk_format": formats[0], "container_format": formats[1]})
         async with aclosing(self._data.whole(self._environment.limits.data_chunk_bytes)) as pieces:
-            async for _ in inspection.of(self._meter.counted(pieces)):
+            async for _ in inspection.inspect_stream(self._meter.counted(pieces)):
                 if inspection.decided:
                     break
         return inspection
@@ -140,7 +140,7 @@ class Preparation:
         for beginning, what, kind in PACKED:
             if kind in UNPACKERS and re.match(beginning, sector):
                 source = await self._file()
-                target = self._workspace.new()
+                target = self._workspace.create_file()
                 self._meter.begin("unpacking", 100)
                 ended = await self._workspace.run("unpack", kind, source, target)
                 if ended.status:
@@ -152,7 +152,7 @@ class Preparation:
         if shutil.which("qemu-img") is None:
             raise Unavailable("the data can't be converted: ask the operator to install qemu-img on the gateways")
         source = await self._file()
-        target = self._workspace.new()
+        target = self._workspace.create_file()
         self._meter.begin(f"converting from {disk} to {wanted}", 100)
         info = json.loads(await self._run_qemu_img("info", disk, "--output=json", source))
         details = info.get("format-specific", {}).get("data", {})

@@ -130,7 +130,7 @@ class Import:
         transfers = self._ingest.transfers
         places = transfers.copy_places if self.job.method == COPY_IMAGE else transfers.import_places
         try:
-            async with places.place(self.job.project):
+            async with places.slot(self.job.project):
                 with suppress(LeaseLost, ZoneRetired):
                     await self._finish(await self._attempt())
         except asyncio.CancelledError:
@@ -225,7 +225,7 @@ class Import:
             raise problem
 
     def _check_wanted(self) -> None:
-        if self._runner.images.catalogue.shared(self._runner.store.committed(), self.job.uuid) is None:
+        if self._runner.images.catalogue.get_cached(self._runner.store.committed(), self.job.uuid) is None:
             raise NotFound("the image was deleted")
 
     def _while_wanted(self, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
@@ -244,7 +244,7 @@ class Import:
         runner = self._runner
         if self.job.method == WEB_DOWNLOAD or is_web(uri):
             return runner.web.read(uri)
-        data = await runner.data.at(runner.images.policy.recognise(self.job.who), uri)
+        data = await runner.data.open_url(runner.images.policy.resolve_admin(self.job.who), uri)
         return data.whole(self._limits.data_chunk_bytes)
 
     async def _open_source(self, image: Image) -> AsyncGenerator[bytes]:
@@ -340,7 +340,9 @@ class Import:
             return False
         self._meter.begin(f"copying to store {store}")
         try:
-            await runner.copier.bring(job.uuid, name, Request(runner.images.policy.recognise(job.who), job.request_id))
+            await runner.copier.ensure_copy(
+                job.uuid, name, Request(runner.images.policy.resolve_admin(job.who), job.request_id)
+            )
         except UnknownStep:
             return False
         with suppress(UnknownStep):

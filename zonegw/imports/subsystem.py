@@ -21,7 +21,7 @@ class Importing(Subsystem):
         jobs = images.activity.jobs
         self._db = db
         web = WebDownload(rules.web, limits)
-        environment = ImportEnvironment(rules, config.inspection, limits, config.data_dir, blobs.cache.give_way)
+        environment = ImportEnvironment(rules, config.inspection, limits, config.data_dir, blobs.cache.evict_for_space)
         self.imports = Imports(images, data.image_data, blobs.ingest, data.stores, web, rules)
         self.runner = Runner(
             db.store, images, jobs, blobs.ingest, blobs.reader, data.image_data, web, limits, copier, environment
@@ -29,4 +29,7 @@ class Importing(Subsystem):
         blobs.steps.add(self.imports, JobSteps(images, blobs.ledger, data.stores, rules))
 
     def tasks(self) -> Tasks:
-        return {"imports": self.runner.run, **self._db.at_leader({"staged data": self.imports.sweep})}
+        return {
+            "imports": self.runner.run,
+            **self._db.at_leader({"staged data": self.imports.discard_stale_staged_data}),
+        }

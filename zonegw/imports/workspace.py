@@ -75,7 +75,7 @@ class Workspace:
         self.meter = meter
         self._files: dict[str, IO[bytes]] = {}
 
-    def new(self) -> str:
+    def create_file(self) -> str:
         self._environment.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         file = tempfile.TemporaryFile(dir=self._environment.directory, buffering=0)  # noqa: SIM115
         path = f"/dev/fd/{file.fileno()}"
@@ -83,7 +83,7 @@ class Workspace:
         return path
 
     async def copy_of(self, pieces: AsyncIterator[bytes]) -> str:
-        path = self.new()
+        path = self.create_file()
         file = self._files[path]
         async for piece in pieces:
             self._check_free_space()

@@ -78,7 +78,7 @@ class Barbican:
 
     async def read_certificate(self, secret_id: str, tokens: ClientTokens) -> bytes:
         """Return the payload of a secret of the type `certificate`. Raises SecretRefused, Unavailable."""
-        async with self._deadline(), self._places.place(tokens.project):
+        async with self._deadline(), self._places.slot(tokens.project):
             secret = await self._metadata(secret_id, "certificate", tokens)
             accept = secret.content_types.get("default", "application/octet-stream")
             return await self._request("GET", f"secrets/{secret_id}/payload", tokens, accept=accept)
@@ -86,7 +86,7 @@ class Barbican:
     async def delete_key(self, secret_id: str, tokens: ClientTokens) -> None:
         """Delete a symmetric key of the tokens' project, unless it has consumers. Raises SecretRefused, and Unavailable
         if the outcome is unknown."""
-        async with self._deadline(), self._places.place(tokens.project):
+        async with self._deadline(), self._places.slot(tokens.project):
             secret = await self._metadata(secret_id, "symmetric", tokens)
             if secret.consumers:
                 raise SecretRefused("the key has consumers in Barbican")

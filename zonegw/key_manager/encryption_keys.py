@@ -77,7 +77,7 @@ class EncryptionKeys:
 
     async def delete_image(self, request: Request, uuid: str, tokens: ClientTokens | None) -> None:
         """Delete an image, and schedule the deletion of its key. Raises what `Images.delete` does."""
-        image = self._images.catalogue.shared(self._images.store.read(), uuid) if is_uuid(uuid) else None
+        image = self._images.catalogue.get_cached(self._images.store.read(), uuid) if is_uuid(uuid) else None
         is_refused = False
         try:
             await self._images.delete(request, uuid)
@@ -157,7 +157,7 @@ class EncryptionKeys:
 
     async def _check_unused(self, deletion: _Deletion) -> None:
         """Raise SecretRefused if another image may need the key, even a deleted image whose data a zone retains."""
-        await self._sync.feed.confirmed()
+        await self._sync.feed.wait_until_current()
         # `key_users` lacks pending creates, and images that have not changed since the key manager was set.
         async for image in images_in(self._images, [listing.owner_scope(deletion.tokens.project)]):
             if image["properties"].get(KEY_PROPERTY, "").lower() == deletion.key.lower():

@@ -81,7 +81,7 @@ class Verifier:
         except SignatureVerificationError as error:
             raise BadRequest(f"{self._prefix}: {error}") from None
 
-    async def of(self, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    async def hash_stream(self, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         """Yield the pieces of `body`, and hash them for `verify`."""
         async for piece in body:
             await asyncio.to_thread(self._verifier.update, piece)
@@ -99,7 +99,7 @@ class Verifier:
 
     async def verify_all(self, data: AsyncIterator[bytes]) -> None:
         """Read `data`, and raise BadRequest unless they match the signature."""
-        async for _ in self.of(data):
+        async for _ in self.hash_stream(data):
             pass
         await self.verify()
 

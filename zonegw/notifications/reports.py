@@ -60,7 +60,7 @@ class Reports:
             payload = payload | {name: self._projects.outward(payload[name]) for name in _PROJECTS & payload.keys()}
         return Event(event_type, payload, self._now_us(), priority, awaits)
 
-    def sent(self, who: Identity, image: Image, size: int) -> None:
+    def record_download(self, who: Identity, image: Image, size: int) -> None:
         """Queue the `image.send` event for a completed download of `size` bytes."""
         receiver = {"receiver_tenant_id": who.project, "receiver_user_id": who.user}
         self.add(

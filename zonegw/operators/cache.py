@@ -44,7 +44,7 @@ class CacheHandlers:
         known = {image.uuid: image for image in self._cached.all()}
         uuids = [*known, *(uuid for uuid in fetching if uuid not in known)]
         rows = [self._row(uuid, fetching.get(uuid)) for uuid in uuids]
-        unknown = {key: size for key, size in self._cache.files().items() if self._cached.of(key) is None}
+        unknown = {key: size for key, size in self._cache.files().items() if self._cached.by_key(key) is None}
         rows += [
             _cache_entry(None, size, "cached", last_used_us=self._cache.last_used_us(key))
             for key, size in unknown.items()
@@ -81,7 +81,7 @@ class CacheHandlers:
 
     async def pin(self, request: web.Request) -> web.Response:
         """Pin an image: fetch its data, and keep them until it is unpinned or deleted."""
-        image, size = self._management.remote(self._uuid(request))
+        image, size = self._management.cacheable_image(self._uuid(request))
         self._cache.pin(image["uuid"], size, OPERATOR)
         self._management.fetch(image["uuid"])
         await self._cached.durable()

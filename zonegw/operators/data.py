@@ -148,7 +148,7 @@ class DataHandlers:
                 self._trash.remove(txn, trashed)
             deletions.discard(txn, row["image"], deletions.unused(txn, uuid, row["image"]["locations"]), PURGED)
         await store.durable()
-        self._blobs.unseen.ask()
+        self._blobs.unseen.wake()
         return json_response(_unregistered(row))
 
     async def remove(self, request: web.Request) -> web.Response:

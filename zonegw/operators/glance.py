@@ -207,7 +207,7 @@ class GlanceHandlers:
             for project, member in image["members"].items()
             if image["visibility"] == "shared"
         ]
-        image = self._config.certificate_ids.shown(image)
+        image = self._config.certificate_ids.to_local(image)
         here = self._reader.in_this_zone(image)
         urls = [
             self._own.url(location["store"], location["key"]) or ""
@@ -285,7 +285,7 @@ class GlanceHandlers:
         return problems
 
     async def exported(self, body: _RequestBody) -> list[Result]:
-        return await self._zone.exported(_parse(body.items, list[Exported]))
+        return await self._zone.record_exports(_parse(body.items, list[Exported]))
 
     async def finished(self, _: _RequestBody) -> None:
         with self._store.transaction() as txn:

@@ -85,7 +85,7 @@ class IncompleteHandlers:
 
     async def _find_format_mismatch(self, image: Image) -> str | None:
         offset, magic = _MAGIC[str(image["disk_format"])]
-        if (data := await self._reader.without_link(image)) is None:
+        if (data := await self._reader.open_in_zone(image)) is None:
             raise DataUnavailable("its data can't be read now")
         async with aclosing(data.read(0, min(data.size, offset + len(magic)), offset + len(magic))) as pieces:
             head = b"".join([piece async for piece in pieces])

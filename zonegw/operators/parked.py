@@ -29,11 +29,11 @@ class ParkedHandlers:
     async def list(self, request: web.Request) -> web.Response:
         after = number_of(request, "after", 0)
         limit = min(number_of(request, "limit", ROWS_MAX), ROWS_MAX)
-        rows = self._parked.listed(after, limit)
-        return json_response({"parked": rows, "retrying": self._parked.retries.under_way()})
+        rows = self._parked.list_after(after, limit)
+        return json_response({"parked": rows, "retrying": self._parked.retries.current_job()})
 
     async def show(self, request: web.Request) -> web.Response:
-        return json_response(self._parked.shown(_position(request)))
+        return json_response(self._parked.describe(_position(request)))
 
     async def retry(self, request: web.Request) -> web.Response:
         body = await json_object(request)

@@ -50,11 +50,11 @@ class ParkedWrites:
 
     # Reads.
 
-    def listed(self, after: int, rows: int) -> list[ParkedRow]:
+    def list_after(self, after: int, rows: int) -> list[ParkedRow]:
         """Return up to `rows` parked writes that follow the queue position `after`, in order."""
         return list(islice(self._queue.parked(self._store.committed(), after), rows))
 
-    def shown(self, position: int) -> dict[str, Any]:
+    def describe(self, position: int) -> dict[str, Any]:
         """Return the details of the parked write at `position`. Raises NotFound.
 
         "chain" has the later writes that depend on it, limited by `park_batch_max`. "registered" is the registry's
@@ -77,7 +77,7 @@ class ParkedWrites:
         write.
         """
         row = self._get(txn, position)
-        if self.retries.waits(txn, row):
+        if self.retries.is_blocked(txn, row):
             raise Conflict(f"position {position} depends on position {row['behind']}: retry or discard that write")
         return row
 
@@ -92,7 +92,7 @@ class ParkedWrites:
         read = self._store.read()
         head = self._head(read, position)
         uuid = await self._choose_new_uuid(head) if new_uuid else head["write"]["uuid"]
-        if not new_uuid and self.retries.names_another(read, head):
+        if not new_uuid and self.retries.may_target_other_image(read, head):
             raise Conflict(
                 f"the registry has another image with the UUID {uuid}: retry with --new-uuid, or discard the write"
             )
@@ -109,7 +109,7 @@ class ParkedWrites:
         if self._catalogue.registered(self._store.read(), command["uuid"]) is None or not self._garbage.has_caught_up():
             await self._confirmed()
         read = self._store.read()
-        if self._catalogue.registered(read, command["uuid"]) and not self.retries.names_another(read, head):
+        if self._catalogue.registered(read, command["uuid"]) and not self.retries.may_target_other_image(read, head):
             raise Conflict("the registry has this image: retry without --new-uuid")
         if self._activity.transfer(command["uuid"]) is not None or self._activity.jobs.is_busy(command["uuid"]):
             raise Conflict("data of the image are being uploaded or imported: retry when that has finished")
@@ -130,7 +130,7 @@ class ParkedWrites:
     async def _count_by_reason(self) -> Counter[str]:
         counts: Counter[str] = Counter()
         after = 0
-        while rows := self.listed(after, self._batch_max):
+        while rows := self.list_after(after, self._batch_max):
             counts.update(row["reason"]["code"] for row in rows if row["behind"] is None)
             after = rows[-1]["write"]["position"]
             await asyncio.sleep(0)  # there may be a million of them
@@ -166,7 +166,7 @@ class ParkedWrites:
                 return 0
             rows = list(self._queue.chain(txn, head))
             registered = self._catalogue.registered(txn, uuid)
-            is_registered = registered is not None and not self.retries.names_another(txn, head)
+            is_registered = registered is not None and not self.retries.may_target_other_image(txn, head)
             for row in rows:
                 self._queue.unpark(txn, PendingWrite(**row["write"]))
             self._catalogue.remove_patches(txn, uuid, [row["write"]["position"] for row in rows])

@@ -39,7 +39,7 @@ class QuarantineHandlers:
         for the background tasks.
         """
         before = self._quarantine.count(self._store.read())
-        self._feed.retry_set_aside()
+        self._feed.retry_quarantined()
         self._quarantine.put_back()
         await self._store.durable()
         for wake in self._wake:

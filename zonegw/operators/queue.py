@@ -61,7 +61,7 @@ class QueueHandlers:
                 "session": None if session is None else session.uuid,
                 "sent": 0 if session is None else session.highest_sequence - session.acked_sequence,
                 "acked_sequence": 0 if session is None else session.acked_sequence,
-                "retrying": self._retries.under_way(),
+                "retrying": self._retries.current_job(),
             }
         )
 

@@ -95,7 +95,7 @@ class SalvageHandlers:
         parked = list(self._queue.parked_of(read, uuid))
         image = self._catalogue.get(read, uuid)
         create = self._catalogue.pending_create(read, uuid)
-        if create is not None and self._catalogue.has_namesake(read, uuid):
+        if create is not None and self._catalogue.has_uuid_collision(read, uuid):
             image = create["image"]  # readers see the registry's image, which may be another tenant's
         locations = [] if image is None else image["locations"]
         staged = read.row("staged", key_of(uuid))

@@ -92,7 +92,7 @@ class Connection(ABC):
         """
 
     @asynccontextmanager
-    async def ask(
+    async def request(
         self,
         method: str,
         path: str,
@@ -117,19 +117,19 @@ class Connection(ABC):
                 is_repeatable=request.is_repeatable,
             )
             async with response:
-                with self.translated():
+                with self.translate_errors():
                     yield response
         finally:
             if body is not None:
-                await body.left_alone()
+                await body.wait_until_released()
 
-    async def document(self, request: Request, attempts: int | None = None) -> bytes:
+    async def read_body(self, request: Request, attempts: int | None = None) -> bytes:
         """Send the request with retries, and return the whole response body; b"" if the status is in `request.also`."""
         return await self._retries.run(partial(self._read_body, request), is_write=request.is_write, attempts=attempts)
 
     async def _read_body(self, request: Request) -> bytes:
         async with await self._attempt(request) as response:
-            with self.translated():
+            with self.translate_errors():
                 body = b"" if response.status in request.also else await whole_body(response)
             if self._is_failure(body):
                 raise self._refusal(request, response, body.strip())
@@ -141,7 +141,7 @@ class Connection(ABC):
 
     async def size(self, path: str) -> int | None:
         """Return the size of an object in bytes, or None if it doesn't exist."""
-        async with self.ask("HEAD", path, also=(404,)) as response:
+        async with self.request("HEAD", path, also=(404,)) as response:
             if response.status != 404 and response.content_length is None:
                 raise DataUnavailable(f"store {self._name} returned no Content-Length for an object")
             return None if response.status == 404 else response.content_length
@@ -153,7 +153,7 @@ class Connection(ABC):
         )
 
     async def _read_range(self, path: str, start: int, end: int) -> AsyncGenerator[bytes]:
-        async with self.ask("GET", path, headers={"Range": f"bytes={start}-{end - 1}"}, also=(416,)) as response:
+        async with self.request("GET", path, headers={"Range": f"bytes={start}-{end - 1}"}, also=(416,)) as response:
             if response.status != 206:
                 raise DataUnavailable(f"store {self._name} has no data from byte {start} on (HTTP {response.status})")
             if not response.headers.get("Content-Range", "").startswith(f"bytes {start}-"):
@@ -162,7 +162,7 @@ class Connection(ABC):
                 yield piece
 
     async def _attempt(self, request: Request) -> aiohttp.ClientResponse:
-        with self.translated(request.body):
+        with self.translate_errors(request.body):
             response = await self._send_authorized(request)
             if response.status in FINE or response.status in request.also:
                 return response
@@ -190,7 +190,7 @@ class Connection(ABC):
         return await self._http().request(request.method, url, data=request.data, **options)
 
     @contextmanager
-    def translated(self, body: Body | None = None) -> Iterator[None]:
+    def translate_errors(self, body: Body | None = None) -> Iterator[None]:
         """Convert connection errors and response-parsing errors in the block into gateway errors.
 
         An error that the source of `body` raised passes unchanged.

@@ -142,7 +142,7 @@ class FilesystemStore:
         self.damaged: set[str] = set()
         self._scan_quarantine()
 
-    def on_lack(self, make_room: Callable[[int, int], None]) -> None:
+    def on_low_disk(self, make_room: Callable[[int, int], None]) -> None:
         """Register the callback for low disk space. `make_room(device, size)` tries to make `size` bytes available on
         that device.
         """
@@ -166,7 +166,7 @@ class FilesystemStore:
         with self._counting:
             self.used_bytes += size
 
-    async def mounted(self, is_mounted: bool) -> None:
+    async def set_mounted(self, is_mounted: bool) -> None:
         """Record whether the store's file system is mounted, and measure its usage when it returns.
 
         Raises DiskHangs, OSError.
@@ -416,7 +416,7 @@ class FilesystemStore:
                     stat = await self.disk.call(self.directory.stat)
                     self._make_room(stat.st_dev, wanted)
                     await self.disk.call(self._measure_free)
-        if self.room() < size:
+        if self.available_bytes() < size:
             await self._wait_for_space(key, size)
         if (reason := self._why_full(size)) is not None:
             logger.warning("an upload to data store %s is refused: %s", self.name, reason)
@@ -430,15 +430,15 @@ class FilesystemStore:
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(self._limits.upload_wait_max_s), self._requesting_space:
-                while self.room() < size and await self._give_way(size - self.room(), key):
+                while self.available_bytes() < size and await self._give_way(size - self.available_bytes(), key):
                     for _ in range(_FREEING_POLLS):
                         await asyncio.sleep(_FREEING_POLL_S)
                         with self._translate_errors():
                             await self.disk.call(self._measure_free)
-                        if self.room() >= size:
+                        if self.available_bytes() >= size:
                             return
 
-    def room(self) -> int:
+    def available_bytes(self) -> int:
         """Return the number of bytes that can still be written, as of the last measurement."""
         return min(self.max_bytes - self.used_bytes, self.free_bytes - self._disk_reserve_bytes)
 
@@ -453,7 +453,7 @@ class FilesystemStore:
         """Return a message if quota or disk space was exhausted at the last measurement; otherwise None."""
         return self._why_full(1)
 
-    def lacks_room(self) -> bool:
+    def is_low_on_space(self) -> bool:
         """Return whether the store is nearly full, or has refused a write for lack of space since the last call."""
         part = self._limits.scarce_part
         refused = self._refused_bytes
@@ -463,15 +463,15 @@ class FilesystemStore:
 
     # Quarantine: corrupt files stay in the directory `damaged` until their key is written again, or deleted.
 
-    async def set_aside(self, key: str) -> None:
+    async def quarantine_file(self, key: str) -> None:
         """Move the key's corrupt file to the quarantine directory. Raises OSError, DiskHangs."""
         await self.disk.call(partial(self._move, self.path(key), self._quarantine / key, -1))
 
-    async def put_back(self, key: str) -> None:
+    async def restore_quarantined(self, key: str) -> None:
         """Move the key's file from the quarantine directory back into the store."""
         await self.disk.call(partial(self._move, self._quarantine / key, self.path(key), 1))
 
-    async def aside(self, key: str) -> tuple[File, int]:
+    async def quarantined_file(self, key: str) -> tuple[File, int]:
         """Return the key's quarantined file and its size."""
         return File(self._quarantine / key, self.disk), (await self.disk.call((self._quarantine / key).stat)).st_size
 

@@ -153,7 +153,7 @@ class PartMemory:
         return Part(directory, algorithms, partial(self._give_back, budget, caller, size))
 
     def _give_back(self, budget: Shares, caller: str, size: int) -> None:
-        budget.give_back(caller, size)
+        budget.release(caller, size)
         if budget is self._files:
             self._files_bytes -= size
         self._serve()

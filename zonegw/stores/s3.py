@@ -139,7 +139,9 @@ class S3Store:
         body = Body(part, self._limits.store_idle_max_s, self._limits.store_put_wait_max_s)
         md5 = b64encode(part.digest("md5")).decode()
         headers = {"Content-Length": str(part.size), "Content-MD5": md5, SHA256: part.digest("sha256").hex()}
-        async with self._s3.ask("PUT", key, params=params, headers=headers, body=body, attempts=attempts) as response:
+        async with self._s3.request(
+            "PUT", key, params=params, headers=headers, body=body, attempts=attempts
+        ) as response:
             return response.headers["ETag"]
 
     async def _complete(self, key: str, upload: str, tags: list[str], size: int, attempts: int | None = None) -> None:
@@ -187,7 +189,7 @@ class S3Store:
         while True:
             page = await self._s3.xml(Request("GET", "", params=params), "ListBucket")
             is_quoted = page.findtext("{*}EncodingType") == "url"
-            with self._s3.translated():
+            with self._s3.translate_errors():
                 for row in page.iterfind("{*}Contents"):
                     name = row.findtext("{*}Key", "")
                     size = int(row.findtext("{*}Size", ""))
@@ -206,7 +208,7 @@ class S3Store:
 
     async def delete(self, key: str, attempts: int | None = None) -> None:
         with suppress(NotFound):
-            await self._s3.document(Request("DELETE", key), attempts)
+            await self._s3.read_body(Request("DELETE", key), attempts)
         await self._uploads.abort(key, attempts)
 
     # State.
@@ -230,7 +232,7 @@ class S3Store:
         await self.size(key)
         upload, understood = await self._begin(key, attempts)
         if understood.lstrip("/") != key:  # listings would find neither this gateway's objects nor this upload
-            await self._s3.document(Request("DELETE", key, params={"uploadId": upload}), attempts)
+            await self._s3.read_body(Request("DELETE", key, params={"uploadId": upload}), attempts)
             cause = (
                 f"S3 interprets the key {key} as {understood!r:.200}: "
                 "`endpoint` contains the bucket's name, but `virtual_hosted` is false"

@@ -53,8 +53,8 @@ class S3Connection(Connection):
 
         For a status in `request.also`, return an empty element.
         """
-        text = (await self.document(request, attempts)).strip()
-        with self.translated():
+        text = (await self.read_body(request, attempts)).strip()
+        with self.translate_errors():
             element = ElementTree.fromstring(text) if text or not request.also else ElementTree.Element(root)
             if not element.tag.rpartition("}")[2].startswith(root):
                 raise ValueError(f"<{element.tag}> is not an S3 response: check `endpoint` and `virtual_hosted`")

@@ -19,4 +19,4 @@ class UnfinishedUploads:
         listing = Request("GET", "", params={"prefix": key, "uploads": ""}, also=also)
         for row in (await self._s3.xml(listing, "ListMultipartUploads", attempts)).iterfind("{*}Upload"):
             if row.findtext("{*}Key") == key and (upload := row.findtext("{*}UploadId")):
-                await self._s3.document(Request("DELETE", key, params={"uploadId": upload}, also=also), attempts)
+                await self._s3.read_body(Request("DELETE", key, params={"uploadId": upload}, also=also), attempts)

@@ -52,7 +52,7 @@ class Body:
         finally:
             self.watch = None
 
-    async def sent(self) -> AsyncIterator[bytes]:
+    async def stream(self) -> AsyncIterator[bytes]:
         """Yield the pieces to send, then start the timeout for the response.
 
         The request's timeout is suspended meanwhile, because the source of the pieces has its own.
@@ -76,7 +76,7 @@ class Body:
         finally:
             self._not_reading.set()
 
-    async def left_alone(self) -> None:
+    async def wait_until_released(self) -> None:
         """Wait until aiohttp no longer reads the stream: it may do so for a moment after the request has ended."""
         await self._not_reading.wait()
 
@@ -101,7 +101,7 @@ class _Payload(aiohttp.Payload):
 
     async def write(self, writer: Any) -> None:
         transport = writer.transport
-        async for piece in self._body.sent():
+        async for piece in self._body.stream():
             try:
                 async with outgoing(transport, self._body.idle_s, bytes_per_s_min=1):
                     await writer.write(piece)

@@ -178,7 +178,7 @@ class SwiftStore:
 
         The container is created only if it is missing, because a user with access through an ACL may not create it.
         """
-        put = partial(self._swift.ask, "PUT", attempts=attempts)
+        put = partial(self._swift.request, "PUT", attempts=attempts)
         for _ in range(2):
             async with put(f"{container}/{name}", headers=headers, body=body, also=(404, *also), **more) as response:
                 if response.status != 404:
@@ -206,7 +206,7 @@ class SwiftStore:
         while rows := await self._list_page(self._container, prefix=prefix, marker=marker, limit=str(PAGE_NAMES)):
             if rows[-1].name <= marker:
                 raise DataUnavailable(f"store {self.name} ignored the paging marker of an object listing")
-            with self._swift.translated():
+            with self._swift.translate_errors():
                 for row in rows:
                     # A dynamic large object, as Glance writes them, is listed as empty.
                     size = row.bytes or await self.size(row.name)
@@ -215,7 +215,7 @@ class SwiftStore:
             marker = rows[-1].name
 
     async def _list_page(self, container: str, **params: str) -> list[_Listed]:
-        text = await self._swift.document(Request("GET", container, params=params | {"format": "json"}, also=(404,)))
+        text = await self._swift.read_body(Request("GET", container, params=params | {"format": "json"}, also=(404,)))
         try:
             return msgspec.json.decode(text or b"[]", type=list[_Listed])
         except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
@@ -252,11 +252,11 @@ class SwiftStore:
             await self._remove(f"{container}/{prefix}{number:0{digits}}")
 
     async def _exists(self, path: str) -> bool:
-        async with self._swift.ask("HEAD", path, also=(404,)) as response:
+        async with self._swift.request("HEAD", path, also=(404,)) as response:
             return response.status != 404
 
     async def _remove(self, path: str) -> None:
-        await self._swift.document(Request("DELETE", path, also=(404,)))
+        await self._swift.read_body(Request("DELETE", path, also=(404,)))
 
     # State.
 
@@ -274,21 +274,21 @@ class SwiftStore:
     async def space_kept(self) -> str | None:
         reasons = []
         for container in (self._container, self._segments):
-            async with self._swift.ask("HEAD", container, also=(404,), attempts=1) as response:
+            async with self._swift.request("HEAD", container, also=(404,), attempts=1) as response:
                 if reason := _versioning(response.headers):
                     reasons.append(f"versioning of container {container} {reason}")
         return "; ".join(reasons) or None
 
     async def reachable(self) -> bool:
         try:
-            async with self._swift.ask("HEAD", self._container, also=(404,), attempts=1):
+            async with self._swift.request("HEAD", self._container, also=(404,), attempts=1):
                 return True
         except DataUnavailable:
             return False
 
     async def properties(self) -> dict[str, Any]:
         properties: dict[str, Any] = {"container": self._container}
-        async with self._swift.ask("HEAD", self._container, also=(404,)) as response:
+        async with self._swift.request("HEAD", self._container, also=(404,)) as response:
             for name, header in (("used_bytes", "Bytes-Used"), ("quota_bytes", "Meta-Quota-Bytes")):
                 if value := response.headers.get(f"X-Container-{header}"):
                     properties[name] = int(value)

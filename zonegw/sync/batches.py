@@ -137,7 +137,7 @@ class Batches:
             number = self._ids.take(txn, again=True)
             if number is not None:
                 write.command = command | {"number": number}
-                self._catalogue.number_create(txn, write.uuid, number)
+                self._catalogue.assign_number(txn, write.uuid, number)
 
     def _final_command(self, txn: Txn, session: Session, write: PendingWrite) -> Command:
         """Return the write's command as it will be sent, with the safest reference to its image and a current base

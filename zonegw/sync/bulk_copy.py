@@ -125,7 +125,7 @@ class BulkCopy:
         self._zone = db.config.zone
         self._directory = db.config.data_dir / "bulk-copy"
 
-    def suits(self, images: int) -> bool:
+    def is_worthwhile(self, images: int) -> bool:
         """Return whether to use a bulk copy: the catalogue is empty, and the registry has at least IMAGES_MIN
         images.
         """
@@ -198,7 +198,7 @@ class BulkCopy:
                     await asyncio.sleep(0)
                 progress.fetched += len(batch.images)
                 if size >= RUN_BYTES or batch.next is None:
-                    self._store.check_room(self._store.limits.store_reserve_bytes)
+                    self._store.check_free_space(self._store.limits.store_reserve_bytes)
                     for table, records in zip(_TABLES, run, strict=True):
                         spool = Spool(self._directory / progress.spool, table)
                         await asyncio.to_thread(spool.write, progress.runs, records)
@@ -219,7 +219,7 @@ class BulkCopy:
         for encoded in map(bytes, images):
             image: Image = unpack(encoded)
             if not registry_images.is_valid(image):
-                self._intake.images([image], progress.start[1])  # quarantines it
+                self._intake.store_images([image], progress.start[1])  # quarantines it
                 continue
             key = bytes.fromhex(image["uuid"].replace("-", ""))
             is_here = zone in replicas.of(image) or zone in [location["zone"] for location in image["locations"]]

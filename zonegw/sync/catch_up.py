@@ -62,7 +62,7 @@ class CatchUp:
         live = set(map(u64, batch.unchanged))
         for first in range(0, len(batch.images), bulk_copy.STEP_IMAGES):
             images = [unpack(bytes(image)) for image in batch.images[first : first + bulk_copy.STEP_IMAGES]]
-            self._intake.images(images, batch.start[1])
+            self._intake.store_images(images, batch.start[1])
             live.update(u64(image["number"]) for image in images)
             await self._store.pause()
         start = u64(after + 1)
@@ -80,7 +80,7 @@ class CatchUp:
         store = self._store
         after = b""
         while rows := list(islice(store.read().scan("overlay", after), store.limits.deletions_batch_max)):
-            stored = [self._catalogue.intact_copy(store.read(), key) for key, _ in rows]
+            stored = [self._catalogue.get_if_intact(store.read(), key) for key, _ in rows]
             images = [image for image in stored if image]
             if images:
                 statuses = await self._uplink.deletion_status(
@@ -93,7 +93,7 @@ class CatchUp:
 
     def _forget(self, images: list[tuple[int | None, bytes]]) -> None:
         for number, key in images:
-            known = self._catalogue.intact_copy(self._store.read(), key)
+            known = self._catalogue.get_if_intact(self._store.read(), key)
             if known is not None and known["number"] == number:
                 with self._store.transaction() as txn:
                     for image in self._catalogue.forget(txn, key):

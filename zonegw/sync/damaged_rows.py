@@ -41,7 +41,7 @@ class DamagedRows:
         self._store = store
         self._quarantine = quarantine
         self._fetch = fetch
-        store.on_damage(self._schedule_removal)
+        store.on_corruption(self._schedule_removal)
 
     def _schedule_removal(self, row: DamagedRow) -> None:
         with suppress(RuntimeError):  # no event loop
@@ -59,8 +59,8 @@ class DamagedRows:
         is_of_image = row.table in ("catalogue", "overlay")
         with self._store.transaction() as txn:
             if is_of_image:
-                registered = self._catalogue.intact_copy(txn, row.key)
-                self._catalogue.drop_damaged(txn, row.table, row.key)
+                registered = self._catalogue.get_if_intact(txn, row.key)
+                self._catalogue.drop_corrupt(txn, row.table, row.key)
                 if row.table == "overlay":
                     self._rebuild_overlay(txn, str(UUID(bytes=row.key)), registered)
                 self._quarantine.put(txn, REGISTRY, row.key, None, row)

@@ -148,7 +148,7 @@ class Drainer:
         """
         return self._sessions.entered_at()
 
-    async def verdict(self, position: int, wait_s: float) -> None:
+    async def wait_for_result(self, position: int, wait_s: float) -> None:
         """Wait until the registry has applied the queued write at `position`, or raise its refusal.
 
         A refused write is dropped, unless later writes depend on it. Raises OutcomeUnknown after `wait_s`.
@@ -160,7 +160,7 @@ class Drainer:
             return None
         if (first := self._verdicts.get(position)) is not None:  # a gateway of the group has repeated its step
             await asyncio.wait([first])
-            return await self.verdict(position, wait_s) if first.cancelled() else first.result()
+            return await self.wait_for_result(position, wait_s) if first.cancelled() else first.result()
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._verdicts[position] = future
         self._wake.set()
@@ -210,7 +210,9 @@ class Drainer:
                 self._sessions.reopen()
                 await asyncio.sleep(backoff.next_s())
             except Exception as error:
-                if not concerns_record(error) or not self._quarantine.sweep("queue", self._batches.check_sendable):
+                if not concerns_record(error) or not self._quarantine.quarantine_invalid_rows(
+                    "queue", self._batches.check_sendable
+                ):
                     raise
 
     async def _wait_for_round(self) -> None:
@@ -293,14 +295,14 @@ class Drainer:
 
     def _lose_session(self, reason: str) -> None:
         """Replace the lost session by a new one, and schedule all pending writes for parking."""
-        self._sessions.lose(reason)
+        self._sessions.replace_lost(reason)
         self.last_error = reason
 
     # Batches.
 
     async def _send(self, session: Session) -> None:
         """Send as many batches as may be in flight."""
-        while self._in_flight.has_room(self._sessions.window):
+        while self._in_flight.can_send(self._sessions.window):
             batch = await self._next_batch(session)
             if not batch.writes:
                 break
@@ -313,7 +315,7 @@ class Drainer:
         if not batch.writes:
             return batch
         if batch.writes[0].sequence is None:
-            if parked := self._sessions.parking.follow_creates(batch.writes):
+            if parked := self._sessions.parking.park_dependents_of_creates(batch.writes):
                 self._notify_parked(parked)
                 return await self._next_batch(session)
             self._batches.mark_sent(session, batch)
@@ -371,7 +373,7 @@ class Drainer:
         """
         self._in_flight.abandon()
         epoch = session.epoch
-        applied = await self._sessions.compare(session) > session.acked_sequence
+        applied = await self._sessions.perform_handshake(session) > session.acked_sequence
         if session.epoch != epoch:
             raise RegistryAway(
                 f"the registry began epoch {session.epoch} while the write at queue position {write.position} was in "
@@ -469,7 +471,7 @@ class Drainer:
         self, txn: Txn, session: Session, applied: list[tuple[PendingWrite, Applied]], own: OwnChanges | None = None
     ) -> None:
         self._queue.settle(txn, session, [(write, _ack(ok)) for write, ok in applied])
-        with own.answers(txn, session.epoch) if own else nullcontext() as take:
+        with own.apply_responses(txn, session.epoch) if own else nullcontext() as take:
             for write, ok in applied:
                 deleted = None
                 if write.command["op"] == "delete_image":
@@ -496,7 +498,7 @@ class Drainer:
         reason = cast("Refusal", {name: value for name, value in error.items() if name != "image"})
         if write.command["op"] == "delete_image" and error["code"] == "image_deleted":
             self._queue.refuse(txn, session, write)
-            self._catalogue.delete_was_done(txn, write.uuid, write.position, error.get("revision"))
+            self._catalogue.acknowledge_redundant_delete(txn, write.uuid, write.position, error.get("revision"))
             return None
         if (ours := self._image_created_by(txn, write, error)) is not None:
             ok: Applied = {

@@ -120,7 +120,7 @@ class FeedConsumer:
 
         Only heartbeat responses prove that, since a changefeed message may have been delayed for any time.
         """
-        if self._history.is_doubtful:
+        if self._history.is_suspect:
             return
         if len(self._confirmations) < self._limits.confirmations_max:
             self._confirmations.append((position, self._clock() - age_s))
@@ -135,12 +135,12 @@ class FeedConsumer:
             self._state.complete_to = max(complete_to, self._state.complete_to or complete_to)
             self._wake_waiters()
 
-    async def reached(self, position: Position) -> None:
+    async def wait_for_position(self, position: Position) -> None:
         """Wait until the committed catalogue includes all of the registry's changes up to `position`."""
         while (self._catalogue.position(self._store.committed()) or (0, 0)) < position:
             await self._moved.wait()
 
-    async def confirmed(self) -> None:
+    async def wait_until_current(self) -> None:
         """Wait until the catalogue contains everything that the registry had at the time of this call. Raises Degraded
         after `feed_silence_max_s`."""
         called_at = self._clock()
@@ -163,7 +163,7 @@ class FeedConsumer:
         self._moved.set()
         self._moved = asyncio.Event()
 
-    def retry_set_aside(self) -> None:
+    def retry_quarantined(self) -> None:
         """Process the quarantined images again, and schedule a fetch of those whose records were not kept."""
         self._intake.retry()
         if self._intake.quarantine.dropped(self._store.read()):
@@ -183,7 +183,7 @@ class FeedConsumer:
 
     async def run(self) -> None:
         """Follow the changefeed, reconnecting or resyncing after failures. Runs until cancelled."""
-        self.retry_set_aside()
+        self.retry_quarantined()
         while True:
             try:
                 while await self._consume():
@@ -203,7 +203,7 @@ class FeedConsumer:
         """Delete the files of a bulk copy once the catalogue is complete, then idle. Runs at every gateway of a
         group.
         """
-        await self.reached((0, 1))
+        await self.wait_for_position((0, 1))
         await self._copy.remove_files()
         await asyncio.Event().wait()
 
@@ -244,7 +244,7 @@ class FeedConsumer:
         with suppress(TimeoutError):
             async with asyncio.timeout(self._limits.retry_delay_max_s):
                 await self._heartbeat_arrived.wait()
-        await self._history.settle()
+        await self._history.verify()
 
     async def _fetch_lost(self) -> None:
         """Fetch the quarantined images whose records were not kept, or schedule a resync if the quarantine overflowed.
@@ -279,7 +279,7 @@ class FeedConsumer:
 
     async def _consume(self) -> bool:
         """Complete the catalogue and follow the changefeed. Return True if the feed was closed to load new projects."""
-        await self._history.settle()
+        await self._history.verify()
         self._learning.decide()
         await self._make_complete()
         if not metadefs.are_complete(self._store.read()):
@@ -344,7 +344,7 @@ class FeedConsumer:
         continues.
         """
         if message["type"] == "image":
-            self._intake.images([message["image"]], message["position"][1])
+            self._intake.store_images([message["image"]], message["position"][1])
             return True
         with self._store.transaction(reserved=True) as txn:
             self._tenants.done(txn)
@@ -374,15 +374,15 @@ class FeedConsumer:
         """Apply a changefeed message, and advance the feed position in the same transaction."""
         advance = partial(self._advance, position=message["position"])
         if message["type"] == "change" and message["kind"] == "image":
-            self._intake.change(message, advance)
+            self._intake.apply_change(message, advance)
         elif message["type"] == "gone":
-            self._intake.gone(message, self._report_missing, advance)
+            self._intake.apply_gone(message, self._report_missing, advance)
         else:
             with self._store.transaction(reserved=True) as txn:
                 if message["type"] == "change" and message["kind"] == "metadef":
                     metadefs.apply(txn, message)
                 elif message["type"] == "change" and message["kind"] == "zone":
-                    self._zones.take(txn, message.get("zone"))
+                    self._zones.apply_change(txn, message.get("zone"))
                 advance(txn)
 
     def _advance(self, txn: Txn, position: Position) -> None:
@@ -421,7 +421,7 @@ class FeedConsumer:
                     "while its images were read"
                 )
             self._check_start(start)
-            self._intake.images(chunk["images"], start[1])
+            self._intake.store_images(chunk["images"], start[1])
             self.last_error = None
             await self._store.durable()
         if start is None:
@@ -433,7 +433,7 @@ class FeedConsumer:
         """Fill the catalogue by a bulk copy if it is empty and the registry has many images. Return whether that was
         done.
         """
-        if not self._copy.suits(images):
+        if not self._copy.is_worthwhile(images):
             return False
         self._check_start(start)
         self.last_error = None
@@ -492,7 +492,7 @@ class FeedConsumer:
                 )
 
     def _forget_unseen(self, txn: Txn, after: bytes, rows: int) -> bytes | None:
-        unseen_keys, next_key = self._catalogue.unseen(txn, after, rows)
+        unseen_keys, next_key = self._catalogue.find_unseen(txn, after, rows)
         for key in unseen_keys:
             in_new_epoch = self._catalogue.is_of_another_epoch(txn, key)
             for forgotten in self._catalogue.forget(txn, key):
@@ -500,7 +500,7 @@ class FeedConsumer:
         return next_key
 
     def _report_missing_acked(self, txn: Txn, after: bytes, rows: int) -> bytes | None:
-        missed, next_key = self._catalogue.acked_only(txn, after, rows)
+        missed, next_key = self._catalogue.find_acked_only(txn, after, rows)
         for image in missed:
             self._data.image_missing(txn, image)
         return next_key

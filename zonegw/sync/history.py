@@ -64,7 +64,7 @@ class History:
         """Check a heartbeat's result for signs that the registry was rolled back or replaced.
 
         At `position` the registry had all writes older than `age_s`, by its leader's clocks. If those stood still, the
-        leader may have been deposed. So a position that is too old is only a suspicion, which `settle` verifies.
+        leader may have been deposed. So a position that is too old is only a suspicion, which `verify` verifies.
         """
         if self._is_other_cluster(position[0]):
             return
@@ -96,18 +96,18 @@ class History:
             )
         return self._cluster_mismatch is not None
 
-    async def settle(self) -> None:
+    async def verify(self) -> None:
         """Verify a suspected rollback of the registry with a read that a quorum confirms.
 
         Raises RegistryAway if the registry lacks changes that this zone has seen, or is another cluster.
         """
         if (suspected := self._suspected_loss) is not None and self._lost is None and self._cluster_mismatch is None:
             if _is_older(await self._link.confirmed_position(), suspected):
-                self.lose()
+                self.record_loss()
             self._suspected_loss = None
         self.check()
 
-    def lose(self) -> None:
+    def record_loss(self) -> None:
         """Record and log that the registry has lost acknowledged changes. This stops synchronisation until a new
         epoch.
         """
@@ -116,7 +116,7 @@ class History:
         logger.error("the registry lacks changes up to %s that this zone has seen: %s", seen, _ADVICE)
 
     @property
-    def is_doubtful(self) -> bool:
+    def is_suspect(self) -> bool:
         """Whether the registry is known or suspected to be rolled back, or is another cluster."""
         return (self._cluster_mismatch or self._lost or self._suspected_loss) is not None
 

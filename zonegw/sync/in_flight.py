@@ -34,7 +34,7 @@ class InFlight:
         self._requests: deque[asyncio.Task[list[OperationResult] | Exception]] = deque()
         self._allowed = BATCHES_MAX
 
-    def has_room(self, window: int) -> bool:
+    def can_send(self, window: int) -> bool:
         """Return whether another batch may be sent now to a registry that remembers the last `window` results."""
         batches_max = min(self._allowed, (window - 1) // self._limits.session_window)
         return not self.batches or (self.batches[-1].is_full and len(self.batches) < batches_max)

@@ -66,7 +66,7 @@ class Intake:
         self.quarantine = quarantine
         self._limits = limits
 
-    def change(self, change: ImageChange, then: Step) -> None:
+    def apply_change(self, change: ImageChange, then: Step) -> None:
         """Apply or quarantine an image change. `then` runs in the same transaction, for example to advance the feed
         position.
         """
@@ -77,7 +77,7 @@ class Intake:
 
         self._apply_or_quarantine(_field(change, "uuid"), change, lambda txn: self._apply(txn, change), restrict, then)
 
-    def changes(self, changes: list[ImageChange], advance: Callable[[Txn, Position], None]) -> None:
+    def apply_changes(self, changes: list[ImageChange], advance: Callable[[Txn, Position], None]) -> None:
         """Apply changes in one transaction, or each in its own if one of them can't be processed."""
 
         def taken(change: ImageChange) -> Step:
@@ -89,9 +89,9 @@ class Intake:
             if not concerns_record(error):
                 raise
             for change in changes:
-                self.change(change, taken(change))
+                self.apply_change(change, taken(change))
 
-    def answer(self, txn: Txn, change: ImageChange, acked: int) -> None:
+    def apply_own_change(self, txn: Txn, change: ImageChange, acked: int) -> None:
         """Apply a validated change from a write's response, and acknowledge that pending write, at queue position
         `acked`.
         """
@@ -101,7 +101,7 @@ class Intake:
         else:
             self._apply(txn, change, acked)
 
-    def gone(self, message: ImageGone, missing: Callable[[Txn, list[Image]], None], then: Step) -> None:
+    def apply_gone(self, message: ImageGone, missing: Callable[[Txn, list[Image]], None], then: Step) -> None:
         """Drop an image that has left the configured tenants, and pass it to `missing`, unless pending writes still
         hold it.
 
@@ -114,7 +114,7 @@ class Intake:
 
         self._apply_or_quarantine(uuid, message, leave, lambda txn: self._catalogue.hide(txn, _key(uuid)), then)
 
-    def images(self, images: list[Image], revision: int) -> None:
+    def store_images(self, images: list[Image], revision: int) -> None:
         """Store images of a bootstrap that began at `revision`, unless the catalogue has newer versions.
 
         All share one transaction. If one of them can't be processed, each gets its own.
@@ -166,7 +166,7 @@ class Intake:
             "revision": _field(image, "revision"),
             "changed": ["locations"],
         }
-        self.change(change, lambda txn: None)
+        self.apply_change(change, lambda txn: None)
 
     def retry(self) -> int:
         """Process the quarantined images again, for example after an upgrade, and return how many succeeded."""

@@ -113,7 +113,7 @@ class Learning:
         self._followed = self._followed.union(self._new)
         self._new = []
         if self._config.learn_tenants:
-            self._uplink.want(self._followed if self.is_on else None)
+            self._uplink.set_feed_filter(self._followed if self.is_on else None)
 
     # Reading images.
 
@@ -149,7 +149,7 @@ class Learning:
                     f"the registry's peer lags behind: it is at position {chunk['start']}, and this zone knows "
                     f"changes up to {position}"
                 )
-            self._intake.images(chunk["images"], chunk["start"][1])
+            self._intake.store_images(chunk["images"], chunk["start"][1])
             projects = [part.value for part in self._parts]
             with self._store.transaction() as txn:
                 for project in set(projects[:done]).difference(projects[done:]):

@@ -72,7 +72,7 @@ class OwnChanges:
     # For the drainer.
 
     @contextmanager
-    def answers(self, txn: Txn, epoch: int) -> Iterator[Take]:
+    def apply_responses(self, txn: Txn, epoch: int) -> Iterator[Take]:
         """Yield a function that applies the result of an acked write to the catalogue, or buffers it for the
         changefeed.
 
@@ -80,7 +80,7 @@ class OwnChanges:
         catalogue, and the write's patch removed.
         """
         began = reached = self._position(txn)
-        advance = None if self._history.is_doubtful else self._advance
+        advance = None if self._history.is_suspect else self._advance
 
         def take(write: PendingWrite, ok: Applied, image: Image | None) -> bool:
             nonlocal reached
@@ -92,7 +92,7 @@ class OwnChanges:
                 return False
             is_next = reached == (epoch, position[1] - 1)
             if advance and is_next and (image is None or self._catalogue.shows(image)):
-                self._intake.answer(txn, change, write.position)
+                self._intake.apply_own_change(txn, change, write.position)
                 reached = position
                 return True
             if self._buffered_bytes < KEPT_MAX_BYTES and position not in self._buffered:
@@ -150,7 +150,7 @@ class OwnChanges:
             first = max(reached[1], last - run["count"]) + 1
             wanted = ((epoch, revision) for revision in range(first, min(first + self._rows, last + 1)))
             if available := list(takewhile(self._buffered.__contains__, wanted)):
-                self._intake.changes(
+                self._intake.apply_changes(
                     [unpack(self._buffered[position]) | {"position": position} for position in available], advance
                 )
                 await self._pauses.pause()

@@ -145,7 +145,7 @@ class Parking:
             self._save(txn, [*self._jobs(txn), job | {"after": positions[-1]}])
         return parked
 
-    def follow_creates(self, writes: list[PendingWrite]) -> list[PendingWrite]:
+    def park_dependents_of_creates(self, writes: list[PendingWrite]) -> list[PendingWrite]:
         """Park and return those of the unsent `writes` whose image's create is parked.
 
         Such writes were once sent with the create, and the session was reset before any response. Sent alone, they
@@ -160,7 +160,7 @@ class Parking:
                     self._catalogue.park(txn, write.uuid, write.position)
         return dependents
 
-    def lose(self, txn: Txn, reason: Refusal) -> None:
+    def park_lost_session(self, txn: Txn, reason: Refusal) -> None:
         """Schedule a job that parks all pending writes, because their session is lost. `step` runs the job."""
         self._save(txn, [*self._jobs(txn), {"upto": self._queue.highest_position(txn), "reason": reason}])
 

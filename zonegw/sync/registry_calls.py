@@ -50,7 +50,7 @@ class RegistryCalls:
                 return parse_position(chunk["start"])
         raise RegistryAway("the registry did not report its feed position")
 
-    async def reach(self) -> None:
+    async def check_reachable(self) -> None:
         """Check that the registry serves a linearizable read, and raise RegistryAway or RegistryRefused if it
         doesn't.
         """
@@ -105,7 +105,7 @@ class RegistryCalls:
             zone = self._config.zone
             await self._client.offer_copy(zone, copy_records.offer(image, zone, is_deleted=is_deleted))
 
-    async def kept_copies(self) -> AsyncIterator[list[Image]]:
+    async def retained_copies(self) -> AsyncIterator[list[Image]]:
         """Yield pages of the deleted images of which this zone retains a copy by rule. An older registry reports
         none.
         """
@@ -161,7 +161,7 @@ class RegistryCalls:
         with translated_errors():
             await self._client.confirm_deletions(self._config.zone, numbers)
 
-    async def set_doubts(
+    async def report_copy_health(
         self, problem: str | None, owners: list[str], kept: list[int], verified: dict[str, int]
     ) -> None:
         """Replace this zone's health report on its copies in the registry, with the times its data stores were

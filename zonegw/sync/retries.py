@@ -97,7 +97,7 @@ class Retries:
         could refuse the create before them, or a client could change the image: they would then reach another image
         with this UUID, or replace newer values.
         """
-        self.queue.check_room(txn, len(rows))
+        self.queue.check_capacity(txn, len(rows))
         old_uuid = rows[0]["write"]["uuid"]
         registered = self.catalogue.registered(txn, uuid)
         create = self.catalogue.pending_create(txn, uuid)
@@ -157,7 +157,7 @@ class Retries:
 
         Raises Conflict if a job for another reason is running.
         """
-        if (job := self.under_way()) is not None and job["code"] != code:
+        if (job := self.current_job()) is not None and job["code"] != code:
             raise Conflict(
                 f"the writes parked with reason {job['code']} are being retried: wait until that has finished"
             )
@@ -168,7 +168,7 @@ class Retries:
         self._wake.set()
         return job
 
-    def under_way(self) -> RetryJob | None:
+    def current_job(self) -> RetryJob | None:
         """Return the unfinished bulk retry job, or None."""
         job: RetryJob | None = self.store.read().row("meta", _JOB)
         return job
@@ -177,11 +177,11 @@ class Retries:
         """Carry out bulk retry jobs, including a job that a restart interrupted. Runs until cancelled."""
         while True:
             self._wake.clear()
-            while self.under_way() is not None:
+            while self.current_job() is not None:
                 try:
                     await self._step()
                 except Exception as error:
-                    if not concerns_record(error) or not self.quarantine.sweep("parked", self.check):
+                    if not concerns_record(error) or not self.quarantine.quarantine_invalid_rows("parked", self.check):
                         raise
             await self._wake.wait()
 
@@ -194,7 +194,7 @@ class Retries:
 
     async def _step(self) -> None:
         """Requeue a bounded number of parked writes. Wait while others are being parked, or the queue is full."""
-        job = self.under_way()
+        job = self.current_job()
         if job is None:
             return
         begun = job.copy()
@@ -220,7 +220,7 @@ class Retries:
         write = row["write"]
         read = self.store.read()
         if self._is_due(read, job, row):
-            if self.names_another(read, row) or not self.catalogue.is_settled(read, write["uuid"]):
+            if self.may_target_other_image(read, row) or not self.catalogue.is_settled(read, write["uuid"]):
                 job["left"] += 1
             else:
                 with self.store.transaction() as txn:
@@ -234,7 +234,11 @@ class Retries:
 
     def _is_due(self, txn: Txn, job: RetryJob, row: ParkedRow) -> bool:
         is_parked = self.queue.parked_at(txn, row["write"]["position"]) is not None
-        return is_parked and row["reason"]["code"] in (job["code"], PARKED_BEHIND["code"]) and not self.waits(txn, row)
+        return (
+            is_parked
+            and row["reason"]["code"] in (job["code"], PARKED_BEHIND["code"])
+            and not self.is_blocked(txn, row)
+        )
 
     def _due_writes(self, txn: Txn, job: RetryJob, first: ParkedRow) -> Iterator[ParkedRow]:
         heads: set[int] = set()
@@ -255,7 +259,7 @@ class Retries:
         """
         registered = self.catalogue.registered(txn, head["write"]["uuid"])
         is_current = registered is None or registered["version"] == head["reason"].get("seen")
-        if self.names_another(txn, head):
+        if self.may_target_other_image(txn, head):
             return False
         return is_current or not any(_wins_always(row["write"]["command"]) for row in self.queue.chain(txn, head))
 
@@ -276,11 +280,11 @@ class Retries:
 
     # Queries.
 
-    def waits(self, txn: Txn, row: ParkedRow) -> bool:
+    def is_blocked(self, txn: Txn, row: ParkedRow) -> bool:
         """Return whether the parked write depends on another write that is still parked."""
         return row["behind"] is not None and self.queue.parked_at(txn, row["behind"]) is not None
 
-    def names_another(self, txn: Txn, row: ParkedRow) -> bool:
+    def may_target_other_image(self, txn: Txn, row: ParkedRow) -> bool:
         """Return whether the parked write's UUID may now belong to a different image than the write was meant for."""
         command = row["write"]["command"]
         registered = self.catalogue.registered(txn, row["write"]["uuid"])

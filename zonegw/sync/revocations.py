@@ -37,7 +37,7 @@ class Revocations:
         self._lost: dict[Revocation, str] = {}
         uplink.on_revocation(self._changed.set)
         uplink.on_link_change(lambda _up: self._changed.set())
-        holder.learn(_stored(store.read()))
+        holder.add_revocations(_stored(store.read()))
 
     @property
     def problem(self) -> str | None:
@@ -54,7 +54,7 @@ class Revocations:
         cancelled.
         """
         while True:
-            self._holder.learn(_stored(self._store.read()))
+            self._holder.add_revocations(_stored(self._store.read()))
             await asyncio.sleep(CHECK_S)
 
     async def run(self) -> None:
@@ -75,7 +75,7 @@ class Revocations:
         fetched = await self._uplink.revocations(spare_leader=spare_leader)
         if fetched is None:
             return
-        self._holder.learn(fetched)
+        self._holder.add_revocations(fetched)
         known = self._holder.revocations
         if known != _stored(self._store.read()):
             with self._store.transaction() as txn:

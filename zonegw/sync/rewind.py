@@ -96,7 +96,7 @@ class Rewind:
         newest = next(txn.scan("retained", reverse=True), None)
         if last >= session.acked_sequence and (newest is None or not _lacks(state, read_retained(txn, *newest))):
             return
-        self._queue.go_back(txn, session, last, response["last_hash"])
+        self._queue.reset_session(txn, session, last, response["last_hash"])
         txn.put_row("meta", _STATE, state)
 
     def _known_from(self, txn: Txn, session: Session, follows: EarlierSession | None) -> int:
@@ -145,7 +145,7 @@ class Rewind:
                         self._put_back(txn, row["write"], row["result"])
                     except Exception as error:
                         if quarantine.concerns_record(error):
-                            raise txn.damaged("retained", key, txn.get("retained", key) or b"") from error
+                            raise txn.report_corrupt("retained", key, txn.get("retained", key) or b"") from error
                         raise
                     state["writes"] += 1
                 txn.delete("retained", key)

@@ -84,10 +84,10 @@ class Sessions:
 
     async def open(self) -> Session:
         """Return the current session, after any due handshake, rewind and refill of the ID pool. Raises SessionLost."""
-        await self._history.settle()
+        await self._history.verify()
         session = self._session()
         if not self._opened:
-            await self.compare(session)
+            await self.perform_handshake(session)
             self._opened = True
         try:
             while self.rewind.step():
@@ -102,11 +102,11 @@ class Sessions:
 
         False means that a handshake or history check is due, which must wait for the outstanding responses.
         """
-        if self._opened and not self._history.is_doubtful:
+        if self._opened and not self._history.is_suspect:
             await self._fill_pool(session)
-        return self._opened and not self._history.is_doubtful
+        return self._opened and not self._history.is_suspect
 
-    async def compare(self, session: Session) -> int:
+    async def perform_handshake(self, session: Session) -> int:
         """Perform the session handshake, and return the last sequence that the registry has applied.
 
         In a new epoch, this seals the ID blocks and starts a rewind. Raises SessionLost if the session was fenced or
@@ -117,7 +117,7 @@ class Sessions:
         position = await self._link.position()
         self._history.check_cluster()
         self._history.check_leader(seen, position)
-        await self._history.settle()
+        await self._history.verify()
         response = await self._handshake(
             {
                 "gateway": self._config.gateway,
@@ -167,7 +167,7 @@ class Sessions:
             return cast("HandshakeAnswer", await refusing_fence(self._link.open_session(handshake)))
         except RegistryRefused as refused:
             if refused.code == "writes_lost":
-                self._history.lose()
+                self._history.record_loss()
                 self._history.check()
             if refused.code == "session_unknown":  # this gateway's name was changed
                 raise SessionLost(str(refused)) from refused
@@ -198,7 +198,7 @@ class Sessions:
 
     def _wanted_block_size(self) -> int | None:
         read = self._store.read()
-        return self._ids.wanted(read, waiting=self._queue.depth(read))
+        return self._ids.wanted_block_size(read, waiting=self._queue.depth(read))
 
     async def _request_block(self, session: Session, size: int) -> None:
         """Request one ID block from the registry and add it to the pool. Raises ValueError if the block is unusable."""
@@ -210,7 +210,7 @@ class Sessions:
         with self._store.transaction() as txn:
             self._ids.add(txn, grant["first"], grant["last"], grant["token"])
 
-    def lose(self, reason: str) -> None:
+    def replace_lost(self, reason: str) -> None:
         """Give up the lost session: seal the ID blocks, schedule all pending writes for parking, and start a new
         session.
 
@@ -220,7 +220,7 @@ class Sessions:
         with self._store.transaction() as txn:
             lost_ids = self._ids.seal(txn, reason)
             pending = self._queue.depth(txn)
-            self.parking.lose(txn, {"code": "session_lost", "message": reason, "session": session.uuid})
+            self.parking.park_lost_session(txn, {"code": "session_lost", "message": reason, "session": session.uuid})
             losses: list[SessionLoss] = txn.row("meta", b"losses") or []
             losses.append(
                 {

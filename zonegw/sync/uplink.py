@@ -235,7 +235,7 @@ class Uplink(RegistryCalls):
     async def close(self) -> None:
         await self._client.close()
 
-    async def probe(self, status: StatusSource | None = None) -> None:
+    async def run_heartbeats(self, status: StatusSource | None = None) -> None:
         """Register the gateway, then send heartbeats with a report built from `status`. Runs until cancelled."""
         await self._stagger_start()
         while True:
@@ -416,7 +416,7 @@ class Uplink(RegistryCalls):
         """Return a value that changes while the changefeed receives data."""
         return self._client.feed_progress
 
-    def want(self, learnt: frozenset[str] | None) -> None:
+    def set_feed_filter(self, learnt: frozenset[str] | None) -> None:
         """Set the filter of the next changefeed to this zone's images plus the `learnt` projects; None selects all
         images.
         """

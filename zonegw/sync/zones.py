@@ -135,7 +135,7 @@ class Zones:
                 ", ".join(others),
             )
 
-    def take(self, txn: Txn, zone: Any) -> None:
+    def apply_change(self, txn: Txn, zone: Any) -> None:
         """Store a zone's record from the changefeed. Call this in the transaction that advances the feed position."""
         with skipped("a zone of the changefeed"), contextlib.suppress(DamagedRow):  # images don't need these rows
             name = msgspec.convert(zone["zone"], str)

@@ -74,7 +74,7 @@ class GlanceCopies:
         own = self._ingest.transfers.own
         arrivals = self._ledger.arrivals
         with self._store.transaction(grows=True) as txn:
-            arrivals.take_back(txn, step.ticket)
+            arrivals.undo_begin(txn, step.ticket)
             arrivals.begin(txn, step.ticket, (own.zone, own.default), {"uuid": step.uuid})
         return Grant((own.zone, own.default), {"uuid": step.uuid})
 

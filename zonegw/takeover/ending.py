@@ -25,12 +25,12 @@ def look_alone(gateway: Gateway, report: Report) -> None:
     report.problem("Glance", "it was not compared, so what it got or changed since the last import is missing here")
     states = gateway.states()
     uuids = [uuid for uuid, state in states.items() if state != "deleted"]
-    for uuid, here in zip(uuids, gateway.each("show", uuids), strict=True):
+    for uuid, here in zip(uuids, gateway.request_batched("show", uuids), strict=True):
         image = here["image"] or {"status": None}
         if image["status"] in (*WITH_DATA, *UNDER_WAY) and "stores" not in image and image["size"] != 0:
             report.problem(uuid, f"it is {image['status']} without data")
         report.problem(uuid, *here.get("data_problems", ()))
-    Witness(gateway, report).without_glance(states)
+    Witness(gateway, report).check_without_glance(states)
 
 
 def finish(gateway: Gateway, report: Report, *, dry_run: bool) -> None:
@@ -39,16 +39,16 @@ def finish(gateway: Gateway, report: Report, *, dry_run: bool) -> None:
     An object passes to the image that it is named after, and only if no other image uses it. Otherwise deleting one
     image would leave the other without data.
     """
-    gateway.ask("settle")
+    gateway.request("settle")
     if not dry_run:
-        gateway.ask("finished")
-    lent = {name for image in gateway.listed("catalogue") for name in image["named_after_others"]}
-    for batch in batches(gateway.listed("unfinished")):
+        gateway.request("finished")
+    lent = {name for image in gateway.list_all("catalogue") for name in image["named_after_others"]}
+    for batch in batches(gateway.list_all("unfinished")):
         items = [entry | {"is_lent": entry["uuid"].lower() in lent} for entry in batch]
-        for entry, result in zip(batch, gateway.each("finish", items, dry_run=dry_run), strict=True):
+        for entry, result in zip(batch, gateway.request_batched("finish", items, dry_run=dry_run), strict=True):
             report.add(entry["uuid"], result)
             report.problem(entry["uuid"], *result.get("problems", ()))
-    gateway.ask("settle")
+    gateway.request("settle")
 
 
 def undo(gateway: Gateway, report: Report, *, force: bool, dry_run: bool) -> None:
@@ -58,11 +58,11 @@ def undo(gateway: Gateway, report: Report, *, force: bool, dry_run: bool) -> Non
     here to Glance stay, and a later import will find them.
     """
     states = gateway.states()
-    staying = {entry["uuid"] for entry in gateway.listed("unfinished") if entry.get("exported")}
+    staying = {entry["uuid"] for entry in gateway.list_all("unfinished") if entry.get("exported")}
     for uuid, state in states.items():
         if state != "imported" and not force:
             advice = "so nothing was undone: run `zonegw glance export --delete` first, or discard that with --force"
             report.failed(uuid, f"{state}_here", f"it was {state} here, {advice}")
     if not report.problems:
         withdraw(gateway, report, [uuid for uuid in states if uuid not in staying], force=force, dry_run=dry_run)
-        gateway.ask("settle")
+        gateway.request("settle")

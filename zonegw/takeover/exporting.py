@@ -58,37 +58,37 @@ class Export:
         if self._report.problems:
             raise GlanceError("nothing was exported, since a change of an image can remove its hidden properties")
         self._read_imports()
-        chosen = only or (entry["uuid"] for entry in self._gateway.listed("catalogue") if entry["is_of_zone"])
+        chosen = only or (entry["uuid"] for entry in self._gateway.list_all("catalogue") if entry["is_of_zone"])
         for uuids in batches(uuid for uuid in chosen if self._state(uuid) != "deleted"):
-            shown = zip(uuids, self._gateway.each("show", uuids), strict=True)
-            self._glance.each(lambda pair: self._export_image(*pair), shown)
+            shown = zip(uuids, self._gateway.request_batched("show", uuids), strict=True)
+            self._glance.map_parallel(lambda pair: self._export_image(*pair), shown)
         self._read_imports()  # users may have deleted images meanwhile
         deleted = [uuid for uuid in map(str.lower, only or self._imports) if self._state(uuid) == "deleted"]
-        listed = self._gateway.listed("catalogue") if deleted and delete else ()
+        listed = self._gateway.list_all("catalogue") if deleted and delete else ()
         users = {tuple(place): entry["uuid"] for entry in listed for place in entry["objects"]}
         for uuid in deleted:
-            with self._report.about(uuid):
+            with self._report.catch_refusals(uuid):
                 self._export_deletion(uuid, users, delete)
         if not only:
             for page in self._glance.pages():
                 self._report_leftovers([image["id"] for image in page if not self._state(image["id"])])
-        self._gateway.ask("settle")
+        self._gateway.request("settle")
 
     def _report_leftovers(self, uuids: list[str]) -> None:
         """Report Glance's untracked images whose UUID belongs to an image that was deleted here.
 
         They are never deleted in Glance, because nothing proves that they are the same images.
         """
-        for uuid, here in zip(uuids, self._gateway.each("show", uuids), strict=True):
+        for uuid, here in zip(uuids, self._gateway.request_batched("show", uuids), strict=True):
             if here["is_deleted"]:
                 advice = "delete it in Glance if it is the same, or leave it there with --waive"
                 self._report.failed(uuid, "kept", f"an image with its UUID was deleted here: {advice}")
 
     def _read_imports(self) -> None:
-        self._gateway.ask("settle")
+        self._gateway.request("settle")
         self._imports = {
             entry["uuid"].lower(): entry if entry["state"] == "deleted" else entry | {"locations": []}
-            for entry in self._gateway.listed("unfinished")
+            for entry in self._gateway.list_all("unfinished")
         }
 
     def _state(self, uuid: str) -> str | None:
@@ -120,7 +120,11 @@ class Export:
             if there:
                 report.done(uuid, "deleted")
             # Both sides agree now, and Glance removes the data that it had.
-            list(self._gateway.each("finish", [entry | {"locations": [], "is_lent": False}], dry_run=self._dry_run))
+            list(
+                self._gateway.request_batched(
+                    "finish", [entry | {"locations": [], "is_lent": False}], dry_run=self._dry_run
+                )
+            )
 
     def _export_image(self, uuid: str, here: Document) -> None:
         report = self._report
@@ -129,7 +133,7 @@ class Export:
             if not (here["is_deleted"] and self._state(uuid)):  # or it is among the deleted ones
                 report.failed(uuid, "failed", "the catalogue has no such image")
             return
-        with report.about(uuid):
+        with report.catch_refusals(uuid):
             there = self._glance.image(image["id"])
             different = self._differences(there, here) if there else ["Glance lacks it"]
             lost = []
@@ -201,7 +205,7 @@ class Export:
             return  # it follows the Glance from which it was imported
         item = {"record": self._record(there), "lend": lend}
         try:
-            [result] = self._gateway.each("exported", [item])
+            [result] = self._gateway.request_batched("exported", [item])
         except GatewayRefused as refused:  # as below feature level 5
             result = {"outcome": "refused", "notes": [str(refused)]}
         # For an imported image a refusal is harmless: it just still counts as changed.
@@ -308,8 +312,8 @@ class Export:
         The object is first marked here as belonging to Glance, so that no delete in between removes it.
         """
         self._remember(there, here, lend=True)
-        self._gateway.ask("settle")
-        [current] = self._gateway.each("show", [there["id"]])
+        self._gateway.request("settle")
+        [current] = self._gateway.request_batched("show", [there["id"]])
         if current["image"] is None or current["owns_adopted"]:
             raise GatewayRefused("the image's data were not shared with Glance, since a delete here would remove them")
         if is_taken := self._add_location(here["image"], here["rbd_url"]):

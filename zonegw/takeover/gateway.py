@@ -48,16 +48,16 @@ class Gateway:
             if response.length:
                 raise GatewayRefused("the gateway's response is incomplete: see its log")
 
-    def ask(self, verb: str, **body: Any) -> Any:
+    def request(self, verb: str, **body: Any) -> Any:
         return orjson.loads(b"".join(self._pieces("POST", verb, orjson.dumps(body))))
 
-    def each(self, verb: str, items: Iterable[Any], **options: bool) -> Iterator[Any]:
+    def request_batched(self, verb: str, items: Iterable[Any], **options: bool) -> Iterator[Any]:
         """Send the items to the route `verb` in batches of bounded size, and yield one result for each item."""
         batch: list[orjson.Fragment] = []
         used = 0
         for packed in map(orjson.dumps, items):
             if batch and (used + len(packed) > self._items_max_bytes or len(batch) == BATCH_IMAGES):
-                yield from self.ask(verb, items=batch, **options)
+                yield from self.request(verb, items=batch, **options)
                 batch = []
                 used = 0
             if len(packed) > self._items_max_bytes:
@@ -66,18 +66,18 @@ class Gateway:
                 batch.append(orjson.Fragment(packed))
                 used += len(packed) + 1
         if batch:
-            yield from self.ask(verb, items=batch, **options)
+            yield from self.request(verb, items=batch, **options)
 
-    def listed(self, verb: str) -> Iterator[Document]:
+    def list_all(self, verb: str) -> Iterator[Document]:
         after = None
-        while page := self.ask(verb, after=after):
+        while page := self.request(verb, after=after):
             yield from page
             after = page[-1]["uuid"]
 
     def states(self) -> dict[str, str]:
         """Return the state of each image in the unfinished migration by UUID: `imported`, `changed` or `deleted`."""
-        self.ask("settle")
-        return {entry["uuid"]: entry["state"] for entry in self.listed("unfinished")}
+        self.request("settle")
+        return {entry["uuid"]: entry["state"] for entry in self.list_all("unfinished")}
 
     def data(self, uuid: str) -> Iterator[bytes]:
         return self._pieces("GET", f"data/{uuid}", None)

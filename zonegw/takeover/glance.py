@@ -132,7 +132,7 @@ class Glance:
         except GlanceRefused as refused:
             return refused
 
-    def each(self, work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
+    def map_parallel(self, work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
         """Run `work` on the items in a pool of threads, and return the results in order."""
         return list(self._threads.map(work, items))
 

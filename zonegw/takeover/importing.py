@@ -62,16 +62,16 @@ class Import:
         self._withdraw()
         for _, outcome in self._survey.namespaces(dry_run=self._dry_run, replace=replace_metadefs):
             self._report.namespaces[outcome] += 1
-        self._gateway.ask("settle")
+        self._gateway.request("settle")
 
     def _import_page(self, page: list[Found]) -> None:
         self._found = {found[0]["id"]: found for found in page}
         unplaced = self._put([self._offer(*found) for found in page if not self._stays_deleted(found[0]["id"])])
         for with_more in (self._with_urls, self._with_head):
-            offers = self._glance.each(with_more, [offer for offer, _ in unplaced if offer["urls"] is None])
+            offers = self._glance.map_parallel(with_more, [offer for offer, _ in unplaced if offer["urls"] is None])
             unplaced = [(offer, result) for offer, result in unplaced if offer["urls"] is not None]
             unplaced += self._put([offer for offer in offers if offer])
-        self._glance.each(lambda pair: self._copy(*pair), unplaced)
+        self._glance.map_parallel(lambda pair: self._copy(*pair), unplaced)
 
     def _stays_deleted(self, uuid: str) -> bool:
         if self._survey.states.get(uuid.lower()) != "deleted":
@@ -82,7 +82,7 @@ class Import:
         elif self._dry_run:
             self._report.done(uuid, "created")
         else:
-            list(self._gateway.each("withdraw", [uuid], force=True))
+            list(self._gateway.request_batched("withdraw", [uuid], force=True))
         return self._dry_run or not self._replace
 
     def _offer(self, image: Document, members: list[Document]) -> Document:
@@ -105,7 +105,7 @@ class Import:
         `direct_url` may be only one of several locations. Returns None after reporting a refusal.
         """
         image, _ = self._found[offer["record"]["uuid"]]
-        with self._report.about(image["id"]):
+        with self._report.catch_refusals(image["id"]):
             urls = _urls(self._glance.locations(image))
             is_hidden = urls is None or 0 < len(urls) <= image.get("stores", "").count(",")
             return offer | ({"hidden": True} if is_hidden else {"urls": urls})
@@ -113,7 +113,7 @@ class Import:
 
     def _with_head(self, offer: Document) -> Document | None:
         uuid = offer["record"]["uuid"]
-        with self._survey.about(uuid):
+        with self._survey.catch_refusals(uuid):
             if (head := self._glance.head(uuid)) is None:
                 return offer | {"urls": []}
             return offer | {"head": (len(head), hashlib.sha256(head).hexdigest())}
@@ -121,7 +121,9 @@ class Import:
 
     def _put(self, offers: list[Document]) -> list[Unplaced]:
         unplaced = []
-        for offer, result in zip(offers, self._gateway.each("put", offers, dry_run=self._dry_run), strict=True):
+        for offer, result in zip(
+            offers, self._gateway.request_batched("put", offers, dry_run=self._dry_run), strict=True
+        ):
             self._stores |= result.get("stores", {})
             if result["outcome"] == "unplaced":
                 unplaced.append((offer, result))
@@ -146,7 +148,7 @@ class Import:
 
     def _changes_here(self, image: Document, members: list[Document]) -> list[str]:
         """Describe how this zone's image differs from Glance's, for an image that the import didn't overwrite."""
-        [here] = self._gateway.each("show", [image["id"]])
+        [here] = self._gateway.request_batched("show", [image["id"]])
         if here["image"] is None or not here["is_home"]:
             return []
         theirs = fields_of(without_wrong_hashes(image, here), members, TIMES)
@@ -162,7 +164,7 @@ class Import:
             report.add_bytes("copied", record["size"] or 0)
             report.done(uuid, "updated" if uuid.lower() in self._survey.states else "created", note)
             return
-        with self._survey.about(uuid):
+        with self._survey.catch_refusals(uuid):
             if (data := self._glance.data(uuid)) is not None:
                 expected = unhashed(record) if result["is_accepted"] else record
                 offer = offer | {"copy": self._gateway.store(expected, report.counting("copied", data))}
@@ -183,7 +185,9 @@ class Import:
 
 def withdraw(gateway: Gateway, report: Report, uuids: list[str], *, force: bool, dry_run: bool) -> None:
     """Take imported images out of the catalogue, without tombstones."""
-    for uuid, result in zip(uuids, gateway.each("withdraw", uuids, force=force, dry_run=dry_run), strict=True):
+    for uuid, result in zip(
+        uuids, gateway.request_batched("withdraw", uuids, force=force, dry_run=dry_run), strict=True
+    ):
         report.add(uuid, result)
 
 

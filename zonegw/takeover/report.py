@@ -65,7 +65,7 @@ class Report:
             self._on_progress(self.summary())
 
     @contextmanager
-    def about(self, uuid: str) -> Iterator[None]:
+    def catch_refusals(self, uuid: str) -> Iterator[None]:
         """Catch a refusal by Glance or the gateway in the block, and record it as a problem of this image."""
         try:
             yield

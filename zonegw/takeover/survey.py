@@ -23,7 +23,7 @@ def check_protections(glance: Glance, gateway: Gateway, report: Report) -> None:
 
     Glance omits them silently, so the gateway is queried, which has the same protections.
     """
-    if patterns := gateway.ask("unreadable", items=glance.roles):
+    if patterns := gateway.request("unreadable", items=glance.roles):
         advice = f"give it a role that may read them, or give them up with --waive {PROTECTIONS}"
         report.problem(PROTECTIONS, f"Glance hides the properties {', '.join(patterns)} from this user: {advice}")
 
@@ -49,7 +49,7 @@ class Survey:
         self.seen: set[str] = set()
 
     def _is_same_glance(self) -> bool:
-        live = (entry for entry in self._gateway.listed("unfinished") if entry["state"] != "deleted")
+        live = (entry for entry in self._gateway.list_all("unfinished") if entry["state"] != "deleted")
         sample = list(islice(live, _SAMPLE_IMAGES))
         found = ((self._glance.image(entry["uuid"]), entry["mark"]) for entry in sample)
         is_known = any(image and is_marked(image, mark) for image, mark in found)
@@ -70,10 +70,10 @@ class Survey:
                 seen.update(image["id"].lower() for image in page)
         # A list can miss an image, so only a request for its ID proves that it is gone.
         for uuids in batches(uuid for uuid in self._only or self._earlier if uuid.lower() not in seen):
-            yield self._with_members([image for image in self._glance.each(self._by_id, uuids) if image])
+            yield self._with_members([image for image in self._glance.map_parallel(self._by_id, uuids) if image])
 
     def _by_id(self, uuid: str) -> Document | None:
-        with self._report.about(uuid):
+        with self._report.catch_refusals(uuid):
             if image := self._glance.image(uuid):
                 return image
             if uuid.lower() in self.states:
@@ -83,9 +83,9 @@ class Survey:
         return None
 
     @contextmanager
-    def about(self, uuid: str) -> Iterator[None]:
+    def catch_refusals(self, uuid: str) -> Iterator[None]:
         """Record a refusal in the block as this image's problem, unless Glance has deleted the image meanwhile."""
-        with self._report.about(uuid):
+        with self._report.catch_refusals(uuid):
             try:
                 yield
             except GlanceRefused:
@@ -93,10 +93,10 @@ class Survey:
                     raise
 
     def _with_members(self, images: list[Document]) -> list[Found]:
-        return [found for found in self._glance.each(self._members, images) if found]
+        return [found for found in self._glance.map_parallel(self._members, images) if found]
 
     def _members(self, image: Document) -> Found | None:
-        with self._report.about(image["id"]):
+        with self._report.catch_refusals(image["id"]):
             try:
                 return image, self._glance.members(image)
             except GlanceRefused:  # its owner may have deleted it, or ended its sharing
@@ -118,7 +118,7 @@ class Survey:
             try:
                 definition = definition_of(self._glance.namespace(name))
                 item = {"namespace": name, "definition": definition}
-                [result] = self._gateway.each("metadefs", [item], dry_run=dry_run, replace=replace)
+                [result] = self._gateway.request_batched("metadefs", [item], dry_run=dry_run, replace=replace)
             except GlanceRefused as refused:
                 result = {"outcome": "refused", "notes": [str(refused)]}
             if result["outcome"] == "refused":

@@ -58,16 +58,16 @@ class Verification:
     def run(self) -> None:
         survey = self._survey
         report = self._report
-        unfinished = self._gateway.listed("unfinished") if "deleted" in survey.states.values() else ()
+        unfinished = self._gateway.list_all("unfinished") if "deleted" in survey.states.values() else ()
         self._deleted = {entry["uuid"].lower(): entry["mark"] for entry in unfinished if entry["state"] == "deleted"}
         for page in survey.pages():
-            shown = self._gateway.each("show", [image["id"] for image, _ in page])
-            self._glance.each(lambda pair: self._compare(*pair), zip(page, shown, strict=True))
+            shown = self._gateway.request_batched("show", [image["id"] for image, _ in page])
+            self._glance.map_parallel(lambda pair: self._compare(*pair), zip(page, shown, strict=True))
         for uuid in survey.gone:
             if survey.states[uuid.lower()] != "deleted":
                 report.failed(uuid, "different", f"Glance has deleted it: {_AGAIN}")
         if not self._only:
-            Witness(self._gateway, report).ask(self._glance, survey, is_last=self._is_last)
+            Witness(self._gateway, report).check_with_glance(self._glance, survey, is_last=self._is_last)
         for name, outcome in survey.namespaces(dry_run=True):
             report.namespaces[_COMPARED.get(outcome, outcome)] += 1
             if outcome in ("created", "replaced"):
@@ -90,7 +90,7 @@ class Verification:
             advice = "which says why if it refuses it; or give it up with --waive"
             report.failed(uuid, "missing", f"it was not imported: {_AGAIN}, {advice}")
         else:
-            with report.about(uuid):
+            with report.catch_refusals(uuid):
                 self._compare_present(found, here, state)
 
     def _is_finished(self, image: Document, here: Document) -> bool:
@@ -143,7 +143,7 @@ class Verification:
         try:
             ours = _hashes(self._glance.until_closed(self._gateway.data(uuid)), {"sha512", *wanted})
         except GatewayRefused as refused:  # the gateway may have checked them meanwhile
-            [here] = self._gateway.each("show", [uuid])
+            [here] = self._gateway.request_batched("show", [uuid])
             return here.get("data_problems") or [f"{refused}; fix that, or give its data up with --waive"]
         problems = []
         if (data := self._glance.data(uuid)) is not None:
@@ -151,7 +151,7 @@ class Verification:
             if theirs["sha512"] != ours["sha512"]:
                 problems.append(_OTHER_DATA)
         if not wanted.items() <= ours.items():
-            problems += self._gateway.each("refute", [(uuid, ours["sha512"])])
+            problems += self._gateway.request_batched("refute", [(uuid, ours["sha512"])])
         return problems
 
 

@@ -22,13 +22,15 @@ class Witness:
 
     def _unclaimed(self) -> list[tuple[Document, Document]]:
         """Return each stored object that no image uses, with the gateway's description of the UUID in its name."""
-        objects = self._gateway.ask("unclaimed")
-        images = self._gateway.listed("catalogue") if objects else ()
+        objects = self._gateway.request("unclaimed")
+        images = self._gateway.list_all("catalogue") if objects else ()
         lent = {name for image in images for name in image["named_after_others"]}
         objects = [entry for entry in objects if entry["uuid"].lower() not in lent]
-        return list(zip(objects, self._gateway.each("show", [entry["uuid"] for entry in objects]), strict=True))
+        return list(
+            zip(objects, self._gateway.request_batched("show", [entry["uuid"] for entry in objects]), strict=True)
+        )
 
-    def ask(self, glance: Glance, survey: Survey, *, is_last: bool) -> None:
+    def check_with_glance(self, glance: Glance, survey: Survey, *, is_last: bool) -> None:
         """Check each unclaimed object with Glance, and report it as a problem if it may be the only data of an image.
 
         Call this after `survey.pages` has run.
@@ -40,7 +42,7 @@ class Witness:
             what = _describe_object(found)
             if survey.states.get(uuid.lower()) == "deleted":
                 return
-            with report.about(uuid):
+            with report.catch_refusals(uuid):
                 image = glance.image(uuid)
                 if image is None and here["image"] is None and not here["is_deleted"] and not glance.has_deleted(uuid):
                     report.problem(uuid, f"{what}, and {_UNKNOWN}")
@@ -54,9 +56,9 @@ class Witness:
                 elif image["status"] == "queued" and (is_last or glance.is_frozen):  # Nova adds its location last
                     report.problem(uuid, f"{what}; {findings.under_way('queued')}")
 
-        glance.each(lambda pair: explain(*pair), self._unclaimed())
+        glance.map_parallel(lambda pair: explain(*pair), self._unclaimed())
 
-    def without_glance(self, states: dict[str, str]) -> None:
+    def check_without_glance(self, states: dict[str, str]) -> None:
         for found, here in self._unclaimed():
             if not here["is_deleted"] and states.get(found["uuid"]) != "deleted":
                 self._report.problem(found["uuid"], _describe_object(found))

@@ -210,7 +210,7 @@ class Zone:
     def _with_catalogue_ids(self, given: Document) -> Document:
         inward = self._projects.inward
         members = {inward(project): member for project, member in given["members"].items()}
-        properties = self._certificate_ids.taken(given["properties"])
+        properties = self._certificate_ids.to_catalogue(given["properties"])
         return given | {"owner": inward(given["owner"]), "properties": properties, "members": members, "locations": []}
 
     async def _prepare(self, files: Files, offer: Offer) -> tuple[Document, Result]:
@@ -376,7 +376,7 @@ class Zone:
 
     # Export.
 
-    async def exported(self, images: list[Exported]) -> list[Result]:
+    async def record_exports(self, images: list[Exported]) -> list[Result]:
         items = []
         for image in images:
             record = self._with_catalogue_ids(image.record)

@@ -52,7 +52,7 @@ class Group:
         options = ("--json", "--config", self._wiring.gateway_dir(peer) / "zonegw.toml")
         return json.loads(run_module("zonegw.cli.main", *arguments, *options, timeout_s=config.COMMAND_TIMEOUT_S))
 
-    def found(self, dialled: Mapping[str, str]) -> None:
+    def bootstrap(self, dialled: Mapping[str, str]) -> None:
         """Bootstrap the group, start its gateways and its balancer, and wait until it is healthy.
 
         `dialled` maps the name of each link to the address to connect to.
@@ -73,7 +73,7 @@ class Group:
             list(machines.map(join, others, tokens))
         for name in (*others, self.balancer.process.name):
             self._start(name)
-        self.wait_whole()
+        self.wait_healthy()
 
     def wipe(self, peer: str) -> None:
         """Give a stopped gateway an empty disk, and run `zonegw rejoin`. Once started, it recovers from the others."""
@@ -104,7 +104,7 @@ class Group:
             )
         return found[0]
 
-    def is_whole(self) -> bool:
+    def is_healthy(self) -> bool:
         """Return whether the group is healthy: all gateways vote, are connected, follow one leader, and get requests.
 
         The registry may be unreachable, and a wiped gateway may still lack image data.
@@ -118,11 +118,11 @@ class Group:
             and self.balancer.serving() == self.peers
         )
 
-    def wait_whole(self, timeout_s: float = WAIT_MAX_S) -> None:
-        """Wait until the group is healthy (`is_whole`). Raises ClusterError on timeout, or at once if a process
+    def wait_healthy(self, timeout_s: float = WAIT_MAX_S) -> None:
+        """Wait until the group is healthy (`is_healthy`). Raises ClusterError on timeout, or at once if a process
         ends.
         """
-        if not wait_until(lambda: bool(self._describe_exits()) or self.is_whole(), timeout_s, config.LOOK_S):
+        if not wait_until(lambda: bool(self._describe_exits()) or self.is_healthy(), timeout_s, config.LOOK_S):
             views = {peer: self.view(peer) for peer in self.peers}
             raise ClusterError(
                 f"group {self.gateway} is not healthy after {timeout_s:.0f} s: {views}; "

@@ -30,7 +30,7 @@ class FullFollower(OfOneVoter):
 
     def inject(self, cluster: ClusterUnderTest) -> None:
         cluster.kill(self._victim)
-        cluster.small_disks.put_under(self._voters.disk_of(self._victim), config.SMALL_DISK_BYTES)
+        cluster.small_disks.move_to_small_disk(self._voters.disk_of(self._victim), config.SMALL_DISK_BYTES)
         cluster.restart(self._victim)
         self._wait_caught_up()
 
@@ -47,7 +47,7 @@ class FullFollower(OfOneVoter):
             self._wait_caught_up()
         finally:
             cluster.kill(self._victim)
-            cluster.small_disks.take_away(disk)
+            cluster.small_disks.move_to_host(disk)
             cluster.restart(self._victim)
 
     def _wait_caught_up(self) -> None:

@@ -28,7 +28,7 @@ class GrayFault(Fault):
     observed_min_s: ClassVar[float] = 0.0
     """The minimum time for which the probes run. Set it for a fault whose harm shows late."""
 
-    def available(self, cluster: ClusterUnderTest) -> str | None:
+    def why_unavailable(self, cluster: ClusterUnderTest) -> str | None:
         if cluster.wan:
             return "the limits of gray faults assume fast links"
         if self.within_zone and not cluster.wiring.groups:
@@ -81,10 +81,10 @@ class OfOneGateway(GrayFault):
     _victim = ""
     _gateway = ""
 
-    def available(self, cluster: ClusterUnderTest) -> str | None:
+    def why_unavailable(self, cluster: ClusterUnderTest) -> str | None:
         if not (self.within_zone or cluster.single_gateways):
             return "no zone has a single gateway"
-        return super().available(cluster)
+        return super().why_unavailable(cluster)
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
         if self.within_zone:

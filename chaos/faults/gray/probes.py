@@ -108,7 +108,7 @@ def lists(site: Site, gateway: str, *, new_tokens: bool = False) -> Probe:
 
     async def attempt() -> bool:
         async with _client(site, gateway, token=uuid.uuid4().hex if new_tokens else None) as zone:
-            return (await zone.ask("GET", "/v2/images?limit=1")).status == 200
+            return (await zone.request("GET", "/v2/images?limit=1")).status == 200
 
     return Probe(f"lists with {'new' if new_tokens else 'known'} tokens at {gateway}", attempt)
 
@@ -118,7 +118,7 @@ def write_responses(site: Site, gateway: str) -> Probe:
 
     async def attempt() -> bool:
         async with _client(site, gateway, timeout_s=RESPONSE_MAX_S) as zone:
-            await zone.ask("DELETE", f"/v2/images/{uuid.uuid4()}")
+            await zone.request("DELETE", f"/v2/images/{uuid.uuid4()}")
         return True
 
     return Probe(f"responses to writes at {gateway}", attempt, RESPONSE_MAX_S, overlaps=False)

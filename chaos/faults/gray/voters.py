@@ -43,11 +43,11 @@ class RegistryVoters:
         return self._cluster.wait_leader()
 
     def leads(self, name: str) -> bool:
-        status = self._cluster.ask_peer(name)
+        status = self._cluster.query_peer(name)
         return status is not None and status["role"] == "leader"
 
     def applied_index(self, name: str) -> int | None:
-        status = self._cluster.ask_peer(name)
+        status = self._cluster.query_peer(name)
         return None if status is None else int(status["applied"])
 
     def disk_of(self, name: str) -> Path:

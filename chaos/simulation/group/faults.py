@@ -128,7 +128,7 @@ def hand_over(schedule: GroupSchedule) -> bool:
 
     async def transfer() -> None:
         with contextlib.suppress(GatewayError):
-            schedule.outcome.counts["transfers"] += await roles.hand_over(to) != leader.name
+            schedule.outcome.counts["transfers"] += await roles.transfer_leadership(to) != leader.name
 
     leader.spawn(transfer())
     schedule.world.note(f"{leader.name} transfers leadership to {to or 'any'}")

@@ -90,7 +90,7 @@ class Operator:
                 await replica.caught_up()  # a deposed leader responds from the peers that it knew
                 return leader.invite(peer)
             if peer is leader:
-                await leader.roles.hand_over()
+                await leader.roles.transfer_leadership()
                 return False
             await replica.changes.remove(peer.name)
             await replica.caught_up()

@@ -268,7 +268,7 @@ class GroupPeer(Caller):
 
     # -- disks ----------------------------------------------------------------------------------------------------
 
-    def found(self) -> None:
+    def bootstrap(self) -> None:
         """Bootstrap a new group with this gateway as its only peer, as `zonegw group init` does."""
 
         def make(directory: Path) -> None:

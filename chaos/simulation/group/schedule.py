@@ -183,7 +183,7 @@ class GroupSchedule:
         self.registry.spawn(self._raise_level())
         self._patches.enter_context(replaced(self.mix.patches()))  # the registry keeps the size of its batches
         founder, *others = self.peers[:-1]
-        founder.found()
+        founder.bootstrap()
         self.begin_with(founder, others)
         if not self.mix.grows:
             self._run_until(lambda: not self.operator.plan, "grow")

@@ -24,14 +24,14 @@ class FollowingClient(RegistryClient):
     async def bootstrap(self, **_options: Any) -> AsyncGenerator[Any, None]:
         after = 0
         while after is not None:
-            chunk = await self._gateway.ask("bootstrap", {"after": after}, deadline_s=LIMITS.uplink_deadline_s)
+            chunk = await self._gateway.request("bootstrap", {"after": after}, deadline_s=LIMITS.uplink_deadline_s)
             yield chunk
             after = chunk["next"]
 
     async def changes(self, after: str, *, brief: bool = False, **_options: Any) -> AsyncGenerator[Any, None]:
         while True:
             body = {"after": after, "own": self._config.gateway if brief else None}
-            for message in await self._gateway.ask("changes", body, deadline_s=LIMITS.uplink_deadline_s):
+            for message in await self._gateway.request("changes", body, deadline_s=LIMITS.uplink_deadline_s):
                 after = message["cursor"]
                 yield message
             await asyncio.sleep(self._gateway.world.random.choice(FEED_PAUSES_S))

@@ -75,7 +75,7 @@ class StepCall(Call):
 async def attempt(peer: GroupPeer, step: Step[Any]) -> leader.Verdict:
     """Make one attempt to have the leader decide a step, as `zonegw.group.leader.Leader` does, but without HTTP."""
     assert peer.roles is not None
-    if peer.roles.takes(is_long=False):
+    if peer.roles.accepts_write(is_long=False):
         return await leader.decide(peer.roles, step)
     server = cast("GroupPeer | None", peer.world.processes.get(peer.running.raft.leader or ""))
     if server is None or server is peer or server.roles is None:

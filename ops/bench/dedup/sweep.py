@@ -30,7 +30,7 @@ def _requests(zone: Zone, image: str, *, changes_leader: bool = False) -> int:
     print(f"    {dict(requests)}", flush=True)
     if stopped:
         zone.cluster.start_and_wait(stopped)
-        zone.cluster.groups[HOME].wait_whole()
+        zone.cluster.groups[HOME].wait_healthy()
     return requests.total()
 
 

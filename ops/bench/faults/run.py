@@ -71,7 +71,7 @@ async def _running(systems: Systems, routed: Network, disks: SmallDisks) -> Asyn
             machines = {member: routed.machines[f"{system.name}-{member}"] for member in etcd.MEMBERS}
             clusters.append(system(base / system.name, machines))
             for voter in clusters[-1].voters:
-                disks.put_under(voter.directory, config.SMALL_DISK_BYTES)
+                disks.move_to_small_disk(voter.directory, config.SMALL_DISK_BYTES)
                 stack.callback(voter.process.kill)
                 voter.process.start()
         for cluster in clusters:

@@ -127,7 +127,7 @@ class ImageLoad:
 
     async def _persist(self, image: CreatedImage, method: str, path: str, is_done: Any, **options: Any) -> Image:
         self.requests += 1
-        return await self.api.persist(method, path, image.uuid, is_done, patience_s=PATIENCE_S, **options)
+        return await self.api.request_with_retries(method, path, image.uuid, is_done, patience_s=PATIENCE_S, **options)
 
 
 def _has(attribute: str, value: str, image: Image | None) -> bool:

@@ -81,7 +81,11 @@ class Simulated:
 
     async def run(self, start: Position) -> None:
         await asyncio.gather(
-            self.uplink.probe(lambda: _STATUS), self._follow(start), self._open(), self._revocations(), self._zones()
+            self.uplink.run_heartbeats(lambda: _STATUS),
+            self._follow(start),
+            self._open(),
+            self._revocations(),
+            self._zones(),
         )
 
     async def _again(self, call: Callable[[], Awaitable[T]]) -> T:

@@ -65,8 +65,8 @@ AWKWARD = """pa$HOME "w' {{ o }} \\r #%d: é"""
 class _Api(ImagesApi):
     """Accepts any certificate; `openstack` is the client that checks it."""
 
-    async def ask(self, method: str, path: str, **options: Any) -> Answer:
-        return await super().ask(method, path, ssl=False, **options)
+    async def request(self, method: str, path: str, **options: Any) -> Answer:
+        return await super().request(method, path, ssl=False, **options)
 
 
 async def run(parts: Sequence[str] = PARTS) -> Outcome:

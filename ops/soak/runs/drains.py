@@ -92,4 +92,4 @@ async def _queue_depth(zone: RemoteZone) -> int:
 def _term(cluster: Cluster) -> int:
     """Return the highest term of the voters. Elections and leadership transfers raise it."""
     cluster.wait_leader()
-    return max(int(status["term"]) for peer in cluster.peers if (status := cluster.ask_peer(peer)))
+    return max(int(status["term"]) for peer in cluster.peers if (status := cluster.query_peer(peer)))

@@ -64,7 +64,7 @@ async def _restarts(cluster: Cluster, group: Group, load: ImageLives, outcome: O
         peer = left.pop(left.index(leader) if leader in left else 0)
         await asyncio.to_thread(cluster.stop_process, peer)
         await asyncio.to_thread(cluster.start_process, peer)
-        await asyncio.to_thread(group.wait_whole)
+        await asyncio.to_thread(group.wait_healthy)
         await load.progress()
     requests = load.requests
     per_s = requests / (time.monotonic() - began)
@@ -88,7 +88,7 @@ async def _kills(cluster: Cluster, group: Group, load: ImageLives, outcome: Outc
         await load.progress()
         pauses.append(min(answered for sent, answered in load.writes if sent > dead_at) - killed_at)
         await asyncio.to_thread(cluster.start_process, leader)
-        await asyncio.to_thread(group.wait_whole)
+        await asyncio.to_thread(group.wait_healthy)
         await load.progress()
     outcome.figures |= {**spread_ms("pause", pauses), "failed_in_kills": load.errors - failed_before}
     outcome.figures["pauses"] = [round(pause, 3) for pause in pauses]

@@ -43,7 +43,7 @@ async def run(connections: int = CONNECTIONS) -> Outcome:
             clients = Clients(api)
             arguments = (connections, zone.url.removeprefix("http://"), "--tenant", zone.url, token)
             await _phases(clients.phase, arguments)
-            metrics = str((await api.ask("GET", "/metrics")).body, "utf-8")
+            metrics = str((await api.request("GET", "/metrics")).body, "utf-8")
             outcome.figures["wrong_tokens_answered"] = _total(metrics, 'zonegw_requests_total{.*status="401"}')
             outcome.figures["connections_closed"] = _total(metrics, "zonegw_connections_closed_total{.*}")
             outcome.problems += clients.problems()

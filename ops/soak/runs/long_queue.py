@@ -84,7 +84,7 @@ async def _first_answer(api: ImagesApi, method: str, path: str) -> None:
         while True:
             with contextlib.suppress(aiohttp.ClientConnectionError, TimeoutError):
                 body = {"json": {"name": "first"}} if method == "POST" else {}
-                if (await api.ask(method, path, **body)).status < 300:
+                if (await api.request(method, path, **body)).status < 300:
                     return
             await asyncio.sleep(_LOOK_S / 10)
 

@@ -81,14 +81,14 @@ async def _measure(cluster: Cluster, writes: Writes, images: int) -> Outcome:
 def _is_back(cluster: Cluster, peer: str) -> bool:
     """Whether the peer votes again and holds almost the whole log of the leader."""
     leader = cluster.leader()
-    own = cluster.ask_peer(peer)
+    own = cluster.query_peer(peer)
     if leader is None or own is None or own["role"] != "follower":
         return False
-    theirs: dict[str, Any] | None = cluster.ask_peer(leader)
-    own = cluster.ask_peer(peer)
+    theirs: dict[str, Any] | None = cluster.query_peer(leader)
+    own = cluster.query_peer(peer)
     return theirs is not None and own is not None and (theirs["peers"][peer]["match"] or 0) >= theirs["commit"] - 100
 
 
 def _all_the_same(cluster: Cluster) -> bool:
-    statuses = [cluster.ask_peer(peer) for peer in cluster.peers]
+    statuses = [cluster.query_peer(peer) for peer in cluster.peers]
     return len({(s["applied"], s["revision"]) if s is not None else None for s in statuses}) == 1

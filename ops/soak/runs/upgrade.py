@@ -91,7 +91,7 @@ class Kept:
         found = {row["uuid"]: row["status"] for row in await registry_images(self._registry)}
         lost = [uuid for uuid in self.created if uuid not in found]
         for uuid, data in self.uploaded.items():
-            answer = await self._api.ask("GET", f"/v2/images/{uuid}/file")
+            answer = await self._api.request("GET", f"/v2/images/{uuid}/file")
             if answer.body != data or found.get(uuid) != "active":
                 lost.append(uuid)
         return lost
@@ -150,9 +150,11 @@ class _Operator:
 
         def is_back() -> bool:
             if name in cluster.peers:
-                return cluster.is_ready(name) and self._group.is_whole()
+                return cluster.is_ready(name) and self._group.is_healthy()
             # As the guide has it: a gateway is ready while its zone still drains a long queue.
-            return get(cluster.wiring.listen(f"images-{name}"), "/readyz", None) is not None and self._group.is_whole()
+            return (
+                get(cluster.wiring.listen(f"images-{name}"), "/readyz", None) is not None and self._group.is_healthy()
+            )
 
         if not await asyncio.to_thread(wait_until, is_back, READY_TIMEOUT_S, _LOOK_S):
             raise ProcessError(f"not ready after {READY_TIMEOUT_S:.0f} s: {cluster.processes[name].ending()}")

@@ -91,7 +91,7 @@ class _Backups:
 
     async def _until_in(self, zone: str, uuid: str, store: str) -> None:
         async def is_there() -> bool:
-            answer = await self._apis[zone].ask("GET", f"/v2/images/{uuid}")
+            answer = await self._apis[zone].request("GET", f"/v2/images/{uuid}")
             image: dict[str, Any] = answer.document() if answer.status == 200 else {}
             return store in image.get("stores", "").split(",")
 

@@ -435,7 +435,7 @@ def set_places(ctx: Context, command: SetPlaces) -> DoubtsSet:
     if new != old:
         ctx.put(places.PLACES + zone.encode(), pack(new))
         has_data = any(
-            view.first_key(prefix).startswith(prefix) for prefix in ctx.layout.lists(view, "data_zone", zone)
+            view.first_key(prefix).startswith(prefix) for prefix in ctx.layout.value_prefixes(view, "data_zone", zone)
         )
         is_relevant = has_data or any(places.sharers(view, zone, (*old.values(), *new.values())))
         if is_relevant:

@@ -149,7 +149,7 @@ async def test_an_image_of_a_partitioned_zone_later_crosses_the_links_of_both_zo
         cluster.wan["fra"].heal()
 
         async def has_arrived():
-            return (await ams.ask("GET", path)).body == data
+            return (await ams.request("GET", path)).body == data
 
         await until(has_arrived, 60)
         assert cluster.wan["fra"].sent_bytes()["up"] > len(data)

@@ -142,7 +142,7 @@ async def test_a_registry_without_the_websocket_gets_requests_and_is_not_asked_a
     async def was_asked() -> bool:
         return await requests(cluster, "GET") > 0
 
-    monkeypatch.setattr(Heartbeats, "many", refuse)
+    monkeypatch.setattr(Heartbeats, "handle_websocket", refuse)
     async with registry(tmp_path) as cluster, cluster.client("ams-1") as gateway:
         await gateway.register_zone("ams")
         await beat(gateway)

@@ -119,9 +119,9 @@ async def test_the_renewal_of_a_read_only_certificate_is_in_data_dir_until_the_o
     before, ask = files.cert.read_bytes(), asking(issue(authority, tmp_path, Subject("b", "peer")), files)
     files.cert.parent.chmod(0o500)
     holder = Holder(WithRenewal(files, data_dir))
-    first_end = holder.ends()[0]
+    first_end = holder.expiry_times()[0]
     await holder.renew(ask)
-    assert Holder(WithRenewal(files, data_dir)).ends()[0] == holder.ends()[0] > first_end
+    assert Holder(WithRenewal(files, data_dir)).expiry_times()[0] == holder.expiry_times()[0] > first_end
     assert (files.cert.read_bytes(), len(list(data_dir.iterdir()))) == (before, 1)
 
     files.cert.parent.chmod(0o700)
@@ -129,7 +129,7 @@ async def test_the_renewal_of_a_read_only_certificate_is_in_data_dir_until_the_o
     newer.cert.replace(files.cert)
     newer.key.replace(files.key)
     holder.reload()
-    assert holder.ends() == Holder(files).ends()
+    assert holder.expiry_times() == Holder(files).expiry_times()
 
 
 def forged(voter: TlsFiles, directory: Path, subject: Subject, origin: x509.Certificate | None) -> TlsFiles:
@@ -287,7 +287,7 @@ async def test_the_authority_of_an_earlier_release_goes_on_and_can_be_extended(t
     builder = certificates._with_ca_extensions(certificates._builder(name, name, public, end), public, path_length=0)
     old = Authority(builder.sign(new.key, hashes.SHA256()), new.key)
     voter, files = issue(old, tmp_path, VOTER), issue(old, tmp_path, GATEWAY)
-    assert Holder(voter).renewal_of(Loaded.read(files).origin) is None
+    assert Holder(voter).sign_renewal(Loaded.read(files).origin) is None
     made = certificates.make(old, GATEWAY, lifetime=datetime.timedelta(days=700))
     files.cert.write_bytes(made.pem)
     files.key.write_bytes(certificates.key_pem(made.key))
@@ -302,7 +302,7 @@ async def test_the_authority_of_an_earlier_release_goes_on_and_can_be_extended(t
     shutil.copy(successor.ca, files.ca)
     gateway.reload()
     await gateway.renew(asking(successor, files))
-    assert gateway.ends()[0] > end.timestamp()
+    assert gateway.expiry_times()[0] > end.timestamp()
     assert (await greet(Holder(successor).server_context(), gateway.client_context()))[0] == GATEWAY
 
 
@@ -329,7 +329,7 @@ async def test_new_files_are_used_once_they_fit_together(authority: Authority, t
     ]:
         assert problem in copy(source, *names)
         assert await greet(voter.server_context(), dialling) == (GATEWAY, VOTER)
-    voter.learn([Revocation.make(authority, "gateway", "fra-1")])
+    voter.add_revocations([Revocation.make(authority, "gateway", "fra-1")])
     with pytest.raises(ENDED):
         await greet(voter.server_context(), dialling)
     assert copy(issue(authority, tmp_path / "new", GATEWAY), "cert", "key") == ""
@@ -361,7 +361,7 @@ def test_no_byte_passes_an_open_connection_after_a_revocation(
             writer.write(b"x")
             assert await reader.readexactly(1) == b"x"
             victim = holders["client" if stolen == "server" else "server"]
-            victim.learn([Revocation.make(authority, subjects[stolen].role, subjects[stolen].name)])
+            victim.add_revocations([Revocation.make(authority, subjects[stolen].role, subjects[stolen].name)])
             writer.write(b"y")
             with pytest.raises(ENDED):
                 await reader.readexactly(1)
@@ -393,7 +393,7 @@ async def test_a_resumed_session_does_not_outlive_a_revocation(authority: Author
         session, _ = await asyncio.to_thread(greet_again, address, None)
         session, was_resumed = await asyncio.to_thread(greet_again, address, session)
         assert was_resumed
-        voter.learn([Revocation.make(authority, "gateway", "fra-1")])
+        voter.add_revocations([Revocation.make(authority, "gateway", "fra-1")])
         with pytest.raises(ENDED):
             await asyncio.to_thread(greet_again, address, session)
 
@@ -410,7 +410,7 @@ async def test_a_revocation_covers_later_renewals_and_can_be_neither_forged_nor_
         Revocation.make(issuer_of(stolen), "gateway", "fra-1"),
         Revocation("gateway", "fra-1", revocation.issued_until + 10**12, revocation.signature),
     ]
-    honest.learn([*forgeries, revocation, earlier])
+    honest.add_revocations([*forgeries, revocation, earlier])
     assert honest.revocations == [revocation]
     await thief.renew(None)
     with pytest.raises(ENDED):

@@ -41,7 +41,7 @@ class Service(asyncio.Protocol):
         words = data.decode().split()
         with self._connections.serving(self):
             if words[:2] == ["I", "am"]:
-                self._connections.identified(self, words[2])
+                self._connections.assign_caller(self, words[2])
             if words == ["work"]:
                 self._connections.keep(self)
             assert self._transport is not None
@@ -254,7 +254,9 @@ def test_requests_of_strangers_begin_one_by_one(
     async def test() -> None:
         async with listening() as (connections, _, port):
             clients = [await connect(port, *lines) for _ in range(8)]
-            turns = [asyncio.create_task(connections.turn(protocol)) for protocol in list(connections._by_protocol)]
+            turns = [
+                asyncio.create_task(connections.wait_for_turn(protocol)) for protocol in list(connections._by_protocol)
+            ]
             await asyncio.sleep(0)
             assert sum(turn.done() for turn in turns) == begun
             await asyncio.gather(*turns)
@@ -321,7 +323,9 @@ def test_a_process_whose_commits_are_slow_lets_more_clients_in_after_each(
             commit()
             opened = await asyncio.gather(*(connect(port, tls=context) for _ in range(clients)))
             assert all(await asyncio.gather(*(ask(client, "hello") for client in opened)))
-            await asyncio.gather(*(connections.turn(protocol) for protocol in connections._by_protocol if not secured))
+            await asyncio.gather(
+                *(connections.wait_for_turn(protocol) for protocol in connections._by_protocol if not secured)
+            )
             assert commits < clients / 2
 
     run(test())
@@ -349,8 +353,8 @@ def test_a_client_that_has_gone_leaves_no_wait_for_its_turn_and_no_cycle(
             connections._stranger_requests = Turns(1, every_s=WAIT_S)
             client = await connect(port, "hello")
             ((protocol, connection),) = connections._by_protocol.items()
-            await connections.turn(protocol)
-            waiting = asyncio.create_task(connections.turn(protocol))
+            await connections.wait_for_turn(protocol)
+            waiting = asyncio.create_task(connections.wait_for_turn(protocol))
             await asyncio.sleep(0)
             client[1].close()
             with pytest.raises(ConnectionResetError):
@@ -365,7 +369,7 @@ def test_a_connection_that_is_cut_at_once_gives_its_descriptor_back(run: Callabl
         async with listening() as (connections, _, _):
             with socket.create_server((HOST, 0)) as server, socket.create_connection(server.getsockname()):
                 theirs, _ = server.accept()
-                opening = connections.accepted(theirs, HOST, lambda: Service(connections), None)
+                opening = connections.register_socket(theirs, HOST, lambda: Service(connections), None)
                 (connection,) = connections._strangers.unused
                 connections._cut(connection, "test")
                 await asyncio.wait({opening})

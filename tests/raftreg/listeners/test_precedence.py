@@ -22,8 +22,8 @@ async def test_the_long_work_of_a_busy_caller_pauses_for_the_request_of_a_quiet_
 
     async def answer(request):
         with connections.serving(request.protocol):
-            connections.identified(request.protocol, request.path)
-            await connections.turn(request.protocol)
+            connections.assign_caller(request.protocol, request.path)
+            await connections.wait_for_turn(request.protocol)
             begun.append(request.path)
             if request.path == "/quiet":
                 before = len(pieces)

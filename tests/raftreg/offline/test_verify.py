@@ -86,7 +86,7 @@ def test_known_damage_and_troubles_of_a_scrub_are_not_sound_though_digests_agree
     assert Verification(7, answers).sound
     assert not Verification(7, answers, ["b restarted"]).sound
     answers["b"] = said("b", index_7="x", errors=["a row has rotted"])
-    assert Verification(7, answers).damages() == ["b: a row has rotted"]
+    assert Verification(7, answers).integrity_errors() == ["b: a row has rotted"]
     assert not Verification(7, answers).sound
 
 
@@ -213,7 +213,7 @@ async def test_a_single_peer_that_finds_damage_reports_it_and_keeps_running(clus
         assert "raftreg_damage_found 1.0" in (await http("GET", "/metrics")).body
         verification = await compare(client)
         assert not verification.sound
-        assert "a scrub found that" in verification.damages()[0]
+        assert "a scrub found that" in verification.integrity_errors()[0]
         await client.allocate_ids(1)
 
 

@@ -30,7 +30,7 @@ class Busy:
         until = time.monotonic() + self.seconds
         while time.monotonic() < until:
             if self.progresses:
-                self.loop.progressed()
+                self.loop.record_progress()
         self.ticked.set()
         return False
 

@@ -14,13 +14,13 @@ def test_entries_are_cut_where_the_window_is_full_and_go_on_when_they_were_answe
     window = AppendWindow(100)
     first = window.cut("b", entries(1, 40, 40, 40))
     assert [entry.log_index for entry in first] == [1, 2]
-    window.sent("b", first)
+    window.record_sent("b", first)
     assert not window.is_full("b")
-    window.sent("b", entries(3, 40))
+    window.record_sent("b", entries(3, 40))
     assert window.is_full("b")
-    window.answered("b", 1)
+    window.record_acknowledged("b", 1)
     assert window.is_full("b")
-    window.answered("b", 2)
+    window.record_acknowledged("b", 2)
     assert not window.is_full("b")
 
 
@@ -31,8 +31,8 @@ def test_an_entry_larger_than_the_window_passes_alone() -> None:
 
 def test_peers_have_windows_of_their_own_which_end_with_their_link() -> None:
     window = AppendWindow(100)
-    window.sent("b", entries(1, 200))
-    window.sent("c", entries(1, 200))
+    window.record_sent("b", entries(1, 200))
+    window.record_sent("c", entries(1, 200))
     window.forget("b")
     assert not window.is_full("b")
     assert window.is_full("c")

@@ -171,15 +171,15 @@ def test_a_leader_that_knows_no_other_time_applies_older_entries_before_it_write
         state_us=lambda: int(applied["time_us"]),
         has_applied_log=lambda: bool(applied["all"]),
     )
-    assert not time.may_date()
+    assert not time.may_timestamp()
     applied["time_us"] = round(cluster.right_s() * 1e6) - DAY_S * 10**6
-    assert not time.may_date(), "this peer restarted with an old state"
+    assert not time.may_timestamp(), "this peer restarted with an old state"
     applied |= {"time_us": round(cluster.right_s() * 1e6), "all": True}
-    assert time.may_date()
+    assert time.may_timestamp()
     assert time.now_us() == applied["time_us"]
 
     new = time_of(cluster, "A")
-    assert new.may_date(), "the log of a new registry has no date"
+    assert new.may_timestamp(), "the log of a new registry has no date"
 
 
 @pytest.mark.slow

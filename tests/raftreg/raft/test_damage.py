@@ -42,7 +42,7 @@ def test_a_deviating_voter_keeps_running_until_the_others_are_a_connected_majori
     acknowledged = write(cluster, "A", ["with the damaged one"])
     cluster.settle()
     assert acknowledged == ["with the damaged one"]
-    cluster.bring_back("C")
+    cluster.start_and_connect("C")
     cluster.settle()
     assert cluster.dead.keys() == {"B"}
 
@@ -67,7 +67,7 @@ def test_a_damaged_leader_keeps_running_while_the_others_are_no_majority(make_cl
     cluster.pump("AB", rounds=30, step=A_HEARTBEAT_LATER)
     assert cluster.dead == {}
     assert cluster.nodes["A"].is_leader
-    cluster.bring_back("C")
+    cluster.start_and_connect("C")
     cluster.pump(rounds=30, step=A_HEARTBEAT_LATER)
     assert cluster.dead.keys() == {"A"}
 
@@ -111,7 +111,7 @@ def test_a_voter_stops_before_it_replaces_what_it_has_applied(make_cluster: Make
     cluster.elect("A", "AB", after=LONG_AFTER)
     write(cluster, "A", ["new"])
     cluster.settle("AB")
-    cluster.bring_back("C")
+    cluster.start_and_connect("C")
     cluster.settle(times=3)
     assert "other voters were rolled back to an older state" in cluster.dead["C"]
     store = Store(cluster.directory / "C", map_size_bytes=1 << 30)

@@ -174,7 +174,7 @@ def test_a_deviating_follower_stops_and_comes_back_with_a_new_store_only_while_t
     assert takes_a_write(cluster, "A")
     cluster.dead.clear()
     cluster.wipe("B")
-    cluster.bring_back("B")
+    cluster.start_and_connect("B")
     cluster.settle()
     a_period(cluster, times=2)
     assert cluster.nodes["B"].role == "follower"
@@ -272,7 +272,7 @@ def test_two_voters_with_different_digests_raise_an_alarm_until_the_third_decide
         assert "B=" in alarm
         assert cluster.nodes[name].damage.found is None
         assert cluster.nodes[name].digests.mismatches > 0
-    cluster.bring_back("C")
+    cluster.start_and_connect("C")
     cluster.settle()
     a_period(cluster, times=2)
     assert cluster.dead.keys() == {"B"}

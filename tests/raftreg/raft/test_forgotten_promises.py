@@ -106,7 +106,7 @@ def goals_by_a_majority(recovery: VoterRecovery, _echoed: object) -> None:
     """What a leader that does not wait for every voter would do."""
     for peer, goal in recovery._goals.items():
         caught_up = CaughtUp(type="caught_up", term=recovery._status.term, index=goal.index)
-        recovery._mailbox.say(peer, caught_up)
+        recovery._mailbox.send_after_commit(peer, caught_up)
     recovery._goals.clear()
 
 
@@ -166,7 +166,7 @@ def test_the_end_of_a_recovery_is_never_that_of_an_earlier_one(make_cluster: Mak
         cluster.connect(name, "E")
     replace_disk(cluster, "C")
     cluster.heal("C")
-    cluster.bring_back("B")
+    cluster.start_and_connect("B")
     until(lambda: not cluster.nodes["C"].recovering, lambda: exchange("BCDE", 0.05), 1000)
     assert (set(values) <= set(cluster.values("C"))) is rule
 

@@ -48,7 +48,7 @@ def test_a_recovering_voter_does_not_replace_a_full_voter(cluster):
 def test_a_full_voter_that_restarts_with_room_is_no_longer_a_reason_to_refuse(cluster, rule):
     report(cluster, "BC")
     cluster.crash("B")
-    cluster.bring_back("B")
+    cluster.start_and_connect("B")
     cluster.settle()
     assert (refusal(cluster) is None) is rule
 
@@ -76,7 +76,7 @@ def test_the_space_of_the_others_is_that_of_their_best_quorum(make_cluster, monk
 def test_a_voter_learns_of_the_space_of_others_as_soon_as_it_is_linked(cluster):
     cluster.crash("C")
     report(cluster, "B")
-    cluster.bring_back("C")
+    cluster.start_and_connect("C")
     cluster.settle()
     assert cluster.nodes["C"].storage_reports.has_space("A")
     assert cluster.nodes["C"].storage_reports.of_others() == {"B": "B is full"}

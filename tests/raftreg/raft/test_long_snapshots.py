@@ -210,7 +210,7 @@ def test_peers_that_wait_for_a_snapshot_are_asked_once_per_heartbeat(
     monkeypatch.setattr(Store, "free_disk_bytes", lambda _self: 1000)
     cluster.crash("B")
     cluster.wipe("B")
-    cluster.bring_back("B")
+    cluster.start_and_connect("B")
     cluster.heal("C")
     cluster.pump(rounds=3, step=A_HEARTBEAT_LATER)
     cluster.tick("A")

@@ -192,7 +192,7 @@ def test_a_term_of_the_set_before_is_never_led_in_again(make_changing: MakeChang
     assert cluster.leaders() == {"A"}
     assert written(cluster, "A", ["one", "two"], "ABFGH") == ["one", "two"]
     assert (cluster.nodes["A"].term > stale) is rule
-    cluster.bring_back("D")
+    cluster.start_and_connect("D")
     cluster.pump("ABDFGH", rounds=60, step=A_HEARTBEAT_LATER)
     assert (cluster.values("D") == cluster.values("A")) is rule
 
@@ -206,7 +206,7 @@ def test_two_empty_voters_join_three_and_count_once_they_have_caught_up(make_cha
     for name in "BCDE":
         campaign(cluster, name, "BCDE")
     assert cluster.leaders() == set()  # two of five, and two who may have forgotten what they never knew
-    cluster.bring_back("A")
+    cluster.start_and_connect("A")
     campaign(cluster, "A", "ABCDE")
     assert cluster.leaders() == {"A"}
     acknowledged = written(cluster, "A", [f"after{number}" for number in range(20)], "ABCDE")
@@ -230,7 +230,7 @@ def test_a_single_voter_becomes_three_and_only_a_log_with_everything_leads(make_
     cluster.start_all("BC")
     campaign(cluster, "B", "BC")
     assert cluster.leaders() == set()
-    cluster.bring_back("A")
+    cluster.start_and_connect("A")
     cluster.crash("A")
     campaign(cluster, "B", "BC")  # they have met A now, and know what they lack
     assert cluster.leaders() == set()

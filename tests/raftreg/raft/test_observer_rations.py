@@ -73,7 +73,7 @@ def test_a_rationed_snapshot_arrives_once_although_writes_go_on(
     for _ in range(5):
         run(cluster)
     assert cluster.nodes["A"].journal.first_index > 2
-    cluster.bring_back("O")
+    cluster.start_and_connect("O")
     headers = 0
     for number in range(200):
         if number % 10 == 0:

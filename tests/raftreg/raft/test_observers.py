@@ -67,7 +67,7 @@ def test_a_lagging_observer_gets_a_snapshot_while_writes_go_on(make_cluster: Mak
         run(cluster)
     if wiped:
         cluster.wipe("O")
-    cluster.bring_back("O")
+    cluster.start_and_connect("O")
     for number in range(30):
         acknowledged += [f"late{number}"]
         cluster.propose("A", f"late{number}", [])
@@ -286,7 +286,7 @@ def test_a_recovering_voter_waits_for_voters_and_for_no_observer(make_cluster: M
     cluster.wipe("C")
     for name in "OP":
         cluster.crash(name)
-    cluster.bring_back("C")
+    cluster.start_and_connect("C")
     run(cluster)
     assert cluster.nodes["C"].role == "follower"
 

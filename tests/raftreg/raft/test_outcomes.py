@@ -61,7 +61,7 @@ async def test_a_result_goes_to_the_request_that_proposed_it_also_after_a_restar
     cluster.deliver("A", "B")
     first.task.cancel()
     cluster.crash("A")
-    cluster.bring_back("A")
+    cluster.start_and_connect("A")
     cluster.elect("B", after=LONG_AFTER)
     cluster.settle()
     cluster.elect("A", after=LONG_AFTER)

@@ -48,13 +48,13 @@ def test_a_leader_gives_way_only_to_a_quicker_disk() -> None:
     pace.committed(10.0)
     assert pace.extra_s == 0
     pace.committed(0.4)
-    pace.heard("B", 0.35)
+    pace.record_report("B", 0.35)
     assert pace.quicker() == []
-    pace.heard("C", 0.01)
-    pace.heard("D", float("nan"))
+    pace.record_report("C", 0.01)
+    pace.record_report("D", float("nan"))
     for _ in range(5):
         assert pace.quicker() == []  # C may not have told yet that its disk became slow too
         pace.committed(0.4)
     assert pace.quicker() == ["C"]
-    pace.heard("C", 0.35)
+    pace.record_report("C", 0.35)
     assert pace.quicker() == []

@@ -94,7 +94,7 @@ def test_a_rolled_back_disk_is_noticed_by_voters_that_know_its_position(cluster:
     cluster.settle()
     cluster.crash("B")
     shutil.copytree(cluster.directory / "B", cluster.directory / "yesterday")
-    cluster.bring_back("B")
+    cluster.start_and_connect("B")
     for number in range(5):
         cluster.propose("A", f"after{number}", acknowledged)
     cluster.pump(rounds=20, step=A_HEARTBEAT_LATER)

@@ -130,7 +130,7 @@ def test_an_answer_to_a_read_of_an_earlier_life_is_not_taken_for_one_to_a_later_
     cluster.deliver("B", "A")
     cluster.lose("A", "C")
     cluster.crash("B")
-    cluster.bring_back("B")
+    cluster.start_and_connect("B")
     acknowledged = write(cluster, "A", ["value"])
     cluster.tick("A", after=A_HEARTBEAT_LATER)
     cluster.tick("A", after=A_HEARTBEAT_LATER)
@@ -203,7 +203,7 @@ def test_a_voter_answers_a_repeated_request_for_its_vote_once(make_cluster: Make
     votes = [m for m in cluster.in_flight("B", "A") if m["type"] == "response_vote"]
     assert len(votes) == 1
     cluster.crash("B")
-    cluster.bring_back("B")
+    cluster.start_and_connect("B")
     cluster.nodes["B"].receive("A", request)
     cluster.nodes["B"].receive("C", request)
     cluster.tick("B")

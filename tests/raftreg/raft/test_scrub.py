@@ -335,9 +335,9 @@ def test_an_operator_s_pass_starts_anew_and_does_not_wait_between_steps(store: S
     run = scrubber(store, [])
     clock.now += 1.0
     run.tick()
-    assert run.hurry() == 2
+    assert run.start_fast_pass() == 2
     run.tick()
-    assert run.hurry() == 2, "a fast pass under way is joined"
+    assert run.start_fast_pass() == 2, "a fast pass under way is joined"
     run_pass(run, clock, seconds=0.0)
     assert run.finished == 2
     assert not run.status()["fast"]

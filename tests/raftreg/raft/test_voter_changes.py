@@ -153,12 +153,12 @@ def test_a_new_voter_that_lost_its_disk_is_noticed_by_one_that_it_never_met(
     cluster.settle()
     done(cluster, "A", voter("C"))
     cluster.crash("C")
-    cluster.bring_back("B")
+    cluster.start_and_connect("B")
     cluster.stand("A", "AB")
     cluster.settle()
     assert (cluster.leaders(), cluster.voters("B")) == ("A", "ABC")
     cluster.crash("B")
-    cluster.bring_back("C")
+    cluster.start_and_connect("C")
     cluster.stand("A", "AC")
     assert write(cluster, "A", ["by A and C"]) == []
     cluster.settle()
@@ -167,11 +167,11 @@ def test_a_new_voter_that_lost_its_disk_is_noticed_by_one_that_it_never_met(
     cluster.crash("C")
     shutil.rmtree(cluster.directory / "C")
     cluster.add("C", incarnation=5)
-    cluster.bring_back("B")
+    cluster.start_and_connect("B")
     cluster.stand("B", "BC")
     assert cluster.leaders() == ("" if rule else "B")
     if rule:
-        cluster.bring_back("A")
+        cluster.start_and_connect("A")
         cluster.settle()
         cluster.stand("A", "ABC")
         cluster.settle(times=6)
@@ -195,7 +195,7 @@ def test_the_second_store_of_a_new_voter_elects_nobody(make_growing: MakeGrowing
     shutil.rmtree(cluster.directory / "D")
     cluster.add("D", incarnation=5, near="C")
     cluster.pump("CD", rounds=3)
-    cluster.nodes["C"].membership_changes.hear(cluster.nodes["A"].members.encoded())
+    cluster.nodes["C"].membership_changes.adopt_committed(cluster.nodes["A"].members.encoded())
     cluster.crash("A")
     cluster.stand("C", "CD")
     assert cluster.leaders() == ("" if rule else "C")
@@ -229,7 +229,7 @@ def test_a_set_is_remembered_over_restarts_compaction_and_snapshots(make_growing
     assert cluster.nodes["A"].journal.first_index > cluster.nodes["A"].members.effect.index
     for name in "ABD":
         cluster.crash(name)
-        cluster.bring_back(name)
+        cluster.start_and_connect(name)
         assert cluster.voters(name) == "ABD"
     cluster.crash("C")
     done_by = "A" if cluster.nodes["A"].is_leader else None
@@ -342,7 +342,7 @@ def test_no_recovery_ends_during_a_change(make_growing: MakeGrowing, rule: bool)
     cluster = make_growing("ABCD")
     cluster.crash("D")
     cluster.wipe("D")
-    cluster.bring_back("D")
+    cluster.start_and_connect("D")
     cluster.isolate("C")
     cluster.settle("ABD")
     assert cluster.nodes["D"].recovering, "C has not confirmed the leader"
@@ -438,7 +438,7 @@ def test_sets_of_another_generation_and_malformed_ones_are_ignored(make_growing:
 
 def hear(cluster: GrowingCluster, name: str, of: str) -> None:
     """`name` dials another peer, whose answer has the committed set."""
-    cluster.nodes[name].membership_changes.hear(cluster.nodes[of].members.encoded())
+    cluster.nodes[name].membership_changes.adopt_committed(cluster.nodes[of].members.encoded())
 
 
 @with_and_without(WITHOUT_STEPPING_DOWN)

@@ -69,11 +69,11 @@ def test_short_and_long_values_are_ordered_and_lead_to_their_number(sort):
         for time in times
         for number in (1, (1 << 29) - 1, 1 << 29, 1 << 42, tables.NUMBER_MAX)
     ]
-    places = [indexes.COMPACT.place(row, sort) for row in rows]
+    places = [indexes.COMPACT.sort_position(row, sort) for row in rows]
     assert places == sorted(set(places))
     for row, place in zip(rows, places, strict=True):
         assert indexes.COMPACT.number(place) == row["number"]
-        assert indexes.COMPACT.end(place) == indexes.COMPACT.place(row, "created_at")
+        assert indexes.COMPACT.end(place) == indexes.COMPACT.sort_position(row, "created_at")
 
 
 def test_values_with_the_same_hash_are_told_apart(life, monkeypatch):

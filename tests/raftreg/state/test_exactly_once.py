@@ -294,7 +294,7 @@ def test_a_key_is_deleted_after_its_retention(life: Life) -> None:
     allocate = {"op": "allocate_ids", "count": 1}
     for n in range(5):
         life.do({**allocate, "key": f"k{n}"})
-    life.live_on(IDEMPOTENCY_RETENTION_US - 1)
+    life.advance_clock(IDEMPOTENCY_RETENTION_US - 1)
     assert life.ok({**allocate, "key": "k4"})["first"] == 5
     life.now_us += 1
     assert life.ok({**allocate, "key": "k4"})["first"] == 6

@@ -144,7 +144,7 @@ def test_only_time_ends_the_history_of_a_deleted_image_and_a_wrong_clock_does_no
     life.now_us += 2 * YEAR_S * 1_000_000
     compact(life, history_keep_s=YEAR_S)
     assert len(acts(life)) == 2
-    life.live_on(3600 * 1_000_000)
+    life.advance_clock(3600 * 1_000_000)
     compact(life, history_keep_s=3600)
     assert (len(acts(life)), len(acts(life, 299)), len(acts(life, 2))) == (0, 0, 1)
 

@@ -34,7 +34,7 @@ class Player:
         """Return the lines of output for one line of input."""
         words = shlex.split(line, posix=False)
         if words[0] == "after":
-            self.life.live_on(int(words[1]) * 1_000_000)
+            self.life.advance_clock(int(words[1]) * 1_000_000)
             return []
         if words[0] == "feed":
             return [self._change(change) for change in self.life.changes(int(words[1]))]

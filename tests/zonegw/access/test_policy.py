@@ -110,13 +110,13 @@ def test_the_policy_file_of_a_glance_works_as_it_is(tmp_path: Path) -> None:
 """)
     policy = Policy({"upload_image": "rule:image_keeper"}, file)
     keeper = Identity("k", "mine", frozenset({"keeper", "reader"}))
-    cloud_admin = policy.recognise(Identity("c", "x", frozenset({"cloud_admin"})))
+    cloud_admin = policy.resolve_admin(Identity("c", "x", frozenset({"cloud_admin"})))
     assert {who for who in (*EVERYONE, keeper, cloud_admin) if policy.allows("delete_image", who, image())} == {
         keeper, cloud_admin,
     }  # fmt: skip
     assert policy.allows("upload_image", keeper, image())
     assert cloud_admin.is_admin
-    assert not policy.recognise(ADMIN).is_admin
+    assert not policy.resolve_admin(ADMIN).is_admin
 
 
 @pytest.mark.parametrize(
@@ -181,16 +181,16 @@ def test_a_pattern_matches_anywhere_in_a_name_unless_it_is_anchored(pattern: str
 
 def test_writing_is_a_creation_or_an_update_and_each_has_its_roles() -> None:
     rules = protections(("billing", {"create": ["admin"], "update": ["member"], "delete": ["admin"], "read": ["@"]}))
-    assert rules.refused(OWNER, (), ["billing"], ()) == "billing"
-    assert rules.refused(OWNER, ["billing"], ["billing"], ()) == ""
-    assert rules.refused(OWNER, ["billing"], (), ["billing"]) == "billing"
-    assert rules.refused(ADMIN, (), ["billing"], ()) == ""
+    assert rules.first_forbidden(OWNER, (), ["billing"], ()) == "billing"
+    assert rules.first_forbidden(OWNER, ["billing"], ["billing"], ()) == ""
+    assert rules.first_forbidden(OWNER, ["billing"], (), ["billing"]) == "billing"
+    assert rules.first_forbidden(ADMIN, (), ["billing"], ()) == ""
 
 
 def test_without_protections_all_properties_are_open() -> None:
     properties = {"a": "b"}
     assert PropertyProtections().readable(OWNER, properties) is properties
-    assert PropertyProtections().refused(OWNER, (), ["a"], ["b"]) == ""
+    assert PropertyProtections().first_forbidden(OWNER, (), ["a"], ["b"]) == ""
 
 
 @pytest.mark.parametrize(

@@ -177,4 +177,4 @@ def test_a_reload_forgets_earlier_decisions():
     assert all(policy.allows("publicize_image", who, target) for target in targets)
     policy.reload(Policy({"context_is_admin": "role:root"}))
     assert not any(policy.allows("publicize_image", who, target) for target in targets)
-    assert not policy.recognise(who).is_admin
+    assert not policy.resolve_admin(who).is_admin

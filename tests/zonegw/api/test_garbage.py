@@ -65,7 +65,7 @@ async def test_inspections_keep_a_bounded_amount_of_memory() -> None:
 
     tracemalloc.start()
     for _ in range(10 * ROUNDS):
-        async for _ in Inspection(InspectionRules(), FORMATS).of(data()):
+        async for _ in Inspection(InspectionRules(), FORMATS).inspect_stream(data()):
             pass
     assert tracemalloc.get_traced_memory()[0] < KEPT_MAX_BYTES
 

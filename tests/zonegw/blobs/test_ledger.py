@@ -122,7 +122,7 @@ async def test_no_image_loses_its_data_and_no_data_are_forgotten(tmp_path, clust
         gateway = zone.gateway
         await until(lambda: not gateway.activity.jobs.unfinished(), "the imports")
         await zone.drained_but_parked()
-        await gateway.sync.feed.confirmed()
+        await gateway.sync.feed.wait_until_current()
         await until(lambda: not gateway.store.committed().count("garbage"), "the collector")
         shown = {image["id"] for image in await zone.all_pages("?status=active")}
         assert (clients.registered if restores else clients.active) - clients.deleted <= shown

@@ -62,7 +62,7 @@ async def test_a_copy_outlives_its_retention_period_if_its_successor_has_vanishe
     await zones.stop("fra")
     next(file for file in files(zones.ams) if file.read_bytes() == disk(1)).unlink()
     zones.ams.gateway.blobs.ledger.trash.clock._started -= WEEK_S
-    zones.ams.gateway.blobs.deletions.ask()
+    zones.ams.gateway.blobs.deletions.wake()
     assert await zones.serves(monday) == disk(0)
     assert "copy, until" in await listed(zones)
 

@@ -76,7 +76,7 @@ async def test_each_of_five_base_images_sends_and_stores_what_changed(zone_of, n
             assert await fra.patch(image, *replace(visibility="public"), user="root") == 200
             await ams.seen(image, visibility="public")
             await ams.gateway.sync.zones.refresh()
-            await ams.gateway.copies.copier.bring(image["id"])
+            await ams.gateway.copies.copier.ensure_copy(image["id"])
             await ams.seen(image, stores={"fra", "ams"})
             assert await ams.data(image) == data
             return image, max(after - earlier for earlier, after in zip(before, totals(), strict=True)) / SIZE

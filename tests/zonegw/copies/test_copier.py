@@ -50,7 +50,7 @@ async def known_to(zone, home, data, **attributes):
 async def test_simultaneous_callers_share_one_copy_and_holes_do_not_cross_the_link(fra, ams):
     data = bytes(MIB + 5) + NOISE[:400_000] + bytes(2 * MIB)
     image, gate = await known_to(ams, fra, data), Gate(ams, 100_000)
-    background = asyncio.create_task(ams.gateway.copies.copier.bring(image["id"]))
+    background = asyncio.create_task(ams.gateway.copies.copier.ensure_copy(image["id"]))
     await gate.is_reached.wait()
     assert set(await asyncio.gather(*(start(ams, image, COPY | {"stores": ["ams"]}) for _ in range(20)))) == {202}
     background.cancel()
@@ -67,7 +67,7 @@ async def test_simultaneous_callers_share_one_copy_and_holes_do_not_cross_the_li
 
     downloaded, pushed = [await known_to(ams, fra, data) for _ in range(2)]
     assert await ams.data(downloaded) == data
-    await ams.gateway.copies.copier.bring(downloaded["id"])  # from the cache
+    await ams.gateway.copies.copier.ensure_copy(downloaded["id"])  # from the cache
     await imported(fra, pushed, COPY | {"stores": ["ams"]})
     assert [file.read_bytes() for file in files(ams)] == [data] * 3
     assert received(ams) < 3 * 404_000
@@ -96,12 +96,12 @@ async def test_wrong_bytes_and_a_delete_leave_nothing_behind(fra, ams, monkeypat
     image = await known_to(ams, fra, NOISE[:MIB])
     files(fra)[0].write_bytes(NOISE[1 : MIB + 1])
     with pytest.raises(DataUnavailable, match="sha512"):
-        await ams.gateway.copies.copier.bring(image["id"])
+        await ams.gateway.copies.copier.ensure_copy(image["id"])
     assert len(ams.known(image)["locations"]) == 1
     assert not journals(ams)
 
     gate = Gate(ams, MIB // 2)
-    copying = asyncio.create_task(ams.gateway.copies.copier.bring(image["id"]))
+    copying = asyncio.create_task(ams.gateway.copies.copier.ensure_copy(image["id"]))
     await gate.is_reached.wait()
     assert await fra.status("DELETE", image["self"]) == 204
     await ams.gone(image)
@@ -128,7 +128,7 @@ async def test_the_gateways_of_a_group_make_one_copy_while_its_leader_changes(tm
     async with group(tmp_path / "ams", registry=cluster, zone="ams") as zone:
 
         def bring(name):
-            return asyncio.create_task(zone.gateway(name).roles.current.copies.copier.bring(image["id"]))
+            return asyncio.create_task(zone.gateway(name).roles.current.copies.copier.ensure_copy(image["id"]))
 
         def knows(name):
             role = zone.gateway(name).roles.current

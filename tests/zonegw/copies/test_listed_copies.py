@@ -32,7 +32,7 @@ def is_listed(zone, image):
 
 async def copied(ams, fra, data):
     image = await known_to(ams, fra, data, instance_uuid="server")
-    await ams.gateway.copies.copier.bring(image["id"])
+    await ams.gateway.copies.copier.ensure_copy(image["id"])
     await ams.seen(image, stores={"fra", "ams"})
     return image
 
@@ -66,7 +66,7 @@ async def test_lists_or_chunks_of_another_image_are_not_taken(zone_of, monkeypat
 
         async def mistaken(handlers, request):
             if re.search(wrong, request.path) and mistakes and mistakes.pop():
-                return await fra.gateway.blobs.reader.for_zone(other["key"])
+                return await fra.gateway.blobs.reader.open_for_other_zone(other["key"])
             return await data(handlers, request)
 
         monkeypatch.setattr(InterzoneHandlers, "_data", mistaken)

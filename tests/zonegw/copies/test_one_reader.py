@@ -72,7 +72,7 @@ class Cloud:
         image, zones = made or await self.fra.create_active(data, **attributes), {"fra"}
         for zone in filter(None, (self.lon, self.ams if self.caller == "repair" else None)):
             await zone.seen(image, stores=zones)
-            await zone.gateway.copies.copier.bring(image["id"])
+            await zone.gateway.copies.copier.ensure_copy(image["id"])
             zones.add(zone.gateway.config.zone)
         for zone in (self.fra, self.ams):
             await zone.seen(image, stores=zones)
@@ -104,7 +104,7 @@ class Cloud:
         return await self.copy(image, self.fra)
 
     async def rule(self, image):
-        await self.ams.gateway.copies.copier.bring(image["id"])
+        await self.ams.gateway.copies.copier.ensure_copy(image["id"])
         return await self.stored(image)
 
     async def repair(self, image):
@@ -297,7 +297,7 @@ async def test_a_zone_gets_seven_like_backups_back_for_little_more_than_they_tak
         await fra.seen(images[-1], status="active")
         await fra.gateway.sync.zones.refresh()
         for image in images:
-            await fra.gateway.copies.copier.bring(image["id"])
+            await fra.gateway.copies.copier.ensure_copy(image["id"])
             await ams.seen(image, stores={"fra", "ams"})
         taken = sum(file.stat().st_size for file in files(ams))
         lost = files(ams)

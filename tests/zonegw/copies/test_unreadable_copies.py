@@ -112,7 +112,7 @@ async def copied_again(client, zone, images, before):
     await servers_are(client, "safe")
     for day, image in enumerate(images):
         await until(lambda image=image: any(at["status"] == "active" for at in here(zone, image)), "the copy")
-        data = await zone.gateway.blobs.reader.without_link(zone.known(image))
+        data = await zone.gateway.blobs.reader.open_in_zone(zone.known(image))
         assert b"".join([piece async for piece in data.whole(1 << 20)]) == disk(day)
 
 
@@ -280,7 +280,7 @@ async def test_a_failed_read_or_a_command_sets_off_the_search(tmp_path, client, 
         if cause == "download":
             assert await ams.data(images[0]) == disk(0)
         elif cause == "download elsewhere":
-            assert await ams.gateway.blobs.reader.for_zone(before[0][0]["key"]) is None
+            assert await ams.gateway.blobs.reader.open_for_other_zone(before[0][0]["key"]) is None
         else:
             await zonegw(tmp_path / "ams", "data", cause, status=int(cause == "verify"))
         await copied_again(client, ams, images, before)

@@ -205,7 +205,7 @@ async def test_data_of_images_unknown_to_the_registry_are_kept_and_checked_again
             again = {name: image[name] for name in ("name",)}
             location = fra.gateway.store.committed().row("unseen", key)["image"]["locations"][0]
             await client.create_image(uuid=image["id"], attributes=again, locations=[location])
-            fra.gateway.blobs.unseen.ask()
+            fra.gateway.blobs.unseen.wake()
             await until(lambda: fra.known(image)["status"] == "queued", "it")
             # The same UUID under another number: this may be another image.
             assert fra.gateway.store.committed().row("unseen", key)["fate"] == "unknown"
@@ -311,7 +311,7 @@ async def test_data_of_an_image_that_the_registry_may_have_are_kept_until_it_acc
         image = await fra.create_active(b"precious", name="n")
         await until(lambda: link.lost > 0, "the create to be applied")
     async with running(tmp_path / "fra", **AT_ONCE) as fra:
-        fra.gateway.sync.drainer._sessions.lose("session_diverged: test")
+        fra.gateway.sync.drainer._sessions.replace_lost("session_diverged: test")
         await until(lambda: len(fra.parked()) == 2, "all to be parked")
         await until(lambda: fra.gateway.sync.sessions.parking.step() is None, "the end of the parking")
         with fra.gateway.store.transaction() as txn:
@@ -351,12 +351,12 @@ async def test_data_of_an_image_outside_the_tenant_set_are_removed_only_after_it
         await fra.drained()
         await client.update_image(image["id"], {"owner": "other"}, force=True)
         await until(lambda: rows(fra, "unseen") == 1, "the image to leave the catalogue")
-        fra.gateway.blobs.unseen.ask()
+        fra.gateway.blobs.unseen.wake()
         key = UUID(image["id"]).bytes
         await until(lambda: fra.gateway.store.committed().row("unseen", key)["fate"] == "live", "the registry's word")
         assert await fra.status("GET", image["self"]) == 404
         assert len(files(fra)) == 1
         await client.delete_image(image["id"], force=True)
-        fra.gateway.blobs.unseen.ask()
+        fra.gateway.blobs.unseen.wake()
         await no_bytes(fra)
         await confirmed(client, image)

@@ -66,7 +66,7 @@ async def inspected(
 
     image = {"disk_format": disk_format, "container_format": container}
     inspection = Inspection(rules or InspectionRules(), image)
-    passed = b"".join([one async for one in inspection.of(body())])
+    passed = b"".join([one async for one in inspection.inspect_stream(body())])
     assert passed == data
     return inspection.virtual_size(len(data))
 
@@ -367,7 +367,7 @@ async def test_a_slow_upload_is_decided_without_holding_more_than_64_kib(disk_fo
             yield piece
 
     inspection = Inspection(InspectionRules(), {"disk_format": disk_format, "container_format": "bare"})
-    await anext(inspection.of(body()))
+    await anext(inspection.inspect_stream(body()))
     assert (data.tell(), inspection.decided) == (64 << 10, True)
 
 

@@ -221,7 +221,7 @@ async def test_data_that_another_zone_was_putting_into_a_restored_one_stay_until
         shutil.copy(backup, database)
         async with running(tmp_path / "fra", registry=cluster, more=more) as fra:
             await fra.drained()
-            await fra.gateway.sync.feed.confirmed()
+            await fra.gateway.sync.feed.wait_until_current()
             assert fra.gateway.store.read().count("garbage") == 0
             await ams.gateway.sync.zones.refresh()
             assert [path.read_bytes() for path in files(fra)] == [BLOB]

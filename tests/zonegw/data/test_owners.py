@@ -67,7 +67,7 @@ async def test_other_data_that_a_zone_put_under_an_image_are_not_shown(fra: Zone
     await until(lambda: len(files(ams)) == 1, "the other data")
     async with ams.ask("GET", f"{image['self']}/file") as answer:
         assert await answer.read() != b"EVIL"
-    (shown,) = ams.gateway.data.image_data.by_reference(ams.known(image))
+    (shown,) = ams.gateway.data.image_data.location_urls(ams.known(image))
     assert shown["metadata"]["store"] == "fra"
 
 

@@ -343,10 +343,10 @@ async def test_data_of_images_that_a_zone_does_not_see_count_as_owned_and_are_re
             assert await fra.status("PUT", f"{image['self']}/file", data=BLOB, headers=TO_AMS) == 204
             await fra.drained()
             ids.append(image["id"])
-            await uploads.ask()
+            await uploads.query_owners()
             uploads._recounted_at = float("-inf")
         await client.delete_image(ids[0], force=True)
-        await uploads.ask()
+        await uploads.query_owners()
         await until(lambda: len(files(ams)) == 2, "the data of the deleted image to go")
 
 
@@ -425,7 +425,7 @@ async def test_rows_of_remote_uploads_are_deleted_in_bounded_steps_after_an_imag
         assert await fra.status("PUT", f"{image['self']}/file", data=b"x", headers=TO_AMS) == 204
     await ams.seen(image, stores={"ams"})
     for _ in range(3):
-        ams.gateway.copies.remote_uploads.settle()
+        ams.gateway.copies.remote_uploads.forget_owned()
     assert ams.gateway.store.read().count("deposits") == 0
     assert len(files(ams)) == 3
 

@@ -130,7 +130,7 @@ async def passes(zone: Zone, hours: float) -> None:
     """Let the gateway's running time advance."""
     clock = zone.gateway.blobs.ledger.trash.clock
     clock._started -= hours * HOUR_S
-    zone.gateway.blobs.deletions.ask()
+    zone.gateway.blobs.deletions.wake()
     await until(lambda: not zone.gateway.blobs.deletions._wake.is_set(), "a look at what is due")
     with zone.gateway.store.transaction() as txn:
         clock.save(txn)

@@ -273,10 +273,10 @@ def test_a_bootstrap_merges_by_version_and_drops_missing_images(side: Side) -> N
         side.catalogue.put_bootstrapped(txn, image(1, uuid=other, number=8))
     assert (side.seen() or {})["name"] == "new"
     with side.store.transaction() as txn:
-        assert side.catalogue.unseen(txn, b"", 100) == ([], None)
+        assert side.catalogue.find_unseen(txn, b"", 100) == ([], None)
         side.catalogue.begin_bootstrap(txn)
         side.catalogue.put_bootstrapped(txn, image(3, name="new"))
-        doomed, after = side.catalogue.unseen(txn, b"", 100)
+        doomed, after = side.catalogue.find_unseen(txn, b"", 100)
         assert (len(doomed), after) == (1, None)
         for key in doomed:
             assert [image["uuid"] for image in side.catalogue.forget(txn, key)] == [other]

@@ -77,26 +77,26 @@ def test_the_wanted_block_follows_the_rate_so_that_the_runway_holds(store: Local
     now = [0.0]
     limits = Limits(runway_h=24, id_block_min=100, id_block_max=1_000_000, id_rate_window_s=3600)
     pool = IdPool(limits, clock=lambda: now[0])
-    assert pool.wanted(store.read()) == 100
+    assert pool.wanted_block_size(store.read()) == 100
     add(pool, store, 1, 1_000_000)
-    assert pool.wanted(store.read()) is None
+    assert pool.wanted_block_size(store.read()) is None
     for _ in range(36_000):  # ten a second for an hour
         now[0] += 0.1
         pool._count_take(again=False)
     assert 5.5 < pool.rate_per_s() < 7  # 1 - 1/e of ten, after one window
-    assert pool.wanted(store.read()) is None  # 43 hours at that rate
+    assert pool.wanted_block_size(store.read()) is None  # 43 hours at that rate
     with store.transaction() as txn:
         pool.seal(txn, "test")
-    wanted = pool.wanted(store.read())
+    wanted = pool.wanted_block_size(store.read())
     assert wanted is not None
     assert wanted == pytest.approx(pool.rate_per_s() * 24 * 3600, rel=0.01)
     now[0] += 100 * 3600
-    assert pool.wanted(store.read()) == 100
+    assert pool.wanted_block_size(store.read()) == 100
 
 
 def test_one_block_covers_all_creates_that_wait_for_a_number(store: LocalStore) -> None:
     pool = IdPool(Limits(id_block_min=100, id_block_max=50_000))
-    assert [pool.wanted(store.read(), waiting=count) for count in (3, 7000, 10**6)] == [100, 7000, 50_000]
+    assert [pool.wanted_block_size(store.read(), waiting=count) for count in (3, 7000, 10**6)] == [100, 7000, 50_000]
 
 
 def test_a_copied_store_is_detected_and_a_clock_step_is_not_mistaken_for_one(tmp_path: Path) -> None:

@@ -64,7 +64,7 @@ async def test_a_project_leaves_the_last_bytes_to_others_and_can_still_upload_an
     async with running(tmp_path, store_soft_limit_bytes=4_000_000) as zone:
         image = await zone.create(**FORMATS)
         if parked:
-            zone.gateway.sync.drainer._sessions.lose("session_diverged: test")
+            zone.gateway.sync.drainer._sessions.replace_lost("session_diverged: test")
             await until(lambda: len(zone.parked()) == 1, "the create to be parked")
         others = [await zone.create(user="bob") for _ in range(2)]
         statuses = [await zone.patch(image, {"op": "add", "path": "/p", "value": "v" * 60_000}) for _ in range(70)]
@@ -87,7 +87,7 @@ async def test_the_sums_follow_writes_that_are_withdrawn_parked_retried_and_sent
         withdrawn = await zone.create()
         assert await zone.status("DELETE", withdrawn["self"]) == 204
         assert kept(zone) == counted(zone)
-        zone.gateway.sync.drainer._sessions.lose("session_diverged: test")
+        zone.gateway.sync.drainer._sessions.replace_lost("session_diverged: test")
         await until(lambda: len(zone.parked()) == 4, "all to be parked")
         await zone.create()
         assert kept(zone) == counted(zone)

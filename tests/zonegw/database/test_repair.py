@@ -47,7 +47,7 @@ def test_lists_are_right_during_a_repair_and_all_rows_after_it(store, log, tmp_p
                     catalogue.hide(txn, key_of(uuid))
                 else:
                     txn.put("catalogue", key_of(uuid), b"\xc1")
-                    catalogue.drop_damaged(txn, "catalogue", key_of(uuid))
+                    catalogue.drop_corrupt(txn, "catalogue", key_of(uuid))
             else:
                 repair.step(txn, catalogue.get, "fra")
             scopes = listing.of_all_zones([listing.owner_scope("p")])
@@ -81,7 +81,7 @@ def test_neither_the_drop_of_an_image_nor_a_step_reads_the_whole_index(store, mo
         for number, uuid in enumerate(uuids, 1):
             catalogue.put_bootstrapped(txn, image(uuid=uuid, number=number))
         entries, steps = txn.count("listing"), 0
-        catalogue.drop_damaged(txn, "catalogue", key_of(uuids[0]))
+        catalogue.drop_corrupt(txn, "catalogue", key_of(uuids[0]))
         assert txn.count("listing") == entries
         while repair.is_due(txn):
             repair.step(txn, catalogue.get, "fra")

@@ -208,7 +208,7 @@ class QueueLife(RuleBasedStateMachine):
         ordinal = self.session.ordinal + 1
         with self.store.transaction() as txn:
             reason: Refusal = {"code": "session_lost", "message": "m", "session": self.session.uuid}
-            parking.lose(txn, reason)
+            parking.park_lost_session(txn, reason)
             self.session = Session(f"s{ordinal}", ordinal)
             self.queue.save_session(txn, self.session)
             self.hashes[ordinal, 0] = INITIAL_HASH

@@ -70,7 +70,7 @@ async def test_a_small_request_passes_transfers_that_wait_for_connections(tmp_pa
             return b"".join([piece async for piece in client.read("b", peers.SETTINGS_PATH, 0)])
 
         transfers = asyncio.gather(*(transfer() for _ in range(40)))
-        answer = await client.ask("b", "GET", peers.SETTINGS_PATH, max_s=60)
+        answer = await client.request("b", "GET", peers.SETTINGS_PATH, max_s=60)
         assert (answer.status, transfers.done()) == (200, False)
         turns.release()
         assert await transfers == [answer.body] * 40

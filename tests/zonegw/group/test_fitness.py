@@ -45,7 +45,7 @@ async def test_a_leader_that_alone_is_cut_off_from_the_registry_hands_over(tmp_p
         (tmp_path / "b/data/registry-endpoints.json").unlink(missing_ok=True)
         await zone.start("b")
         await zone.settled()
-        assert await zone.gateway("a").roles.hand_over() == "b"
+        assert await zone.gateway("a").roles.transfer_leadership() == "b"
         await until(lambda: zone.gateway("a").roles.current.leads, "a to lead again")
         await until(lambda: zone.gateway("b").status.state == "online", "the zone to be online")
 

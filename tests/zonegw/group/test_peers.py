@@ -309,8 +309,8 @@ async def test_a_write_that_waits_for_the_registry_holds_up_no_other_during_a_tr
     leader = three.gateway("a").roles
     waiting = asyncio.ensure_future(three["b"].status("POST", "/v2/images?wait=registry", json={}))
     await until(lambda: leader._busy[True] > 0, "the write to wait")
-    transfer = asyncio.ensure_future(leader.hand_over("c"))
-    await until(lambda: leader.holds, "the transfer to begin")
+    transfer = asyncio.ensure_future(leader.transfer_leadership("c"))
+    await until(lambda: leader.is_holding_writes, "the transfer to begin")
     await three["b"].create(user="bob")
     assert not transfer.done()
     (verdict,) = leader.current.sync.drainer._verdicts.values()
@@ -365,7 +365,7 @@ async def test_a_row_that_is_damaged_on_the_leaders_disk_stays_intact_at_the_oth
     key, row = next(view.scan(state.CODES[table], state.PARTS))
     view.put(key, row[:-1] + b"\xc1")
     with pytest.raises(DiskDamaged):
-        leader.roles.current.db.quarantine.sweep(table, lambda _row: None)
+        leader.roles.current.db.quarantine.quarantine_invalid_rows(table, lambda _row: None)
     await until(lambda: bool(ended), "the gateway to stop")
     assert "`zonegw rejoin`" in ended[0]
     await three.crash("a")
@@ -385,6 +385,6 @@ async def test_a_gateway_whose_name_has_a_new_address_is_reached_at_once(tmp_pat
         named = urls | {"b": urls["b"].replace("127.0.0.1", "b.invalid")}
         monkeypatch.setattr(a.replica.addresses, "api", lambda: named)
         with pytest.raises(PeerAway):
-            await a.peers.ask("b", "GET", SETTINGS_PATH, max_s=30)
+            await a.peers.request("b", "GET", SETTINGS_PATH, max_s=30)
         hosts["b.invalid"] = "127.0.0.1"
-        assert (await a.peers.ask("b", "GET", SETTINGS_PATH, max_s=30)).status == 200
+        assert (await a.peers.request("b", "GET", SETTINGS_PATH, max_s=30)).status == 200

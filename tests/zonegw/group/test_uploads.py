@@ -157,7 +157,7 @@ async def test_beside_an_earlier_release_uploads_pass_the_leader_whose_transfer_
         await until(lambda: not any(zone.gateway(name).peers.all_take_steps() for name in "ab"), "the probes")
         beside = await HeldUpload.begun(zone["b"], b"beside")
         assert [len(zone.gateway(name).machine.blobs.transfers.arrivals) for name in "ab"] == [1, 1]
-        transfer = asyncio.ensure_future(zone.gateway("a").roles.hand_over("b"))
+        transfer = asyncio.ensure_future(zone.gateway("a").roles.transfer_leadership("b"))
         for held in (beside, before):
             await zone["b"].create()
             assert zone.gateway("a").roles.current.leads

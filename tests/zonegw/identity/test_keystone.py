@@ -174,12 +174,12 @@ async def test_requests_that_arrive_together_ask_keystone_once(users: Keystone, 
     async with zone_with(users, tmp_path) as zone:
         tokens = zone.gateway.machine.keystone_tokens
         assert tokens is not None
-        asked, ask = [], tokens.keystone.ask
+        asked, ask = [], tokens.keystone.validate_token
 
         async def counted(token: str, *, sender: str, allow_expired: bool) -> object:
             asked.append(token)
             return await ask(token, sender=sender, allow_expired=allow_expired)
 
-        tokens.keystone.ask = counted  # type: ignore[method-assign, assignment]
+        tokens.keystone.validate_token = counted  # type: ignore[method-assign, assignment]
         assert await asyncio.gather(*(status(zone, token) for _ in range(20))) == [200] * 20
         assert asked == [token]

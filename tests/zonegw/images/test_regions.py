@@ -147,7 +147,7 @@ async def test_undo_deletes_no_data_and_gateways_take_the_next_import(tmp_path, 
     for alias in "ab":
         await put(fra, alias, **empty)
     # After a bootstrap the feed repeats changes.
-    fra.gateway.sync.intake.change(old | {"deleted": True}, lambda txn: None)
+    fra.gateway.sync.intake.apply_change(old | {"deleted": True}, lambda txn: None)
     await store.durable()
     assert sorted(await fra.names()) == ["a", "b"]
     assert (store.read().count("garbage"), store.read().count("unseen")) == (0, 1)

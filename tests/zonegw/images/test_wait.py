@@ -130,7 +130,7 @@ async def test_a_client_that_waits_for_a_write_of_a_lost_session_gets_an_unknown
 async def test_a_write_to_a_parked_image_is_not_waited_for(tmp_path: Path) -> None:
     async with running(tmp_path / "fra") as zone:
         image = await zone.create(name="n")
-        zone.gateway.sync.drainer._sessions.lose("session_diverged: test")
+        zone.gateway.sync.drainer._sessions.replace_lost("session_diverged: test")
         while zone.gateway.sync.drainer._sessions.parking.step() is not None:
             pass
         status, text = await asked(zone, "PATCH", image["self"] + WAIT, **patch("x"))

@@ -537,7 +537,7 @@ async def test_a_key_outlasts_the_copy_in_another_zone(site, tmp_path, cluster, 
                 await ams.gateway.data.undelete.undelete(image["id"])
                 await attempted(fra)
             await ams.drained()
-            ams.gateway.blobs.deletions.ask()
+            ams.gateway.blobs.deletions.wake()
         outcomes = {
             "purge": "is deleted",
             "undelete": "stays: image",

@@ -76,7 +76,9 @@ def test_writing_back_what_was_read_never_changes_the_record(pairs, stored):
     ids = CertificateMap(pairs)
     image = {"properties": {CERTIFICATE_PROPERTY: stored}}
     name = f"properties.{CERTIFICATE_PROPERTY}"
-    assert ids.taken_update({name: ids.shown(image)["properties"][CERTIFICATE_PROPERTY]}, image) == {name: stored}
+    assert ids.update_to_catalogue({name: ids.to_local(image)["properties"][CERTIFICATE_PROPERTY]}, image) == {
+        name: stored
+    }
 
 
 @pytest.mark.slow

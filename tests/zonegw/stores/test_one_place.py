@@ -112,7 +112,7 @@ class Sites:
         """As soon as both zones know them."""
         image = await self.client.get_image(uuid)
         for zone in (self.ams, self.fra):
-            await zone.gateway.sync.feed.reached(await zone.gateway.uplink.confirmed_position())
+            await zone.gateway.sync.feed.wait_for_position(await zone.gateway.uplink.confirmed_position())
         return [at["zone"] for at in image["locations"]]
 
     async def remove(self, zone, path):
@@ -124,7 +124,7 @@ class Sites:
         for zone in (self.ams, self.fra):
             await zone.drained()
         for zone in (self.ams, self.fra):
-            await zone.gateway.sync.feed.reached(await zone.gateway.uplink.confirmed_position())
+            await zone.gateway.sync.feed.wait_for_position(await zone.gateway.uplink.confirmed_position())
             await until(lambda zone=zone: not zone.gateway.store.read().count("garbage"), "no garbage")
 
     async def missing(self):

@@ -251,7 +251,7 @@ async def test_the_permissions_of_the_manual_suffice_and_a_check_names_one_that_
         }  # fmt: skip
         policy = json.dumps({"Version": "2012-10-17", "Statement": [statement]}).encode()
         owner = S3Connection(kind.config(), LIMITS)
-        await owner.document(Request("PUT", "", params={"policy": ""}, data=policy))
+        await owner.read_body(Request("PUT", "", params={"policy": ""}, data=policy))
         await owner.close()
 
     async with store_of(kind, access_key=f"{ACCOUNT}:{READER}") as store:

@@ -437,10 +437,10 @@ async def test_a_killed_import_of_an_older_glance_with_other_project_ids_ends_as
         assert catalogue() == whole
 
         [borrowed] = [at["key"] for at in zone.known({"id": TWIN})["locations"]]
-        assert await zone.gateway.blobs.reader.for_zone(keys.owned(borrowed)), "for a zone that is ahead"
+        assert await zone.gateway.blobs.reader.open_for_other_zone(keys.owned(borrowed)), "for a zone that is ahead"
         await run("finish", "--force")
         assert [at["key"] for at in zone.known({"id": TWIN})["locations"]] == [keys.owned(borrowed)]
-        assert await zone.gateway.blobs.reader.for_zone(borrowed), "for a zone that lags"
+        assert await zone.gateway.blobs.reader.open_for_other_zone(borrowed), "for a zone that lags"
 
 
 async def test_a_follower_without_glances_store_copies_whole_and_true_data_once(site, tmp_path):

@@ -24,7 +24,7 @@ async def configure(kind, setting, root, content):
     data, owner = f"<{root}>{content}</{root}>".encode(), S3Connection(kind.config(), LIMITS)
     headers = {"Content-MD5": b64encode(hashlib.md5(data).digest()).decode()}
     try:
-        await owner.document(Request("PUT", "", headers, {setting: ""}, data=data))
+        await owner.read_body(Request("PUT", "", headers, {setting: ""}, data=data))
     finally:
         await owner.close()
 
@@ -82,7 +82,7 @@ async def test_only_a_rule_that_expires_all_old_versions_ends_the_report(kind, s
 async def test_the_retention_of_object_lock_is_named(kind):
     kind.container += "-locked"
     owner = S3Connection(kind.config(), LIMITS)
-    await owner.document(Request("PUT", "", {"x-amz-bucket-object-lock-enabled": "true"}))
+    await owner.read_body(Request("PUT", "", {"x-amz-bucket-object-lock-enabled": "true"}))
     await owner.close()
     async with test_contract.store_of(kind) as store:
         assert "object lock" not in await store.space_kept()

@@ -68,7 +68,7 @@ async def fill(client):
 
 async def assert_is_copy(zone, client):
     await zone.drained()
-    await zone.gateway.sync.feed.reached(await zone.gateway.uplink.confirmed_position())
+    await zone.gateway.sync.feed.wait_for_position(await zone.gateway.uplink.confirmed_position())
     images = [image async for chunk in client.bootstrap() for image in chunk["images"]]
     read = zone.gateway.store.committed()
     assert [zone.known({"id": image["uuid"]}) for image in images] == images

@@ -161,7 +161,7 @@ async def test_a_damaged_overlay_shows_no_parked_write_of_an_image_that_the_regi
         gateway = zone.gateway
         parking = Parking(gateway.store, gateway.db.queue, gateway.db.catalogue, settings(directory).limits)
         with gateway.store.transaction() as txn:
-            parking.lose(txn, {"code": "session_lost", "message": "lost", "session": "lost"})
+            parking.park_lost_session(txn, {"code": "session_lost", "message": "lost", "session": "lost"})
         await until(lambda: parking.step() is None, "both writes to be parked")
     async with running(directory, registry=cluster) as zone:
         await zone.seen(image, name="registered")

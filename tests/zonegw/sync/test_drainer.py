@@ -211,7 +211,7 @@ async def test_a_delete_that_another_client_made_first_leaves_no_overlay(fra: Zo
     feed, store = fra.gateway.sync.feed, fra.gateway.store
     position = fra.gateway.db.catalogue.position(store.committed()) or (0, 0)
     async with asyncio.timeout(20):
-        await feed.reached((position[0], deleted["revision"]))
+        await feed.wait_for_position((position[0], deleted["revision"]))
     gate.set()
     await fra.drained()
     assert fra.parked() == []

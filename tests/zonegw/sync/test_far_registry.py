@@ -121,10 +121,10 @@ async def test_a_peer_that_falls_silent_costs_one_heartbeat_and_the_uplink_stays
     events: list[str] = []
     uplink.on_position(lambda *_: events.append("answered"))
     uplink.on_link_change(lambda is_up: events.append("up" if is_up else "down"))
-    probing = asyncio.create_task(uplink.probe())
+    probing = asyncio.create_task(uplink.run_heartbeats())
     try:
         await until(lambda: len(events) > 3 and uplink.up, "some heartbeats")
-        await asyncio.gather(*(uplink.reach() for _ in range(3)))  # a gateway has several connections
+        await asyncio.gather(*(uplink.check_reachable() for _ in range(3)))  # a gateway has several connections
         for direction in max(links, key=lambda link: link.carried_bytes).directions.values():
             direction.swallowing = True
         uplink._registered = not registers

@@ -39,7 +39,7 @@ def applied(cluster):
 
 async def assert_same(zone, client):
     gateway = zone.gateway
-    await gateway.sync.feed.reached(await gateway.uplink.confirmed_position())
+    await gateway.sync.feed.wait_for_position(await gateway.uplink.confirmed_position())
     there = {image["uuid"]: image async for chunk in client.bootstrap() for image in chunk["images"]}
     assert {
         one["uuid"]: one for one in gateway.db.catalogue.all(gateway.store.read()) if not one.get("parked")

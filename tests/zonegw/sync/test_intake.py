@@ -87,7 +87,7 @@ class Feed:
         assert self.role.db.catalogue.position(self.role.store.read()) == position
 
     def bootstrap(self, *images: Any) -> None:
-        self.role.sync.intake.images(list(images), self.revision)
+        self.role.sync.intake.store_images(list(images), self.revision)
 
     def shown(self, uuid: str) -> Image | None:
         found = self.role.db.catalogue.get(self.role.store.read(), uuid)

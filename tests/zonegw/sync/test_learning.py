@@ -32,7 +32,7 @@ async def held(zone):
     """The names in the catalogue, once it is current."""
     gateway = zone.gateway
     await until(lambda: gateway.db.feed_state.is_current, "a current feed")
-    await gateway.sync.feed.reached(await gateway.uplink.confirmed_position())
+    await gateway.sync.feed.wait_for_position(await gateway.uplink.confirmed_position())
     return sorted(image["name"] for image in gateway.db.catalogue.all(gateway.store.committed()))
 
 

@@ -44,7 +44,7 @@ async def test_writes_of_a_lost_session_are_retried_together_without_duplicates(
     async with lost(cluster, tmp_path / "fra", client) as (zone, images):
         before = {image["id"]: image["os_glance_v1_id"] for image in images}
         await operator(zone, "POST", "/parked/retry")
-        await until(lambda: zone.gateway.sync.retries.under_way() is None, "the retry to end")
+        await until(lambda: zone.gateway.sync.retries.current_job() is None, "the retry to end")
         await zone.drained()
         assert zone.parked() == []
         after = {image["id"]: await client.get_image(image["id"]) for image in images}
@@ -60,7 +60,7 @@ async def test_writes_of_a_lost_session_are_retried_together_without_duplicates(
 async def retry_lost(zone: Zone) -> dict[str, str]:
     """Retry all writes of lost sessions; returns the reasons of what is parked then, by image."""
     await operator(zone, "POST", "/parked/retry")
-    await until(lambda: zone.gateway.sync.retries.under_way() is None, "the retry to end")
+    await until(lambda: zone.gateway.sync.retries.current_job() is None, "the retry to end")
     await zone.drained_but_parked()
     return {row["write"]["uuid"]: row["reason"]["code"] for row in reversed(zone.parked())}
 
@@ -130,7 +130,7 @@ async def test_writes_retried_together_do_not_override_what_another_client_chang
         for image in images:
             assert await zone.rename(image, "ours") == 200
             assert await zone.rename(image, "ours again") == 200
-        zone.gateway.sync.drainer._sessions.lose("session_diverged: test")
+        zone.gateway.sync.drainer._sessions.replace_lost("session_diverged: test")
         await until(lambda: len(zone.parked()) == 6, "all to be parked")
     same, other, _ = images
     await client.update_image(same["id"], set={"name": "theirs"}, force=True)
@@ -143,7 +143,7 @@ async def test_writes_retried_together_do_not_override_what_another_client_chang
         # The operator has seen the conflict, but not what came after it.
         await client.update_image(same["id"], set={"name": "theirs again"}, force=True)
         await operator(zone, "POST", "/parked/retry", reason="conflict")
-        await until(lambda: zone.gateway.sync.retries.under_way() is None, "the retry to end")
+        await until(lambda: zone.gateway.sync.retries.current_job() is None, "the retry to end")
         await zone.drained_but_parked()
         assert (await client.get_image(same["id"]))["name"] == "theirs again"
         assert (await retry(zone, places(zone)[0][0]))["retried"] == 2
@@ -160,7 +160,7 @@ async def test_writes_retried_together_do_not_override_newer_ones_of_this_zone(
         await fra.drained()
     async with running(tmp_path / "fra", **PROMPT) as fra:
         assert await fra.rename(image, "lost") == 200
-        fra.gateway.sync.drainer._sessions.lose("session_diverged: test")
+        fra.gateway.sync.drainer._sessions.replace_lost("session_diverged: test")
         await until(lambda: len(fra.parked()) == 1, "the write to be parked")
     async with running(tmp_path / "fra", registry=cluster, **PROMPT) as fra:
         await fra.drained()
@@ -170,7 +170,7 @@ async def test_writes_retried_together_do_not_override_newer_ones_of_this_zone(
             gate.set()
             await fra.drained()
         await operator(fra, "POST", "/parked/retry")
-        await until(lambda: fra.gateway.sync.retries.under_way() is None, "the retry to end")
+        await until(lambda: fra.gateway.sync.retries.current_job() is None, "the retry to end")
         gate.set()
         await fra.drained_but_parked()
         assert [row["reason"]["code"] for row in fra.parked()] == ["session_lost" if pending else "conflict"]
@@ -187,7 +187,7 @@ async def test_writes_of_several_lost_sessions_are_retried_as_successive_changes
     async with running(tmp_path / "fra", **PROMPT) as fra:
         for count, name in enumerate(("first", "second"), 1):
             assert await fra.rename(image, name) == 200
-            fra.gateway.sync.drainer._sessions.lose("session_diverged: test")
+            fra.gateway.sync.drainer._sessions.replace_lost("session_diverged: test")
             await until(lambda count=count: len(fra.parked()) == count, "the write to be parked")  # type: ignore[misc]
         assert [behind for _, behind in places(fra)] == [None, None]
     async with running(tmp_path / "fra", registry=cluster, **PROMPT) as fra:
@@ -259,7 +259,7 @@ async def test_a_lost_session_is_parked_while_clients_are_served_and_a_restart_c
     async with running(directory, **small) as zone:
         images = [await zone.create(name=f"n{n}") for n in range(23)]
         assert await zone.rename(images[20], "renamed") == 200
-        zone.gateway.sync.drainer._sessions.lose("session_diverged: test")
+        zone.gateway.sync.drainer._sessions.replace_lost("session_diverged: test")
         parking = zone.gateway.sync.drainer._sessions.parking
         sizes = [len(parking.step() or []), len(parking.step() or [])]
         assert sizes == [5, 5]

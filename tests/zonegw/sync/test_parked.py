@@ -111,7 +111,7 @@ async def test_a_chain_waits_for_room_in_the_queue_and_is_retried_as_a_whole(clu
             await retry(zone, places(zone)[0][0])
         assert len(zone.parked()) == 8
     async with running(tmp_path / "fra", registry=cluster, **small) as zone:
-        await until(lambda: zone.gateway.sync.retries.under_way() is None, "the end of the retries")
+        await until(lambda: zone.gateway.sync.retries.current_job() is None, "the end of the retries")
         await zone.drained()
         assert zone.parked() == []
         assert await zone.data(image) == b"data"
@@ -128,7 +128,7 @@ async def test_a_chain_is_neither_retried_nor_discarded_before_all_of_it_is_park
         image, gateway = await zone.create(name="n"), zone.gateway
         for n in range(6):
             assert await zone.rename(image, f"n{n}") == 200
-        gateway.sync.sessions.lose("test")
+        gateway.sync.sessions.replace_lost("test")
         assert gateway.sync.sessions.parking.step() is not None
         head = zone.parked()[0]
         parked = ParkedWrites(
@@ -136,14 +136,14 @@ async def test_a_chain_is_neither_retried_nor_discarded_before_all_of_it_is_park
             gateway.sync.retries,
             gateway.activity,
             gateway.blobs.ledger.garbage,
-            gateway.sync.feed.confirmed,
+            gateway.sync.feed.wait_until_current,
         )
         for attempt in (gateway.sync.retries.retry(head, image["id"]), parked.discard(head["write"]["position"])):
             with pytest.raises(Conflict, match="still being parked"):
                 await attempt
         assert len(zone.parked()) < 7
         gateway.sync.retries.retry_all("session_lost")
-        await until(lambda: gateway.sync.retries.under_way() is None, "the end of the retries")
+        await until(lambda: gateway.sync.retries.current_job() is None, "the end of the retries")
         assert zone.parked() == []
         assert (await zone.get(image["self"]))["name"] == "n5"
 
@@ -224,14 +224,14 @@ async def test_writes_retried_together_delete_no_image_that_was_changed_since(
     async with running(tmp_path) as zone:
         for image in images:
             assert await zone.status("DELETE", image["self"]) == 204
-        zone.gateway.sync.sessions.lose("test")
+        zone.gateway.sync.sessions.replace_lost("test")
         await until(lambda: len(zone.parked()) == 2, "the parked deletes")
     async with running(tmp_path, registry=cluster) as zone:
         await zone.drained_but_parked()
         assert await zone.rename(images[0], "changed") == 200
         await zone.drained_but_parked()
         zone.gateway.sync.retries.retry_all("session_lost")
-        await until(lambda: zone.gateway.sync.retries.under_way() is None, "the end of the retries")
+        await until(lambda: zone.gateway.sync.retries.current_job() is None, "the end of the retries")
         await zone.drained_but_parked()
         assert [image["name"] for image in (await client.list_images())["images"]] == ["changed"]
         await retry(zone, places(zone)[0][0])

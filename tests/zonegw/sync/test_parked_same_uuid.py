@@ -77,7 +77,7 @@ async def test_no_part_of_a_long_chain_reaches_another_image_with_the_same_uuid(
     await client.create_image(uuid=uuid, attributes={"name": "theirs", "owner": "other", **FORMATS})
     async with running(tmp_path / "fra", **small) as zone:
         zone.gateway.sync.retries.retry_all("session_lost")
-        await until(lambda: zone.gateway.sync.retries.under_way() is None, "the end of the retries")
+        await until(lambda: zone.gateway.sync.retries.current_job() is None, "the end of the retries")
         assert zone.parked() == []
     async with running(tmp_path / "fra", registry=cluster, **small) as zone:
         for _ in range(2):
@@ -89,7 +89,7 @@ async def test_no_part_of_a_long_chain_reaches_another_image_with_the_same_uuid(
             retry_all = ["retry", "--all", "--reason", "uuid_taken", "--config", str(tmp_path / "fra" / "zonegw.toml")]
             assert await asyncio.to_thread(cli.main, ["parked", *retry_all]) == 0
             assert "1 creates stay parked" in capsys.readouterr().out
-            await until(lambda: zone.gateway.sync.retries.under_way() is None, "the end of the retries")
+            await until(lambda: zone.gateway.sync.retries.current_job() is None, "the end of the retries")
 
 
 @pytest.mark.slow
@@ -132,7 +132,7 @@ async def test_a_parked_update_reaches_no_other_image_after_a_restore_of_the_reg
         async with zone_of(reg, tmp_path) as zone, reg.cluster.client() as client:
             await zone.drained_but_parked()
             zone.gateway.sync.retries.retry_all("conflict")
-            await until(lambda: zone.gateway.sync.retries.under_way() is None, "the end of the retries")
+            await until(lambda: zone.gateway.sync.retries.current_job() is None, "the end of the retries")
             await zone.drained_but_parked()
             assert (await client.get_image(image["id"]))["name"] == "theirs"
 
@@ -204,7 +204,9 @@ async def test_staged_data_follow_an_image_that_is_created_again(
     await client.create_image(uuid=uuid, attributes=theirs, locations=[place])
     async with running(tmp_path, registry=cluster) as zone:
         await zone.drained_but_parked()
-        await until(lambda: zone.gateway.db.catalogue.has_namesake(zone.gateway.store.read(), uuid), "the other image")
+        await until(
+            lambda: zone.gateway.db.catalogue.has_uuid_collision(zone.gateway.store.read(), uuid), "the other image"
+        )
         zone.gateway.importing.imports._discard_useless()
         again = (await retry(zone, places(zone)[0][0], new_uuid=True))["uuid"]
         self = f"/v2/images/{again}"
@@ -241,7 +243,7 @@ async def test_writes_whose_create_is_damaged_reach_no_other_image(
         (first, _), *_ = places(zone)
         with zone.gateway.store.transaction() as txn:
             txn.put("parked", u64(first), b"damaged")
-        assert zone.gateway.db.quarantine.sweep("parked", zone.gateway.sync.retries.check)
+        assert zone.gateway.db.quarantine.quarantine_invalid_rows("parked", zone.gateway.sync.retries.check)
     await client.create_image(uuid=uuid, attributes={"name": "theirs", "owner": "other", **FORMATS})
     async with running(tmp_path / "fra", registry=cluster) as zone:
         await zone.seen({"id": uuid})
@@ -249,7 +251,7 @@ async def test_writes_whose_create_is_damaged_reach_no_other_image(
         with pytest.raises(RuntimeError, match="another image with the UUID"):
             await retry(zone, places(zone)[0][0])
         zone.gateway.sync.retries.retry_all("session_lost")
-        await until(lambda: zone.gateway.sync.retries.under_way() is None, "the end of the retries")
+        await until(lambda: zone.gateway.sync.retries.current_job() is None, "the end of the retries")
         await zone.drained_but_parked()
         other = await client.get_image(uuid)
         assert (other["name"], other["status"]) == ("theirs", "queued")

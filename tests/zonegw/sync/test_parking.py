@@ -106,7 +106,7 @@ def test_parking_a_malformed_write_does_not_scan_the_queue(zone: Zone, rows_read
 def test_a_lost_session_is_parked_in_transactions_of_bounded_size(zone: Zone, rows_read: list[int]) -> None:
     rows_read[0] = 0
     with zone.store.transaction() as txn:
-        zone.parking.lose(txn, {"code": "session_lost", "message": "m", "session": "s"})
+        zone.parking.park_lost_session(txn, {"code": "session_lost", "message": "m", "session": "s"})
     assert rows_read[0] == 0
     sizes, reads = [], []
     while (parked := zone.parking.step()) is not None:

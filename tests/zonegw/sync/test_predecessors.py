@@ -93,7 +93,7 @@ async def run_history(directory, seed):
             directory / "fra", registry=cluster, session_window=chance.choice([7, 255]), **QUICK
         ) as zone:
             await zone.drained_but_parked()
-            await zone.gateway.sync.feed.reached(await zone.gateway.uplink.confirmed_position())
+            await zone.gateway.sync.feed.wait_for_position(await zone.gateway.uplink.confirmed_position())
             images = [image async for chunk in client.bootstrap() for image in chunk["images"]]
             assert [zone.known({"id": image["uuid"]}) for image in images] == images
             chains = [(row["write"]["position"], row["behind"] or row["reason"]["code"]) for row in zone.parked()]

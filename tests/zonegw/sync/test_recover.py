@@ -76,7 +76,7 @@ async def test_a_registry_whose_disks_were_put_back_gets_no_writes_before_a_new_
             await client.create_image(attributes={"name": f"other {number}"})
     await fra.create_active(BLOB, name="meanwhile")
     with pytest.raises(RegistryAway, match="lacks changes up to"):
-        await fra.gateway.sync.sessions.compare(Session(str(uuid4()), 1))
+        await fra.gateway.sync.sessions.perform_handshake(Session(str(uuid4()), 1))
     await cluster.stop("a")
     recovery.from_survivor(stored_peer.below(cluster.directory / "a")[0], id_floor=None, now_us=1)
     await cluster.start("a")

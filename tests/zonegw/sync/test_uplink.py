@@ -54,7 +54,7 @@ async def test_a_link_that_is_down_names_the_cause_that_the_client_found(tmp_pat
     config = settings(tmp_path)
     config = replace(config, limits=replace(config.limits, uplink_deadline_s=0.05))
     uplink = Uplink(config, WithoutQuorum(["http://registry:1"]))
-    before, probing = uplink.last_error, asyncio.create_task(uplink.probe())
+    before, probing = uplink.last_error, asyncio.create_task(uplink.run_heartbeats())
     await until(lambda: uplink.last_error != before, "the first attempt")
     probing.cancel()
     assert uplink.last_error == "no_quorum: c knows no leader"
@@ -65,7 +65,7 @@ async def test_a_gateway_registers_again_at_a_registry_that_forgot_its_zone(tmp_
     config = replace(config, limits=replace(config.limits, heartbeat_interval_s=0))
     uplink, up = Uplink(config, Restored()), asyncio.Event()
     uplink.on_link_change(lambda is_up: up.set() if is_up else None)
-    probing = asyncio.create_task(uplink.probe())
+    probing = asyncio.create_task(uplink.run_heartbeats())
     try:
         async with asyncio.timeout(20):
             await up.wait()
@@ -88,7 +88,7 @@ async def test_the_wait_for_a_heartbeat_counts_over_failures_and_ends_with_an_an
     config = replace(config, limits=replace(config.limits, heartbeat_interval_s=0))
     uplink, up = Uplink(config, Watched()), asyncio.get_running_loop().create_future()
     uplink.on_link_change(lambda _: up.set_result(uplink.unanswered_s()))
-    probing = asyncio.create_task(uplink.probe())
+    probing = asyncio.create_task(uplink.run_heartbeats())
     try:
         assert await asyncio.wait_for(up, 20) == 0
     finally:
@@ -113,7 +113,7 @@ async def test_a_heartbeat_has_time_for_a_new_connection(
 
     config = settings(tmp_path)
     config = replace(config, limits=replace(config.limits, heartbeat_interval_s=0))
-    probing = asyncio.create_task(Uplink(config, Distant()).probe())
+    probing = asyncio.create_task(Uplink(config, Distant()).run_heartbeats())
     try:
         await asyncio.wait_for(second.wait(), 20)
     finally:
@@ -172,5 +172,5 @@ async def test_only_in_a_large_cloud_a_gateway_backs_off_while_its_link_is_down(
         patch.setattr("random.uniform", max)
         patch.setattr("asyncio.sleep", sleep)
         with pytest.raises(EOFError):
-            await uplink.probe()
+            await uplink.run_heartbeats()
     assert waited == pauses_s

@@ -36,7 +36,7 @@ class Listed:
 
     async def feed(self, zone: Any) -> None:
         with self.store.transaction() as txn:
-            self.known.take(txn, zone)
+            self.known.apply_change(txn, zone)
         await self.store.durable()
 
     async def refresh(self, answer: dict[str, Any]) -> None:

@@ -53,10 +53,10 @@ class CachedImages:
         self._by_uuid = {image.uuid: image for _, image in quarantine.readable("cache", CachedImage)}
         self._by_key = {image.key: image for image in self._by_uuid.values() if image.key is not None}
 
-    def found(self, keys: Collection[str]) -> None:
+    def reconcile(self, keys: Collection[str]) -> None:
         """Reconcile the records at startup with `keys`, the files that exist: mark all other data as evicted."""
         for key in [key for key in self._by_key if key not in keys]:
-            self.evicted(key)
+            self.note_evicted(key)
 
     async def durable(self) -> None:
         """Wait until all changes are on the disk."""
@@ -65,7 +65,7 @@ class CachedImages:
     def get(self, uuid: str) -> CachedImage | None:
         return self._by_uuid.get(uuid)
 
-    def of(self, key: str) -> CachedImage | None:
+    def by_key(self, key: str) -> CachedImage | None:
         """Return the record of the image whose data are cached under `key`, or None."""
         return self._by_key.get(key)
 
@@ -91,7 +91,7 @@ class CachedImages:
         """Size of all pinned images, including those that are not fetched yet."""
         return sum(image.size for image in self._by_uuid.values() if image.pinned is not None)
 
-    def fetched(self, uuid: str, key: str, size: int, sha512: str, md5: str | None = None) -> None:
+    def note_fetched(self, uuid: str, key: str, size: int, sha512: str, md5: str | None = None) -> None:
         """Record that the image's data are now cached under `key`. The image must have no other cached data."""
         image = self._get_or_create(uuid, size)
         image.key = key
@@ -101,7 +101,7 @@ class CachedImages:
         self._by_key[key] = image
         self._save(image)
 
-    def evicted(self, key: str) -> None:
+    def note_evicted(self, key: str) -> None:
         image = self._by_key.pop(key, None)
         if image is not None:
             image.key = None
@@ -118,16 +118,16 @@ class CachedImages:
             image.pinned = None
             self._save(image)
 
-    def asked(self) -> list[str]:
+    def requested(self) -> list[str]:
         """Return the UUIDs of the images that operators have queued for caching, and that are not fetched yet."""
         return [image.uuid for image in self._by_uuid.values() if image.asked]
 
-    def ask(self, uuid: str, size: int) -> None:
+    def request_fetch(self, uuid: str, size: int) -> None:
         image = self._get_or_create(uuid, size)
         image.asked = True
         self._save(image)
 
-    def ask_no_longer(self, uuid: str) -> None:
+    def cancel_request(self, uuid: str) -> None:
         image = self._by_uuid.get(uuid)
         if image is not None and image.asked:
             image.asked = False

@@ -54,7 +54,7 @@ class DataCache:
         self._incoming.mkdir(parents=True, exist_ok=True)
         self._parts = found_parts(self._incoming)
         self._files = self._scan_directory()
-        images.found(self._files.keys())
+        images.reconcile(self._files.keys())
         self._hits: Counter[str] = Counter()
         # The `version` changes with the set of files.
         self.version = 0
@@ -86,7 +86,7 @@ class DataCache:
         return self._images.pinned_bytes
 
     def _is_pinned(self, key: str) -> bool:
-        image = self._images.of(key)
+        image = self._images.by_key(key)
         return image is not None and image.pinned is not None
 
     def files(self) -> dict[str, int]:
@@ -109,7 +109,7 @@ class DataCache:
 
     def sha512(self, key: str) -> str | None:
         """Return the sha512 that the cached file had when it was fetched, or None if it is not known."""
-        known = self._images.of(key)
+        known = self._images.by_key(key)
         return None if known is None else known.sha512
 
     def has(self, locations: Sequence[Location]) -> bool:
@@ -117,7 +117,7 @@ class DataCache:
         return any(self._holds(location["key"], location["sha512"], location["md5"]) for location in locations)
 
     def _holds(self, key: str, sha512: str | None, md5: str | None, uuid: str | None = None) -> bool:
-        known = self._images.of(key)
+        known = self._images.by_key(key)
         if key not in self._files or known is None:
             return False
         if sha512:
@@ -232,7 +232,7 @@ class DataCache:
 
     def _make_room(self) -> None:
         self._shrink()
-        self.give_way(self._directory, self._reserved_bytes(begun_only=True)[1])
+        self.evict_for_space(self._directory, self._reserved_bytes(begun_only=True)[1])
 
     def _shrink(self) -> None:
         surplus = self._evictable_bytes() + self._reserved_bytes(begun_only=True)[0] - self._limits.data_cache_max_bytes
@@ -251,7 +251,7 @@ class DataCache:
         files = (self._directory / key for key in self._files if not self._is_pinned(key))
         return lack <= 0 or lack <= sum(map(_allocated_bytes, (*paths, *files)))
 
-    def give_way(self, directory: Path, size: int) -> None:
+    def evict_for_space(self, directory: Path, size: int) -> None:
         """Evict until `size` bytes are free on the file system of `directory`, if the cache is there too."""
         if free_bytes(directory) >= size or directory.stat().st_dev != self._directory.stat().st_dev:
             return
@@ -260,15 +260,15 @@ class DataCache:
             if free_bytes(directory) >= size:
                 return
 
-    def give_way_to_upload(self, device: int, size: int) -> None:
+    def evict_for_upload(self, device: int, size: int) -> None:
         """Evict until `size` bytes are free on `device`, if the cache is on that device and can free enough.
 
         It takes a device number because the upload's directory may hang, and must not be accessed.
         """
         if device == self._directory.stat().st_dev and self._can_free(size):
-            self.give_way(self._directory, size)
+            self.evict_for_space(self._directory, size)
 
-    def has_room(self, size: int) -> bool:
+    def has_free_space(self, size: int) -> bool:
         """Return whether `size` more bytes fit into the cache without evicting a complete file."""
         of_cache, of_disk = self._reserved_bytes()
         kept = sum(held for key, held in self._files.items() if not self._is_pinned(key))
@@ -282,7 +282,7 @@ class DataCache:
         if self._files.pop(key, None) is not None:
             remove(self._directory / key)
             self._note_change()
-            self._images.evicted(key)
+            self._images.note_evicted(key)
             del self._hits[key]
 
     def _note_change(self) -> None:
@@ -291,12 +291,12 @@ class DataCache:
 
     def rename(self, key: str, new_key: str) -> None:
         """Move cached data to `new_key`, because their location was replaced by another. Raises OSError."""
-        known = self._images.of(key)
+        known = self._images.by_key(key)
         if known is not None and new_key not in self._files and self.path(key):
             (self._directory / key).rename(self._directory / new_key)
             self._files[new_key] = self._files.pop(key)
-            self._images.evicted(key)
-            self._images.fetched(known.uuid, new_key, known.size, known.sha512 or "", known.md5)
+            self._images.note_evicted(key)
+            self._images.note_fetched(known.uuid, new_key, known.size, known.sha512 or "", known.md5)
             self._note_change()
 
     def discard_damaged(self, key: str) -> None:
@@ -396,7 +396,7 @@ class DataCache:
             logger.warning("fetching data key %s of image %s has failed: %s", expected.key, fetch.uuid, error)
         finally:
             del self._fetches[expected.key]
-            fetch.moved()
+            fetch.wake_readers()
         self._report(expected.copies[0].zone, fetch.received - fetch.resumed_at, not fetch.verified)
 
     async def _keep_or_delete_part(self, fetch: Fetch, error: BaseException) -> None:
@@ -427,7 +427,7 @@ class DataCache:
             self.evict(known.key)
         fetch.part.path.rename(self._directory / key)
         self._files[key] = fetch.size
-        self._images.fetched(fetch.uuid, key, fetch.size, sha512, md5)
+        self._images.note_fetched(fetch.uuid, key, fetch.size, sha512, md5)
         self._note_change()
 
     async def take(self, expected: Expected, body: AsyncIterator[bytes]) -> None:
@@ -437,7 +437,7 @@ class DataCache:
         """
         if not self._fits(expected.size, True, 0):
             raise StorageFull("the disk of the data cache has no free space for the image")
-        make_room = partial(self.give_way, self._directory, expected.size + self._limits.disk_reserve_bytes)
+        make_room = partial(self.evict_for_space, self._directory, expected.size + self._limits.disk_reserve_bytes)
         fetch = Fetch(expected, Part(self._incoming, expected.uuid, mint_key()), self.disk, True, make_room)
         try:
             async for piece in body:

@@ -79,13 +79,13 @@ class Receiver:
                     await keep(piece)
 
         if (siblings := self._usable_siblings(progress.expected)) is not None:
-            async with self._near.place(PROJECT.get()):
+            async with self._near.slot(PROJECT.get()):
                 await drain(self.from_siblings(progress))
             await drain(_counted(progress, siblings.follow(progress)))
         if not progress.is_complete:
             # Raises at once if all sources are unreachable, instead of after waiting in the queue.
             self._link.in_order(_available_copies(progress.expected), is_new=not progress.has_begun)
-            async with self._far.place(PROJECT.get()):
+            async with self._far.slot(PROJECT.get()):
                 await drain(self.from_zones(progress))
 
     def distrust(self, expected: Expected) -> None:

@@ -99,7 +99,7 @@ class Fetch:
             return self.size
         return max(0, min(self.received, self.size - self._disk.limits.data_chunk_bytes)) if self.has_begun else 0
 
-    def moved(self) -> None:
+    def wake_readers(self) -> None:
         """Wake the waiting readers, because the fetch has progressed or ended."""
         self._moved.set()
         self._moved = asyncio.Event()
@@ -135,14 +135,14 @@ class Fetch:
     async def append(self, piece: bytes) -> None:
         await self._begin()
         await self._call(partial(self._write, piece))
-        self.moved()
+        self.wake_readers()
 
     async def finish(self) -> tuple[str, str | None]:
         """Verify and sync the complete data. Return their sha512 and, if it was computed, their md5. Raises
         WrongData.
         """
         await self._begin()
-        digests = self._check.verified()
+        digests = self._check.verify()
         await self._call(self._sync)
         self._lane.end()
         return digests
@@ -166,7 +166,7 @@ class Fetch:
             return
         self.has_begun = True
         self._make_room()
-        self.moved()
+        self.wake_readers()
         step = self._disk.limits.data_chunk_bytes
         for start in range(0, self.resumed_at, step):
             await self._call(partial(self._check_again, start, min(step, self.resumed_at - start)))

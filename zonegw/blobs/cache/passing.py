@@ -36,7 +36,7 @@ class Passing:
 
         A read of the whole image gets its last piece only if the digest is right.
         """
-        async with self.places.place(PROJECT.get()):
+        async with self.places.slot(PROJECT.get()):
             if (cached := self.cached()) is None:
                 async with aclosing(self._pieces(start, end)) as pieces:
                     async for piece in pieces:

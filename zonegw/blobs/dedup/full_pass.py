@@ -69,7 +69,7 @@ class FullPass:
         with closing(Census(self._store.directory)) as census:
             await self._take_census(census)
             stored_bytes = await self._mark(census, before.serial)
-            await self._sweep.confirm()
+            await self._sweep.confirm_leadership()
             for is_live in (False, True):  # delete dead packs first: a full store needs their space for rewriting
                 async for page in census.packs():
                     chosen = (pack for pack in page if bool(pack.live) == is_live)
@@ -119,7 +119,7 @@ class FullPass:
                 async for read in self._store.manifests(listed):
                     row = manifests.get(self._database.read(), read.key)
                     description = read.description
-                    if self._sweep.is_in_the_way(read) and not (row and row.is_indexed):
+                    if self._sweep.blocks_collection(read) and not (row and row.is_indexed):
                         await self._store.mark([bytes.fromhex(read.key)], add=UNINDEXED)
                     await census.mark(read.used)
                     self._sweep.record(read)
@@ -148,10 +148,10 @@ class FullPass:
             return size
         for group in in_groups(chosen):
             await self._pace(len(group))
-            await self._sweep.tend(group)
+            await self._sweep.collect_packs(group)
         for group in in_groups(strays):
             await self._pace(len(group))
-            size -= await self._sweep.tend(group)
+            size -= await self._sweep.collect_packs(group)
         return size
 
     async def _prune(self) -> None:

@@ -195,7 +195,7 @@ class Sweep:
             if is_writing:  # only according to an older database, perhaps
                 UNINDEXED.add(txn, self._name, bytes.fromhex(key))
 
-    def is_in_the_way(self, read: Read) -> bool:
+    def blocks_collection(self, read: Read) -> bool:
         """Return whether this manifest blocks garbage collection, and update `unreadable` accordingly.
 
         It does if it can't be read but might be restored, because then any chunk may belong to it.
@@ -230,11 +230,11 @@ class Sweep:
         is_checkpoint = row.added_bytes == 0
         return has_row or row.is_deleted or is_checkpoint or any(key.encode() in job for _, job in read.scan("imports"))
 
-    async def look_again(self) -> None:
+    async def recheck_unreadable(self) -> None:
         """Reread the manifests that block garbage collection, and request a full pass once none does."""
         if self.unreadable:
             for key in list(self.unreadable):
-                if self.is_in_the_way(await self._store.manifest(key)):
+                if self.blocks_collection(await self._store.manifest(key)):
                     return
             with self._database.transaction() as txn:
                 manifests.want_pass(txn, self._name)
@@ -248,7 +248,7 @@ class Sweep:
                 self.is_waiting = True
                 continue
             read = await self._store.manifest(key)
-            if self.is_in_the_way(read):
+            if self.blocks_collection(read):
                 is_complete = False
                 continue
             self.record(read)
@@ -268,8 +268,8 @@ class Sweep:
             while due := list(islice(DUE.of(self._database.read(), self._name, after), _PACKS_AT_ONCE)):
                 live = await self._live(due)
                 after = due[-1]
-                await self.confirm()
-                await self.tend(packs.Counted(pack, {}, slots) for pack, slots in live.items())
+                await self.confirm_leadership()
+                await self.collect_packs(packs.Counted(pack, {}, slots) for pack, slots in live.items())
 
     async def _live(self, due: list[bytes]) -> dict[bytes, Slots]:
         """Return the used chunk slots of each pack in `due` that can be collected now.
@@ -293,13 +293,13 @@ class Sweep:
         live = dict.fromkeys(readers, 0)
         async for read in self._store.manifests(sorted(set[str]().union(*set(readers.values())))):
             layout.unite(live, {pack: slots for pack, slots in read.used.items() if pack in live})
-            if self.is_in_the_way(read):
+            if self.blocks_collection(read):
                 held_up = [pack for pack in live if read.key in readers[pack]]
                 await self._store.mark(held_up, add=DEFERRED, remove=DUE)
                 live = {pack: live[pack] for pack in live.keys() - held_up}
         return live
 
-    async def confirm(self) -> None:
+    async def confirm_leadership(self) -> None:
         """Commit a write to prove that this gateway is still the leader.
 
         Then no other leader can have removed manifests while the used chunks were counted.
@@ -308,7 +308,7 @@ class Sweep:
             manifests.count(txn, self._name, serial=1)
         await self._database.durable()
 
-    async def tend(self, counted: Iterable[packs.Counted]) -> int:
+    async def collect_packs(self, counted: Iterable[packs.Counted]) -> int:
         """Delete or rewrite these packs where that is worthwhile. Return the change of the store's size in bytes."""
         total = 0
         for group in in_groups(sorted(counted, key=lambda pack: bool(pack.live))):  # delete first, to free space

@@ -276,7 +276,7 @@ class _Sweeper:
         self._end_checkpoints()
         has_more = await sweep.remove_deleted()
         began = time.monotonic()
-        await sweep.look_again()
+        await sweep.recheck_unreadable()
         has_due = any(manifests.DUE.of(store.database.read(), store.name))
         is_in_doubt = not store.pack_store.is_accounted and (has_due or self._is_first)
         is_scheduled = began >= self._rests_until and self._is_pass_due()

@@ -101,7 +101,7 @@ class Arrivals:
         if "from" not in row:
             self._garbage.note_new(ticket.key)
 
-    def take_back(self, txn: Txn, ticket: Ticket) -> bool:
+    def undo_begin(self, txn: Txn, ticket: Ticket) -> bool:
         """Delete the row that an earlier `begin` with this ticket has left, and return whether there was one.
 
         Call this before the checks for a `begin`, in the same transaction, so that a retry doesn't conflict with
@@ -150,7 +150,7 @@ class Arrivals:
             self._list_as_garbage(txn, key, self._target(row))
             if txn.get("garbage", key.encode()) is not None:
                 ground = "the transfer was interrupted, and the registry has no such copy" if "is_copy" in row else None
-                self._garbage.explain(txn, key, ground, row["uuid"], row.get("epoch"))
+                self._garbage.annotate(txn, key, ground, row["uuid"], row.get("epoch"))
 
     def follow(self, txn: Txn, key: bytes) -> None:
         """Update the in-memory index after the group's leader has changed the row `key`."""

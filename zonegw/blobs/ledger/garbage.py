@@ -74,7 +74,7 @@ class Garbage:
                 continue
             if location["zone"] == self._zone:
                 self.add(txn, location["key"], location["store"], placed_by=location.get("placed_by"))
-                self.explain(txn, location["key"], ground)
+                self.annotate(txn, location["key"], ground)
             elif location["zone"] is not None:
                 self.add_far(txn, location["key"], location["zone"])
 
@@ -109,7 +109,7 @@ class Garbage:
         txn.after_commit(self.listed.set)
 
     @staticmethod
-    def explain(txn: Txn, key: str, ground: str | None, image: str | None = None, epoch: int | None = None) -> None:
+    def annotate(txn: Txn, key: str, ground: str | None, image: str | None = None, epoch: int | None = None) -> None:
         """Add the given fields to the key's existing garbage row. `ground` is the reason to log when the data are
         removed.
         """
@@ -134,7 +134,7 @@ class Garbage:
         """List an orphan, which is an object without any record, as garbage at an operator's request."""
         self.add(txn, key, store)
         txn.put_row("garbage", key.encode(), txn.row("garbage", key.encode()) | {"is_orphan": True})
-        self.explain(txn, key, "an operator has deleted the orphan")
+        self.annotate(txn, key, "an operator has deleted the orphan")
 
     @staticmethod
     def keep(txn: Txn, table: str, key: str, uuid: str) -> None:
@@ -143,7 +143,7 @@ class Garbage:
             owners.restore(txn, uuid, key)
         txn.delete(table, key.encode())
 
-    def removed(self, txn: Txn, table: str, key: str) -> None:
+    def note_removed(self, txn: Txn, table: str, key: str) -> None:
         """Delete the key's row from the garbage `table`, once garbage collection is done with it."""
         txn.delete(table, key.encode())
         self._unsent.discard(key)

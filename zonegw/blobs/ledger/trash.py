@@ -127,7 +127,7 @@ class Trash:
         for key, _ in txn.scan("graves_due", u64(_NEVER_MS) + bytes.fromhex(after.replace("-", "")) + b"\x00"):
             trashed = None
             with skipped("a last copy"):
-                trashed = self.at(txn, key)
+                trashed = self.get_by_due_key(txn, key)
             if trashed is not None:
                 yield trashed
 
@@ -151,7 +151,7 @@ class Trash:
         due = txn.scan("graves_due", b"", u64(self.clock.now_ms() + 1))
         return [key for key, _ in islice(due, rows_max)]
 
-    def at(self, txn: Txn, due: bytes) -> TrashRow:
+    def get_by_due_key(self, txn: Txn, due: bytes) -> TrashRow:
         """Return the trash row for a key of the expiry index `graves_due`."""
         trashed: TrashRow = txn.row("graves", due[8:])
         return trashed

@@ -41,7 +41,7 @@ class Unregistered:
         self._zone = zone
         self._catalogue = catalogue
 
-    def arriving(self, txn: Txn, image: Image, *, in_new_epoch: bool) -> Image:
+    def merge_into(self, txn: Txn, image: Image, *, in_new_epoch: bool) -> Image:
         """Return an image from the registry as the catalogue should store it: merged with any local copies that it
         lacks.
 
@@ -52,7 +52,7 @@ class Unregistered:
         trashed: TrashRow | None = txn.row("graves", key_of(uuid))
         if row is None and trashed is None and not in_new_epoch:
             return image
-        known = self._catalogue.intact_copy(txn, key_of(uuid))
+        known = self._catalogue.get_if_intact(txn, key_of(uuid))
         if known is not None and not in_new_epoch and known["revision"] > image["revision"]:
             return image  # the catalogue ignores it
         records = [row["image"]] if row else []
@@ -68,7 +68,7 @@ class Unregistered:
             fates.forget_unseen(txn, uuid)
         return image
 
-    def missing(self, txn: Txn, image: Image) -> bool:
+    def note_missing(self, txn: Txn, image: Image) -> bool:
         """Handle an image that the registry has lost. Return whether its data here were recorded as an unregistered
         copy.
         """
@@ -96,7 +96,7 @@ class Unregistered:
                 self._catalogue.replace(txn, record["uuid"], self._merged(record, registered))
         return record is not None
 
-    def deleted(self, txn: Txn, image: Image) -> Image:
+    def merge_into_deleted(self, txn: Txn, image: Image) -> Image:
         """Return a deleted image with its unregistered locations in this zone added, and drop their separate record.
 
         This includes a replicated copy whose registration was still a pending write.
@@ -116,7 +116,7 @@ class Unregistered:
         The caller decides what happens to the data.
         """
         fates.forget_unseen(txn, row["image"]["uuid"])
-        if "registered" in row and self._catalogue.intact_copy(txn, key_of(row["image"]["uuid"])):
+        if "registered" in row and self._catalogue.get_if_intact(txn, key_of(row["image"]["uuid"])):
             self._catalogue.replace(txn, row["image"]["uuid"], row["registered"])
 
     def _note(self, txn: Txn, record: Image, registered: Image | None) -> None:

@@ -208,7 +208,7 @@ class InterzoneClient:
         """Upload `body` to the zone's store with that name, or to its default one, under `key` for image `uuid`. When
         this returns, the data are durable there and their digests match. Raises DataUnavailable, StorageFull,
         BadRequest for an unknown store, and errors of `body`."""
-        async with self._uploads[zone].place(PROJECT.get()):
+        async with self._uploads[zone].slot(PROJECT.get()):
             return await self._write(zone, key, uuid, body, store)
 
     async def order(self, zone: str, key: str, uuid: str, store: str | None) -> Stored | None:
@@ -218,7 +218,7 @@ class InterzoneClient:
         Returns None if the zone doesn't support that for `store`. Raises DataUnavailable; after OrderFailed the key
         must not be used again.
         """
-        async with self._uploads[zone].place(PROJECT.get()):
+        async with self._uploads[zone].slot(PROJECT.get()):
             endpoint, ready = await self._first_ready(zone)
             if store not in ready.takes_orders:
                 return None

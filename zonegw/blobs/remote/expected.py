@@ -74,9 +74,9 @@ class Expected(msgspec.Struct, frozen=True):
             async for piece in body:
                 await asyncio.to_thread(check.add, piece)
                 if check.size >= self.size:
-                    check.verified()
+                    check.verify()
                 yield piece
-        check.verified()
+        check.verify()
 
 
 def expected_of(uuid: str, locations: Sequence[Location], image_size: int | None = None) -> Expected:
@@ -125,7 +125,7 @@ class Check:
         if self._md5 is not None:
             self._md5.update(piece)
 
-    def verified(self) -> tuple[str, str | None]:
+    def verify(self) -> tuple[str, str | None]:
         """Verify the bytes added so far, and return their sha512 and, if it was computed, their md5. Raises
         WrongData.
         """

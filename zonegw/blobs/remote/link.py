@@ -62,10 +62,10 @@ class Link:
     def note_slow(self, zone: str) -> None:
         self._demoted_until[zone] = time.monotonic() + _SLOW_S
 
-    def note_silent(self, zones: Iterable[str]) -> None:
+    def note_unreachable(self, zones: Iterable[str]) -> None:
         self._unreachable_until |= dict.fromkeys(zones, time.monotonic() + self.limits.zone_away_keep_s)
 
-    def note_answer(self, zone: str) -> None:
+    def note_response(self, zone: str) -> None:
         self._unreachable_until.pop(zone, None)
 
     def distrust(self, uuid: str, source: Copy) -> None:

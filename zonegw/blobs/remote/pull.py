@@ -200,7 +200,7 @@ class Pull:
                     if isinstance(error, ZoneAway):
                         raise error from None
                     raise _Slow(f"zone {source.zone} is slow to respond") from None
-                link.note_answer(source.zone)
+                link.note_response(source.zone)
                 self.received[source] += link_bytes(piece)
                 await link.bandwidth.take(link_bytes(piece), urgent=self._is_urgent)
                 yield piece
@@ -234,7 +234,7 @@ class Pull:
         errors = self._errors
         self._errors = {}
         limits = self._link.limits
-        self._link.note_silent(copy.zone for copy, failure in errors.items() if isinstance(failure, ZoneAway))
+        self._link.note_unreachable(copy.zone for copy, failure in errors.items() if isinstance(failure, ZoneAway))
         if self._journal:
             await self._journal.flush()
         self._check_wanted()

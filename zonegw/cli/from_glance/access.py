@@ -78,7 +78,7 @@ def fixed(options: Options, carried: Carried) -> None:
         if re.fullmatch(same, value, re.IGNORECASE):
             carried.leave_out(section, name, "not needed")
         else:
-            carried.problem(section, name, difference)
+            carried.report_problem(section, name, difference)
 
 
 def keystone(options: Options, carried: Carried, *, with_account: bool) -> None:
@@ -115,13 +115,13 @@ def _translate_account(middleware: Section, carried: Carried) -> bool:
     if account.text("auth_type") not in (None, "password", "v3password", "v3applicationcredential"):
         carried.leave_out(account, "auth_type", "a gateway logs in by password or application credential, with API v3")
     if credential := account.text("application_credential_id"):
-        secret = carried.file("keystone-secret", account.secret("application_credential_secret"))
+        secret = carried.add_file("keystone-secret", account.secret("application_credential_secret"))
         login = {"application_credential_id": credential, "application_credential_secret_file": secret}
     else:
         login = {
             "user": account.text("username"),
             "project": account.text("project_name"),
-            "password_file": carried.file("keystone-password", account.secret("password")),
+            "password_file": carried.add_file("keystone-password", account.secret("password")),
         }
     if not all(login.values()):
         raise ConfigError(
@@ -152,13 +152,13 @@ def policy(options: Options, carried: Carried) -> None:
         if file:
             carried.to_do.append(f"{file} was read, as by earlier releases of Glance: check that yours reads it")
     if file:
-        carried.set("policy", file=carried.file("policy.yaml", text_of(file)))
+        carried.set("policy", file=carried.add_file("policy.yaml", text_of(file)))
     names = [name for name in section.repeated("policy_dirs") or ["policy.d"] if name]
     paths = [_policy_path(section, "policy_dirs", name, carried) for name in names]
     directories = [path for path in paths if path and path.is_dir()]
     for number, directory in enumerate(directories):
         for path in files_in(directory):
-            carried.file(f"policy.d/{number:02}-{path.name}", text_of(path))
+            carried.add_file(f"policy.d/{number:02}-{path.name}", text_of(path))
             carried.set("policy", dirs=["policy.d"])
     is_new = section.flag("enforce_new_defaults")
     carried.set("policy", enforce_new_defaults=is_new)
@@ -187,7 +187,7 @@ def _policy_path(section: Section, option: str, name: str, carried: Carried) -> 
     if found := files.find(name):
         return found
     if (files.home / name).parent != files.home or os.path.islink(files.home / name):
-        carried.problem(section, option, f"{MISSING}, so its rules are lost: if Glance has it, copy it there")
+        carried.report_problem(section, option, f"{MISSING}, so its rules are lost: if Glance has it, copy it there")
     elif section.repeated(option):
         carried.leave_out(section, option, "the file does not exist, so the default rules apply")
     return None
@@ -197,7 +197,9 @@ def _translate_protections(section: Section, rules: Mapping[str, Any], carried: 
     if not (named := section.text("property_protection_file")):
         return
     if (file := section.options.files.find(named)) is None:
-        carried.problem(section, "property_protection_file", f"{MISSING}, so no role can use properties: copy it there")
+        carried.report_problem(
+            section, "property_protection_file", f"{MISSING}, so no role can use properties: copy it there"
+        )
     by_policy = section.text("property_protection_rule_format") == "policies"
     rows = []
     sections = sections_in(file) if file else {}
@@ -211,7 +213,7 @@ def _translate_protections(section: Section, rules: Mapping[str, Any], carried: 
             allowed = _roles(f"rule:{text}", rules) if by_policy and text not in ("", EVERYONE, NOBODY) else roles
             if allowed is None:
                 reason = "a rule that is not a list of roles allows no role, until you edit [[property_protections]]"
-                carried.problem(section, f"property_protection_file: {name} of [{pattern}]", reason)
+                carried.report_problem(section, f"property_protection_file: {name} of [{pattern}]", reason)
             row[name] = allowed or [NOBODY]
     carried.values["property_protections"] = rows or [{"pattern": ".*"} | {name: [NOBODY] for name in OPERATIONS}]
 

@@ -33,7 +33,7 @@ class Carried:
                 target = target.setdefault(name, {})
             target |= found
 
-    def file(self, name: str, text: str | None) -> str | None:
+    def add_file(self, name: str, text: str | None) -> str | None:
         """Add a file to be written beside zonegw.toml, and return its name. If `text` is None, add nothing and return
         None.
         """
@@ -51,7 +51,7 @@ class Carried:
         if not (named := section.text(option)):
             return None
         if file := section.options.files.find(named):
-            return self.file(name, text_of(file))
+            return self.add_file(name, text_of(file))
         self.leave_out(section, option, MISSING)
         self.to_do.append(f"{named} was not found: if Glance needs this {option}, so does the gateway")
         return None
@@ -59,7 +59,7 @@ class Carried:
     def leave_out(self, section: Section, option: str, reason: str) -> None:
         self.left_out[f"[{section.names[0]}] {option}"] = reason
 
-    def problem(self, section: Section, option: str, reason: str) -> None:
+    def report_problem(self, section: Section, option: str, reason: str) -> None:
         """Record that a Glance option is not carried over, and report that as a problem because it affects access
         control.
         """

@@ -29,7 +29,7 @@ def pipeline(options: Options, carried: Carried) -> None:
     named = section.text("config_file")
     if (file := options.files.find(named or "glance-api-paste.ini")) is None:
         if named:
-            carried.problem(section, "config_file", f"{MISSING}, so its middleware is unknown: copy it there")
+            carried.report_problem(section, "config_file", f"{MISSING}, so its middleware is unknown: copy it there")
         else:
             carried.to_do.append("glance-api-paste.ini was not found: check that it has no middleware of your own")
         if flavor:
@@ -39,7 +39,7 @@ def pipeline(options: Options, carried: Carried) -> None:
     parts = {name.partition(":")[2].strip(): part for name, part in sections.items()}
     top = f"glance-api-{flavor}" if flavor else "glance-api"
     if top not in parts:
-        carried.problem(section, "flavor", f"{file} has no such pipeline, so Glance's middleware is unknown")
+        carried.report_problem(section, "flavor", f"{file} has no such pipeline, so Glance's middleware is unknown")
         return
     factories = []
     for name in dict.fromkeys(_walk_components(top, parts, flavor or "default")):
@@ -53,9 +53,11 @@ def pipeline(options: Options, carried: Carried) -> None:
         elif re.search(r"keystonemiddleware\Waudit", factory):
             carried.leave_out(section, about, "a gateway sends no CADF events")
         elif "UnauthenticatedContext" in factory:
-            carried.problem(section, about, "Glance treats every client as an administrator; a gateway needs tokens")
+            carried.report_problem(
+                section, about, "Glance treats every client as an administrator; a gateway needs tokens"
+            )
         elif not (_USUAL.search(factory) or "pipeline" in part):
-            carried.problem(section, about, "a gateway runs no middleware: if it restricts access, use a proxy")
+            carried.report_problem(section, about, "a gateway runs no middleware: if it restricts access, use a proxy")
         elif "cors" in factory.lower():
             options.override("cors", own, file)
     if not any("cors" in factory for factory in factories):

@@ -96,10 +96,10 @@ def _rbd(name: str, section: Section, carried: Carried) -> Entry:
         carried.to_do.append(f"{conf} was not found: copy it to this machine, with the keyring of client.{user}")
         return entry
     if found != conf:
-        entry["ceph_conf"] = carried.file(f"store-{name}-ceph.conf", text_of(found))
+        entry["ceph_conf"] = carried.add_file(f"store-{name}-ceph.conf", text_of(found))
         for keyring in (found.with_name(f"{cluster}.client.{user}.keyring") for cluster in (conf.stem, "ceph")):
             if os.path.exists(keyring):
-                return entry | {"keyring_file": carried.file(f"store-{name}-keyring", text_of(keyring))}
+                return entry | {"keyring_file": carried.add_file(f"store-{name}-keyring", text_of(keyring))}
     carried.to_do.append(f"let the gateway's user read the keyring of client.{user}")
     return entry
 
@@ -130,7 +130,7 @@ def _swift(name: str, section: Section, carried: Carried) -> Entry:
         "type": "swift",
         "container": section.text("swift_store_container") or "glance",
         **login,
-        "password_file": carried.file(f"store-{name}-password", account["key"]),
+        "password_file": carried.add_file(f"store-{name}-password", account["key"]),
         "url": section.text("swift_store_endpoint"),
         "ca_file": carried.copy(f"store-{name}-ca.pem", section, "swift_store_cacert"),
     }
@@ -151,7 +151,7 @@ def _s3(name: str, section: Section, carried: Carried) -> Entry:
         "virtual_hosted": is_virtual or None,
         "access_key": access_key,
         "region": section.text("s3_store_region_name") or (at_amazon and at_amazon[1]),
-        "secret_key_file": carried.file(f"store-{name}-secret", secret),
+        "secret_key_file": carried.add_file(f"store-{name}-secret", secret),
         "ca_file": carried.copy(f"store-{name}-ca.pem", section, "s3_store_cacert"),
     }
 

@@ -75,7 +75,7 @@ def _translate_api(options: Options, carried: Carried) -> None:
     if tls["tls_cert"]:
         tls["tls_key"] = carried.copy("images-key.pem", main, "key_file")
     elif main.text("cert_file"):
-        carried.problem(main, "cert_file", f"{MISSING}, so the gateway has no TLS: copy it there")
+        carried.report_problem(main, "cert_file", f"{MISSING}, so the gateway has no TLS: copy it there")
     carried.set(
         "images",
         public_url=main.text("public_endpoint"),
@@ -103,7 +103,7 @@ def _translate_limits(options: Options, carried: Carried) -> None:
             nearest = WIDE_ITEMS_MAX if quota < 0 else max(1, min(quota, WIDE_ITEMS_MAX))
             carried.set("limits", **{key: nearest})
             if nearest != quota:
-                note = carried.leave_out if quota else carried.problem  # 0 forbids them
+                note = carried.leave_out if quota else carried.report_problem  # 0 forbids them
                 note(main, f"image_{item}_quota", f"the nearest possible value is {nearest}")
     carried.set(
         "limits",
@@ -178,7 +178,8 @@ def _translate_imports(options: Options, carried: Carried) -> None:
 
 def _translate_plugins(options: Options, carried: Carried) -> None:
     plugins = (
-        _supported_items(options.section("image_import_opts"), "image_import_plugins", _PLUGINS, carried.problem) or ()
+        _supported_items(options.section("image_import_opts"), "image_import_plugins", _PLUGINS, carried.report_problem)
+        or ()
     )
     if "image_decompression" in plugins:
         carried.set("import", unpack=True)
@@ -197,7 +198,7 @@ def _translate_key_manager(options: Options, carried: Carried, *, has_keystone: 
     if backend is None and not any(option.section in ("barbican", "key_manager") for option in options.assignments):
         return
     if "barbican" not in (backend or "barbican").lower() or not has_keystone:
-        carried.problem(
+        carried.report_problem(
             manager,
             "backend",
             "signatures go unchecked and encryption keys are not deleted: use Barbican with Keystone",
@@ -239,7 +240,7 @@ def _translate_notifications(options: Options, carried: Carried) -> None:
             carried.set("notifications", **{key: carried.copy(f"rabbit-{key[:-5]}.pem", rabbit, option)})
     carried.set(
         "notifications",
-        transport_url_file=carried.file("transport-url", url),
+        transport_url_file=carried.add_file("transport-url", url),
         exchange=main.text("control_exchange"),
         topics=section.items("topics"),
         publisher_id=main.text("default_publisher_id"),

@@ -128,7 +128,7 @@ class Pool:
         with listed(library().rbd_list2, library().rbd_image_spec_list_cleanup, self.handle, ImageSpec) as rows:
             return [row.name.decode(errors="replace") for row in rows]
 
-    def try_writing(self) -> None:
+    def check_pools_writable(self) -> None:
         """Write and delete a probe object in each pool that a new image would use. Raises OSError if Ceph refuses."""
         self._prepare_trash()
         _write_probe(self.handle)
@@ -136,9 +136,9 @@ class Pool:
         if self._features() & _JOURNALING:
             options.append("rbd_journal_pool")
         for name in filter(None, map(self._option_of_pool, options)):
-            self.try_writing_to(name)
+            self.check_writable(name)
 
-    def try_writing_to(self, name: str) -> None:
+    def check_writable(self, name: str) -> None:
         """Write and delete a probe object in the cluster's pool `name`. Raises OSError if Ceph refuses."""
         with in_pool(name):
             handle = c_void_p()

@@ -283,7 +283,7 @@ class RbdStore:
         After DataUnavailable or cancellation the store reconnects, which picks up a new keyring or a recreated pool.
         """
         try:
-            await self._ceph.call(Pool.try_writing, self._ceph.probes)
+            await self._ceph.call(Pool.check_pools_writable, self._ceph.probes)
             for name in sorted(self._ceph.denying):
                 await self._ceph.call(partial(_probe_pool_if_exists, name), self._ceph.probes)
                 self._ceph.denying.discard(name)
@@ -332,7 +332,7 @@ def _create(name: str, size: int, pool: Pool) -> None:
 
 def _probe_pool_if_exists(name: str, pool: Pool) -> None:
     with ignoring(errno.ENOENT):
-        pool.try_writing_to(name)
+        pool.check_writable(name)
 
 
 def _size(name: str, pool: Pool) -> int | None:

@@ -39,11 +39,11 @@ from chaos.dedup import cluster as dedup
 from chaos.dedup.faults import FAULTS as DEDUP_FAULTS
 from chaos.dedup.workload import Dedup
 from chaos.faults.known import FAULTS, faults
-from chaos.names import UnknownName, chosen
+from chaos.names import UnknownName, select_by_name
 from chaos.night import scenario as night
 from chaos.night.cluster import SHAPE
 from chaos.report.page import Facts, page, table
-from chaos.scenarios import Plan, Ran, run, tidy
+from chaos.scenarios import Plan, RunResult, run, tidy
 from chaos.workloads.known import WORKLOADS, workloads
 from raftreg.cli.connection import count
 
@@ -140,7 +140,7 @@ def _parse_plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
         directory=options.directory / f"{time.strftime('%Y%m%dT%H%M%S')}-{seed}",
         seed=seed,
         time_s=options.time,
-        faults=chosen("fault", DEDUP_FAULTS, _split_names(options.faults))
+        faults=select_by_name("fault", DEDUP_FAULTS, _split_names(options.faults))
         if is_dedup
         else faults(_split_names(options.faults)),
         workloads=() if is_night or is_dedup else workloads(_split_names(options.workload)),
@@ -182,7 +182,7 @@ def _split_names(given: str) -> list[str]:
     return [name.strip() for name in given.split(",") if name.strip()]
 
 
-async def _with_progress(plan: Plan, load: night.Load | None) -> Ran:
+async def _with_progress(plan: Plan, load: night.Load | None) -> RunResult:
     """Run the plan with a progress bar. SIGTERM ends the run and its cluster."""
     running = asyncio.current_task()
     assert running is not None
@@ -200,7 +200,7 @@ async def _with_progress(plan: Plan, load: night.Load | None) -> Ran:
         )
 
 
-def _print_results(ran: Ran, command: str) -> int:
+def _print_results(ran: RunResult, command: str) -> int:
     """Print the results, write the HTML report and clean up the run's directory. Return the exit status."""
     acknowledged = sum(operation.acknowledged for operation in ran.operations)
     print(f"{len(ran.operations)} operations, {acknowledged} acknowledged; {len(ran.faults)} faults; {ran.proxy}")
@@ -227,7 +227,7 @@ def _print_results(ran: Ran, command: str) -> int:
     return KEPT if result == PASS else BROKEN
 
 
-def _facts(ran: Ran, command: str, measured: dict[str, str]) -> Facts:
+def _facts(ran: RunResult, command: str, measured: dict[str, str]) -> Facts:
     shape = ran.plan.shape
     details = {
         "cluster": f"{shape.peers} peers, {shape.observers} observers, zones {', '.join(shape.zones)}",

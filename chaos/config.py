@@ -36,9 +36,9 @@ WINDOW_MAX = 64
 STATES_SHOWN_MAX = 3
 
 # The response time limit of a partitioned gateway, which serves from its own disk. It allows for a busy machine.
-CUT_OFF_ANSWER_MAX_S = 5.0
+PARTITIONED_RESPONSE_MAX_S = 5.0
 # HTTP status of refusals that the client has caused: the gateway works.
-ANSWERS_OF_HEALTH = (400, 403, 404, 409, 410, 413)
+CLIENT_ERROR_STATUSES = (400, 403, 404, 409, 410, 413)
 # A restarted process listens within this time on a busy machine.
 START_MAX_S = 20.0
 # Staleness is reported in rounded milliseconds.
@@ -101,9 +101,9 @@ BACKLOG_MAX_S = 900.0
 # One round of all faults takes up to ten minutes on two idle cores.
 ROUND_MAX_S = 1200.0
 # The interval for polling the status of a cluster's processes.
-LOOK_S = 0.1
+POLL_S = 0.1
 # The interval for polling all files of a group.
-FILES_LOOK_S = 1.0
+FILES_POLL_S = 1.0
 # The timeout of a client's request: longer than an election, and no longer than the longest fault.
 REQUEST_MAX_S = 5.0
 # A client's pause between requests. Two cores run the cluster, its proxy and all clients, and must not be saturated.
@@ -125,7 +125,7 @@ ID_BLOCK_CUT_OFF = 500_000
 ID_BLOCK = 100
 ID_RUNWAY_H = 0.02
 # Gateways check for expired retention periods this often, so that a run sees the data being removed.
-DELETIONS_LOOK_S = 2
+DELETIONS_POLL_S = 2
 # Peers keep so little log that one which was down gets a snapshot.
 LOG_KEEP_ENTRIES = 200
 # A peer with a full disk forgets old changes. Here it keeps them, because the checker reads all.

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from chaos import config
-from chaos.checker.changes import FIRST_EPOCH, ImageChange, change_of, revision_of, seen_by
+from chaos.checker.changes import FIRST_EPOCH, ImageChange, change_of, owner_and_visibility, revision_of
 from chaos.checker.checks import Evidence
 from chaos.checker.results import Check, Image
 from chaos.checker.validators.groups import Files, GroupEvidence, check_files
@@ -20,13 +20,13 @@ from chaos.cluster.groups.group import Group
 from chaos.cluster.processes import wait_until
 from chaos.cluster.readout import registry_images
 from chaos.workloads.images_api import ImagesApi
-from chaos.workloads.workload import Site
+from chaos.workloads.workload import RunContext
 from raftreg import errors
 from raftreg.cli.verify import compare
 from raftreg.client.client import Client, client_ssl_context
 
 
-async def read(site: Site, troubles: list[str]) -> Evidence:
+async def read(site: RunContext, troubles: list[str]) -> Evidence:
     """Read the final state of a settled cluster: the images of registry and zones, changes, parked writes and
     digests.
     """
@@ -50,7 +50,7 @@ async def read(site: Site, troubles: list[str]) -> Evidence:
     )
 
 
-async def _read_group(site: Site, zone: str, registry: Sequence[Image]) -> GroupEvidence:
+async def _read_group(site: RunContext, zone: str, registry: Sequence[Image]) -> GroupEvidence:
     """Read a group's final state: its files and parked writes, and what each gateway serves without the balancer."""
     cluster = site.cluster
     group = site.cluster.groups[zone]
@@ -98,7 +98,7 @@ def _settled_files(group: Group, zone: str, registry: Sequence[Image], shared_di
         check_files(check, zone, files, registry)
         return not check.violations
 
-    wait_until(are_right, config.RECOVERY_MAX_S, config.FILES_LOOK_S)
+    wait_until(are_right, config.RECOVERY_MAX_S, config.FILES_POLL_S)
     return files
 
 
@@ -116,7 +116,7 @@ async def _read_changes(registry: Client) -> list[ImageChange]:
         async for message in messages:
             if message["type"] == "change" and message["kind"] == "image":
                 uuid = message["uuid"]
-                seen[uuid] = seen_by(message) or seen.get(uuid, (None, False))
+                seen[uuid] = owner_and_visibility(message) or seen.get(uuid, (None, False))
                 owner, public = seen[uuid]
                 changes.append({**change_of(message), "owner": owner, "public": public})
             if revision_of(message["cursor"]) >= status["revision"]:
@@ -124,7 +124,7 @@ async def _read_changes(registry: Client) -> list[ImageChange]:
     return changes
 
 
-async def _read_digests(site: Site) -> dict[str, dict[str, str]]:
+async def _read_digests(site: RunContext) -> dict[str, dict[str, str]]:
     """Return the peers' state digests as process -> applied index -> digest. Peers that fail to respond are left
     out.
     """

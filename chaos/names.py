@@ -12,7 +12,7 @@ class UnknownName(ValueError):
     """No fault or workload has this name. The message lists the existing ones."""
 
 
-def chosen(kind: str, known: Mapping[str, T], names: Iterable[str]) -> list[T]:
+def select_by_name(kind: str, known: Mapping[str, T], names: Iterable[str]) -> list[T]:
     """Return the named items in the order of `known`; all of them for no names. Raises UnknownName.
 
     An unknown name selects all items that begin with it and a dash.

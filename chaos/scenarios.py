@@ -30,7 +30,7 @@ from chaos.faults.sequence import FaultSequence, HealingFailed, Injected
 from chaos.workloads import nova_backups
 from chaos.workloads.images_api import ImagesApiError
 from chaos.workloads.nova_backups import NovaBackup
-from chaos.workloads.workload import Site, Workload
+from chaos.workloads.workload import RunContext, Workload
 from raftreg.errors import RegistryError
 
 FAULTS_FILE = "faults.jsonl"
@@ -59,7 +59,7 @@ class Plan:
 
 
 @dataclass
-class Ran:
+class RunResult:
     """The results of a run. `left_out`: faults that could not be injected, with the reason."""
 
     plan: Plan
@@ -71,23 +71,23 @@ class Ran:
     left_out: dict[str, str]
 
 
-Now = Callable[[str, float], None]
+ProgressCallback = Callable[[str, float], None]
 """A progress callback, which receives the current activity and the run's elapsed seconds."""
 
 
 async def run(
     plan: Plan,
-    report_progress: Now = lambda what, done_s: None,
+    report_progress: ProgressCallback = lambda what, done_s: None,
     *,
     made_by: Callable[..., ClusterUnderTest] = ClusterUnderTest,
-) -> Ran:
+) -> RunResult:
     """Carry out a chaos run and check it. Raises ClusterError if the cluster can't start, be healed, or be read.
 
     `made_by` creates the cluster. Tests of the suite pass one with a defect, which the run must find.
     """
     plan.directory.mkdir(parents=True)
     block = config.ID_BLOCK_CUT_OFF if plan.shape.cut_off else config.ID_BLOCK
-    limits = {"id_block_min": block, "runway_h": config.ID_RUNWAY_H, "deletions_look_s": config.DELETIONS_LOOK_S}
+    limits = {"id_block_min": block, "runway_h": config.ID_RUNWAY_H, "deletions_look_s": config.DELETIONS_POLL_S}
     cluster = made_by(
         plan.directory / "cluster",
         replace(plan.shape, by_name=any(fault.needs_names for fault in plan.faults)),
@@ -107,7 +107,7 @@ async def run(
         await asyncio.to_thread(cluster.stop)
 
 
-def tidy(ran: Ran) -> None:
+def tidy(ran: RunResult) -> None:
     """Clean up after a run: move the logs to the run's directory, and delete the cluster's data if the run passed."""
     base = ran.plan.directory / "cluster"
     (base / "logs").rename(ran.plan.directory / "logs")
@@ -115,8 +115,8 @@ def tidy(ran: Ran) -> None:
         shutil.rmtree(base)
 
 
-async def _run(plan: Plan, cluster: ClusterUnderTest, report_progress: Now) -> Ran:
-    site = Site(cluster, History(plan.directory / HISTORY_FILE), plan.seed)
+async def _run(plan: Plan, cluster: ClusterUnderTest, report_progress: ProgressCallback) -> RunResult:
+    site = RunContext(cluster, History(plan.directory / HISTORY_FILE), plan.seed)
     workloads = [workload() for workload in plan.workloads]
     fitting, left_out = fitting_faults(plan, cluster)
     report_progress("preparing the workloads", 0.0)
@@ -140,11 +140,11 @@ async def _run(plan: Plan, cluster: ClusterUnderTest, report_progress: Now) -> R
         report_progress(f"catching up on the link {plan.shape.link}", plan.time_s)
         backups = nova_backups.generate(config.BACKLOG_BACKUPS, site.chance("backlog"))
         zone = RemoteZone(cluster, plan.shape.zones[-1])
-        await noting("the backlog", _catch_up(zone, backups, catch_ups), troubles)
+        await record_failure("the backlog", _catch_up(zone, backups, catch_ups), troubles)
     troubles += await asyncio.to_thread(cluster.settle, config.DRAIN_MAX_S)
     for workload in workloads:
         report_progress(f"finishing the workload {workload.name}", plan.time_s)
-        await noting(f"finishing the workload {workload.name}", workload.finish(site), troubles)
+        await record_failure(f"finishing the workload {workload.name}", workload.finish(site), troubles)
     if not troubles:  # the end of a workload may have written
         troubles += await asyncio.to_thread(cluster.settle, config.DRAIN_MAX_S)
     report_progress("reading the final state", plan.time_s)
@@ -155,13 +155,13 @@ async def _run(plan: Plan, cluster: ClusterUnderTest, report_progress: Now) -> R
         site.history.ok(site.history.invoke("suite", FINAL_STATE))
         for workload in workloads:
             report_progress(f"the destructive phase of {workload.name}", plan.time_s)
-            await noting(f"the destructive phase of {workload.name}", workload.destroy(site), evidence.troubles)
+            await record_failure(f"the destructive phase of {workload.name}", workload.destroy(site), evidence.troubles)
     evidence.save(plan.directory)
     report_progress("checking", plan.time_s)
     operations = history.read(site.history.path)
     checks = await asyncio.to_thread(check_run, operations, evidence)
     intermediaries = " and ".join([cluster.proxy, *{group.balancer.kind for group in cluster.groups.values()}])
-    return Ran(plan, intermediaries, operations, sequence.injected, checks, evidence, left_out)
+    return RunResult(plan, intermediaries, operations, sequence.injected, checks, evidence, left_out)
 
 
 async def _catch_up(zone: RemoteZone, backups: Sequence[NovaBackup], catch_ups: list[CatchUp]) -> None:
@@ -179,14 +179,14 @@ async def _catch_up(zone: RemoteZone, backups: Sequence[NovaBackup], catch_ups: 
         zone.link.heal()
 
 
-async def read_evidence(site: Site, troubles: list[str]) -> Evidence:
+async def read_evidence(site: RunContext, troubles: list[str]) -> Evidence:
     try:
         return await final_state.read(site, troubles)
     except (RegistryError, ProcessError, ImagesApiError, OSError, TimeoutError) as error:
         raise ClusterError("; ".join([*troubles, f"the final state can't be read: {error!r}"])) from error
 
 
-async def _run_clients(site: Site, workloads: Sequence[Workload], faults: Coroutine[Any, Any, None]) -> list[str]:
+async def _run_clients(site: RunContext, workloads: Sequence[Workload], faults: Coroutine[Any, Any, None]) -> list[str]:
     """Run all clients while `faults` injects the faults. Return a description of each task that raised an exception.
 
     No fault may make a client raise. HealingFailed cancels the clients and is raised.
@@ -196,18 +196,18 @@ async def _run_clients(site: Site, workloads: Sequence[Workload], faults: Corout
         async with asyncio.TaskGroup() as tasks:
             for workload in workloads:
                 for client in workload.clients(site):
-                    tasks.create_task(noting(workload.name, client, troubles))
+                    tasks.create_task(record_failure(workload.name, client, troubles))
             try:
-                await noting("the sequence of faults", faults, troubles)
+                await record_failure("the sequence of faults", faults, troubles)
             finally:
                 site.stopped.set()
     except ExceptionGroup as group:
         site.history.close()
-        raise group.exceptions[0] from None  # `noting` lets only HealingFailed pass
+        raise group.exceptions[0] from None  # `record_failure` lets only HealingFailed pass
     return troubles
 
 
-async def noting(activity: str, work: Coroutine[Any, Any, None], troubles: list[str]) -> None:
+async def record_failure(activity: str, work: Coroutine[Any, Any, None], troubles: list[str]) -> None:
     """Await `work`, and record an exception in `troubles` so that the run continues. Only HealingFailed is raised."""
     try:
         await work
@@ -242,4 +242,4 @@ def fitting_faults(plan: Plan, cluster: ClusterUnderTest) -> tuple[list[type[Fau
     return fitting, left_out
 
 
-__all__ = ["EVIDENCE_FILE", "FAULTS_FILE", "HISTORY_FILE", "Plan", "Ran", "fitting_faults", "run", "tidy"]
+__all__ = ["EVIDENCE_FILE", "FAULTS_FILE", "HISTORY_FILE", "Plan", "RunResult", "fitting_faults", "run", "tidy"]

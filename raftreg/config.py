@@ -26,13 +26,13 @@ from raftreg.service.settings import (
     OptionalFile,
     Parsed,
     Text,
+    absolute_base,
     in_toml,
     literal,
     parsed_text,
     read,
     read_toml,
     require,
-    stable,
     to_table,
 )
 from raftreg.service.settings import ConfigError as ConfigError
@@ -541,7 +541,7 @@ def load(path: Path) -> PeerConfig:
         document = aliases.settings(document).document
         if document.get("data_dir", "") == "":
             document["data_dir"] = "."
-        base = stable(file.parent)
+        base = absolute_base(file.parent)
         config = read(PeerConfig, DISK_KEYS.completed(Limits(), document, base), base)
     unset = (key for key in DISK_KEYS.names if key not in document.get("limits", {}))
     return replace(config, from_disk={key: getattr(config.limits, key) for key in unset})

@@ -32,7 +32,7 @@ def certificate_problems(tls: certificates.PemFiles, name: str, role: str, zone:
     except (ConfigError, ValueError) as error:
         return [f"tls: {error}"]
     problems = []
-    if problem := certificates.problem_with(certificate, tls.cert):
+    if problem := certificates.validity_problem(certificate, tls.cert):
         problems.append(problem)
     try:
         lineage.origin_of(certificate, authorities)
@@ -139,7 +139,7 @@ def owner_problems(config: Any, file: Path) -> list[str]:
     return problems
 
 
-def verdict(file: Path, warnings: list[str]) -> str:
+def summary_line(file: Path, warnings: list[str]) -> str:
     """Return the summary line of a configuration check that found no errors."""
     if not warnings:
         return f"{file} is valid"

@@ -20,18 +20,25 @@ from raftreg.api import app as api
 from raftreg.api.changefeed import Feed
 from raftreg.api.context import Context
 from raftreg.api.drain import drain
-from raftreg.api.metrics import PeerMetrics, named, of_census, of_rules, of_servers, of_status
+from raftreg.api.metrics import (
+    PeerMetrics,
+    census_metrics,
+    prefixed_metrics,
+    rule_metrics,
+    server_metrics,
+    status_metrics,
+)
 from raftreg.api.status import Status
 from raftreg.backup import newest
 from raftreg.backup.schedule import BackupKeeper
 from raftreg.client.client import Client
 from raftreg.config import PeerConfig
-from raftreg.credentials.holder import Holder
+from raftreg.credentials.holder import CertificateHolder
 from raftreg.credentials.metrics import CertificateMetrics
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.links.founding import Founding
 from raftreg.listeners import garbage
-from raftreg.listeners.answers import Answers
+from raftreg.listeners.answers import ResponseSender
 from raftreg.listeners.connections import Connections, raise_open_files_limit
 from raftreg.listeners.event_loop import Loop
 from raftreg.listeners.metrics import ConnectionMetrics
@@ -52,7 +59,7 @@ from raftreg.peer.readiness import readiness
 from raftreg.peer.revocations import RevocationWatch
 from raftreg.peer.rule_pass import RulePass
 from raftreg.peer.state_checks import STATE_CHECKS
-from raftreg.peer.waiting import decision_of
+from raftreg.peer.waiting import wait_for_bootstrap_decision
 from raftreg.service import service_manager
 from raftreg.service.failed_start import stopped_on_failure
 from raftreg.service.full_disk import full_disk_problem
@@ -76,12 +83,12 @@ def run(config: PeerConfig) -> int:
     # Otherwise each restart by the supervisor would attract requests, and perhaps a snapshot, only to exit again.
     if problem := full_disk_problem(config.data_dir):
         raise StoreError(problem)
-    with only_server(config.data_dir):
+    with lock_data_dir(config.data_dir):
         return uvloop.run(_serve(config), loop_factory=Loop)
 
 
 @contextlib.contextmanager
-def only_server(data_dir: Path) -> Iterator[None]:
+def lock_data_dir(data_dir: Path) -> Iterator[None]:
     """Lock the data directory for the block, or raise StoreError if another process serves it.
 
     A second server would otherwise wait for LMDB's lock, and ignore signals meanwhile. LMDB's own lock is no proof of a
@@ -105,7 +112,7 @@ async def _serve(config: PeerConfig) -> int:
     async with running(config) as (peer, _):
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, _reload, peer)
         peer.on_removed(stop.set)
-        garbage.spare_long_lived()
+        garbage.freeze_loaded_objects()
         garbage.collect_periodically()
         service_manager.ready(f"{config.name} listens on {config.api_listen}")
         await stop.wait()
@@ -120,14 +127,14 @@ async def _ensure_declared_store(config: PeerConfig, stop: asyncio.Event) -> boo
     With an empty disk, this waits until the voters have decided whether to bootstrap or to catch up. A certificate that
     has expired meanwhile is renewed, as it is for a peer with a store.
     """
-    if (own := declared.lacking(config)) is None:
+    if (own := declared.prepare_start(config)) is None:
         return True
-    holder = Holder(WithRenewal(config.tls, config.data_dir))
+    holder = CertificateHolder(WithRenewal(config.tls, config.data_dir))
     connections = Connections(config.limits)
     permit = None if config.bootstrap else permit_file(config.data_dir)
     founding = Founding(config.name, own, config.raft_peers, holder, connections, REGISTRY, permit)
     monitoring = split_address(config.monitoring_listen) if config.monitoring_listen else None
-    decision = await decision_of(founding, split_address(config.raft_listen), monitoring, stop)
+    decision = await wait_for_bootstrap_decision(founding, split_address(config.raft_listen), monitoring, stop)
     if decision is not None:
         declared.make_store(config, decision)
     return decision is not None
@@ -166,7 +173,7 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
     peer.raft.on_commit(metrics.fsync_s.observe)
     peer.on_tick(metrics.turn_s.observe)
     identity = peer.store.identity
-    last_epoch.note(config.data_dir, identity)
+    last_epoch.record_epoch(config.data_dir, identity)
     ids = IdForecast(peer.reads.view)
     peer.on_apply(ids.sample)
     peer.on_apply(RevocationWatch(peer).check)
@@ -194,11 +201,11 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
         document["backup_age_s"] = newest.age_s(config.data_dir, identity.cluster_id, document["backup"])
         return {**document, "archive": archive.status()}
 
-    metrics.at_scrape(lambda: of_status(status()))
+    metrics.at_scrape(lambda: status_metrics(status()))
     metrics.at_scrape(lambda: _metrics_of(peer, failed))
-    metrics.at_scrape(lambda: of_census(zones.latest(), lost.latest()))
-    metrics.at_scrape(lambda: of_servers(servers.latest()))
-    metrics.at_scrape(lambda: of_rules(replication.report(peer.reads.view(), peer.time.now_us())))
+    metrics.at_scrape(lambda: census_metrics(zones.latest(), lost.latest()))
+    metrics.at_scrape(lambda: server_metrics(servers.latest()))
+    metrics.at_scrape(lambda: rule_metrics(replication.report(peer.reads.view(), peer.time.now_us())))
     checks = readiness(peer)
     context = Context(
         proposer=proposer,
@@ -223,7 +230,7 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
         levels=levels,
         archive=archive,
         voters=GuardedVoterChanges(peer, archive),
-        answers=Answers(peer.connections, config.limits),
+        answers=ResponseSender(peer.connections, config.limits),
     )
     await peer.start()
     tls = peer.holder.server_context(admits_revoked=True) if config.api_tls else None
@@ -309,7 +316,7 @@ def _metrics_of(peer: Peer, failed: FailedCommands) -> Iterator[Metric]:
     """Return the peer's metrics that can't be derived from its status document."""
     view = peer.reads.view()
     limits = peer.config.limits
-    return named(
+    return prefixed_metrics(
         ("epoch", "Epoch of the registry; each restore or recovery begins a new one.", peer.store.identity.epoch),
         ("feature_level", "Feature level in force.", queries.level(view)),
         ("revision", "Registry-wide revision of this peer's state.", queries.revision(view)),

@@ -62,7 +62,7 @@ class StoredPeer:
         return self.configured.settings
 
 
-def readable(store: Store) -> Store:
+def require_readable(store: Store) -> Store:
     """Return `store` if this release can read its feature level. Otherwise close it and raise StoreError."""
     try:
         read_head(store.view())
@@ -104,7 +104,7 @@ def opened(settings: PeerConfig) -> Iterator[Store]:
 def opened_at(data_dir: Path, name: str, map_size_bytes: int) -> Iterator[Store]:
     """Open the store of the peer `name` in `data_dir` for reading, even while the peer runs. Raises StoreError."""
     try:
-        store = readable(Store(data_dir, map_size_bytes=map_size_bytes, peer=name, read_only=True))
+        store = require_readable(Store(data_dir, map_size_bytes=map_size_bytes, peer=name, read_only=True))
     except NeverStarted:
         # Log and state do not exist yet. They are created here in a transaction that is never committed.
         store = Store(data_dir, map_size_bytes=map_size_bytes, peer=name)
@@ -119,13 +119,13 @@ def writable(settings: PeerConfig) -> contextlib.closing[Store]:
     StoreError.
     """
     store = UpgradedStore(settings.data_dir, map_size_bytes=settings.limits.map_size_bytes, peer=settings.name)
-    return contextlib.closing(readable(store))
+    return contextlib.closing(require_readable(store))
 
 
 def read(configured: Configured) -> StoredPeer:
     """Read the store of a peer, which may be running. Raises StoreError."""
     with opened(configured.settings) as store:
-        return facts(configured, store)
+        return read_from_store(configured, store)
 
 
 def learnt_urls(settings: PeerConfig) -> dict[str, str]:
@@ -153,7 +153,7 @@ def identity_of(settings: PeerConfig) -> Identity | None:
         return None
 
 
-def is_sound(settings: PeerConfig) -> bool:
+def is_intact(settings: PeerConfig) -> bool:
     """Return whether a peer's store can be opened, and is not marked as corrupt."""
     try:
         with opened(settings) as store:
@@ -162,7 +162,7 @@ def is_sound(settings: PeerConfig) -> bool:
         return False
 
 
-def facts(configured: Configured, store: Store) -> StoredPeer:
+def read_from_store(configured: Configured, store: Store) -> StoredPeer:
     """Read a peer's Raft metadata (voters, term, log positions) from its open store."""
     last = store.last_log_entry()
     return StoredPeer(
@@ -186,7 +186,7 @@ def configured(directory: Path) -> Configured:
     return Configured(file, config.load(file))
 
 
-def below(directory: Path) -> list[Configured]:
+def load_peers(directory: Path) -> list[Configured]:
     """Load the configurations of all peers in a cluster's directory, or of the one peer whose directory or file is
     given.
 

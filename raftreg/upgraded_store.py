@@ -43,7 +43,7 @@ class UpgradedStore(Store):
         is_marked = may_be_wrongly_marked(self)
         if head.rules is not Rules.UNKNOWN and not is_marked:
             return
-        first_release.adopt(self.view(), self._logged_rules(head.applied))
+        first_release.record_rules(self.view(), self._logged_rules(head.applied))
         if is_marked and self._is_sound():
             logger.warning("%s was marked as corrupt by mistake: all of its rows are intact", self.path)
             self.clear_damage()
@@ -53,7 +53,7 @@ class UpgradedStore(Store):
     def flip_generation(self) -> None:
         super().flip_generation()
         if read_head(self.view()).rules is Rules.UNKNOWN:
-            first_release.adopt(self.view(), quickly=True)  # a running peer must not stand still for long
+            first_release.record_rules(self.view(), quickly=True)  # a running peer must not stand still for long
 
     def _logged_rules(self, applied: int) -> Rules:
         for entry in self.log_back_from(applied):

@@ -116,7 +116,7 @@ async def serve(config: Config | WitnessConfig, load: Load | None = None) -> Non
     running = _create_service(config)
     async with running:
         print(logs.formatted(__name__, _announcement(running)), flush=True)
-        garbage.spare_long_lived()
+        garbage.freeze_loaded_objects()
         garbage.collect_periodically()
         service_manager.ready(_announcement(running))
         stopping = asyncio.create_task(stop.wait())

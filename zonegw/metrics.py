@@ -8,7 +8,7 @@ from typing import Any
 from prometheus_client import Counter, Histogram
 from prometheus_client.metrics_core import Metric
 
-from raftreg.listeners.metrics import AtScrape, RequestMetrics, process_registry, reading, readings, rendered
+from raftreg.listeners.metrics import AtScrape, RequestMetrics, process_registry, reading, readings, render_metrics
 from zonegw import aliases
 
 _GAUGES = {
@@ -118,7 +118,7 @@ class PeerMetrics:
         are omitted.
         """
         self._values = values
-        return rendered(self.registry, aliases.METRICS)
+        return render_metrics(self.registry, aliases.METRICS)
 
     def _gauges(self) -> Iterator[Metric]:
         values = self._values

@@ -15,7 +15,9 @@ _FIRST_PAUSE_S = 0.05
 _PAUSE_MAX_S = 1.0
 
 
-async def patiently(attempt: Callable[[], Awaitable[T]], is_transient: Callable[[Exception], bool], max_s: float) -> T:
+async def retry_transient(
+    attempt: Callable[[], Awaitable[T]], is_transient: Callable[[Exception], bool], max_s: float
+) -> T:
     """Call `attempt` and return its result, retrying with backoff for up to `max_s` seconds.
 
     Only errors for which `is_transient` returns true are retried. Raises the last error.

@@ -28,7 +28,7 @@ def change_of(message: Mapping[str, Any]) -> ImageChange:
     return {"revision": revision_of(message["cursor"]), "uuid": message["uuid"], "version": message["version"]}
 
 
-def seen_by(message: Mapping[str, Any]) -> tuple[str | None, bool] | None:
+def owner_and_visibility(message: Mapping[str, Any]) -> tuple[str | None, bool] | None:
     """Return the owner of a changefeed message's image, and whether every tenant sees the image.
 
     Returns None if the message contains no image.

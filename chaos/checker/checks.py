@@ -27,10 +27,10 @@ from chaos.checker.validators.dedup import check_dedup
 from chaos.checker.validators.feeds import check_feeds
 from chaos.checker.validators.groups import GroupEvidence, check_groups
 from chaos.checker.validators.night import NightEvidence, check_night
-from chaos.checker.validators.offline import check_cut_off
+from chaos.checker.validators.offline import check_partitioned_zones
 from chaos.checker.validators.peers import check_digests
 from chaos.checker.validators.privacy import check_privacy
-from chaos.checker.validators.retries import check_applied_once, check_retries, merged
+from chaos.checker.validators.retries import check_applied_once, check_retries, merge_retries
 from chaos.checker.validators.servers import check_servers
 from chaos.checker.validators.sessions import check_monotonic, check_own_writes
 from chaos.checker.validators.staleness import check_staleness
@@ -78,7 +78,7 @@ def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check
     """Run all checks that apply to a run's history and final state. Return their results, the most important first."""
     server_checks = check_servers(operations)
     operations = list(takewhile(lambda operation: operation.kind != FINAL_STATE, operations))
-    requests = merged(operations)
+    requests = merge_retries(operations)
     histories = histories_of(requests)
     listings = evidence.zones | {peer: rows for group in evidence.groups for peer, rows in group["listings"].items()}
     final = check_acknowledged(requests, evidence.registry, listings, known=evidence.known, parked=evidence.parked)
@@ -92,7 +92,7 @@ def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check
         check_own_writes(histories_of(as_readers_saw(requests, evidence.parked))),
         check_monotonic(operations),
         check_privacy(histories),
-        check_cut_off(operations),
+        check_partitioned_zones(operations),
         check_staleness(operations),
         check_feeds(operations, evidence.changes),
         check_digests(evidence.digests, evidence.processes),

@@ -43,7 +43,7 @@ def configure(directory: Path, users: Mapping[str, list[str]], secret: str, port
     return ["-logtostderr", "server", *(f"-{name}={value}" for name, value in options.items())]
 
 
-async def ask(bucket: S3Config, method: str, **params: str) -> str:
+async def request_bucket(bucket: S3Config, method: str, **params: str) -> str:
     """Send one S3 request that addresses the bucket itself instead of an object, and return the response body."""
     connection = S3Connection(bucket, Limits())
     try:
@@ -54,4 +54,6 @@ async def ask(bucket: S3Config, method: str, **params: str) -> str:
 
 async def names(bucket: S3Config) -> list[str]:
     """Return the names of the bucket's objects and unfinished uploads, from the first page (1,000) of each listing."""
-    return re.findall("<Key>(.*?)</Key>", await ask(bucket, "GET") + await ask(bucket, "GET", uploads=""))
+    return re.findall(
+        "<Key>(.*?)</Key>", await request_bucket(bucket, "GET") + await request_bucket(bucket, "GET", uploads="")
+    )

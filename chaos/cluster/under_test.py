@@ -213,7 +213,7 @@ class ClusterUnderTest(Cluster):
         Returns an empty list on success. After the timeout, it describes each process that is not ready and each
         gateway's queue.
         """
-        if wait_until(self.is_settled, timeout_s, config.LOOK_S):
+        if wait_until(self.is_settled, timeout_s, config.POLL_S):
             return []
         troubles = []
         for name in self.not_ready():
@@ -247,7 +247,7 @@ class ClusterUnderTest(Cluster):
                 return False
             return True
 
-        if not wait_until(done, config.RECOVERY_MAX_S, config.LOOK_S):
+        if not wait_until(done, config.RECOVERY_MAX_S, config.POLL_S):
             raise problems[-1]
 
     def restart_registry(self) -> None:

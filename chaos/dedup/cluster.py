@@ -78,7 +78,7 @@ class DedupCluster(ClusterUnderTest):
         wait_until(lambda: not server.running or listens(self.wiring.listen(S3)), READY_TIMEOUT_S)
         if not listens(self.wiring.listen(S3)):
             raise ClusterError(f"SeaweedFS does not listen. {server.ending()}")
-        asyncio.run(seaweed.ask(self.bucket, "PUT"))
+        asyncio.run(seaweed.request_bucket(self.bucket, "PUT"))
 
     def stop(self) -> None:
         """Stop the cluster, but keep the contents of the gateways' disks, because they may explain a violation."""

@@ -49,7 +49,7 @@ class PowerLossOfGroup(PowerLoss):
     zone = ON_FILES
 
 
-class S3Away(Fault):
+class S3Unreachable(Fault):
     """A fault that cuts the link to the S3 server: requests are refused, or take effect and lose their responses."""
 
     name = "partition-s3"
@@ -70,7 +70,7 @@ _ALL: tuple[type[Fault], ...] = (
     KillZone,
     PowerLoss,
     PowerLossOfGroup,
-    S3Away,
+    S3Unreachable,
     ZoneAlone,
     group.KillLeader,
     group.KillFollower,

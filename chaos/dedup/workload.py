@@ -24,7 +24,7 @@ from chaos.workloads.data import download
 from chaos.workloads.image_set import number
 from chaos.workloads.images_api import OCTETS
 from chaos.workloads.recording import ZoneClient
-from chaos.workloads.workload import Site, Workload, new_uuid
+from chaos.workloads.workload import RunContext, Workload, new_uuid
 from zonegw.blobs.mounts import IDENTITY_FILE
 
 _SERVERS_PER_ZONE = 2
@@ -52,16 +52,16 @@ _SETTLE_MAX_S = 300.0
 class Dedup(Workload):
     name: ClassVar[str] = "dedup"
 
-    async def prepare(self, site: Site) -> None:
+    async def prepare(self, site: RunContext) -> None:
         # By gateway: the UUID of each of its servers, and the part of the disk that never changes.
         self._servers: dict[str, list[tuple[str, bytes]]] = defaultdict(list)
         async with site.cluster.client(config.RECOVERY_MAX_S) as registry:
             await registry.set_rule("backups", {"properties": {"image_type": "backup"}, "copies": 2, "keep_s": 0})
 
-    def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
+    def clients(self, site: RunContext) -> Sequence[Coroutine[Any, Any, None]]:
         return [self._server(site, home, rank) for home in site.cluster.gateways for rank in range(_SERVERS_PER_ZONE)]
 
-    async def _server(self, site: Site, home: str, rank: int) -> None:
+    async def _server(self, site: RunContext, home: str, rank: int) -> None:
         process = f"dedup-{home}-{rank}"
         chance = site.chance(process)
         other = next(gateway for gateway in site.cluster.gateways if gateway != home)
@@ -89,7 +89,7 @@ class Dedup(Workload):
                 for _ in range(_CHANGED_BLOCKS):
                     disk[chance.randrange(_BLOCKS)] = _block(chance)
 
-    async def finish(self, site: Site) -> None:
+    async def finish(self, site: RunContext) -> None:
         """Verify the data stores after healing.
 
         Waits for replication, corrupts chunks and waits for their repair, reads every backup in each zone while the
@@ -118,7 +118,7 @@ class Dedup(Workload):
                     await _delete(zone, uuid)
         await _wait_settled(site, "the stores are empty after the last delete", lambda: _left_over(cluster))
 
-    async def _corrupt_and_scrub(self, site: Site, cluster: DedupCluster) -> None:
+    async def _corrupt_and_scrub(self, site: RunContext, cluster: DedupCluster) -> None:
         """Corrupt chunks in both zones, run a scrub, and record whether they get repaired.
 
         Each zone gets a corrupt chunk of one of its own servers, and one of a server in the other zone. The next backup
@@ -187,7 +187,7 @@ async def _delete(zone: ZoneClient, uuid: str) -> None:
     await zone.record_request("delete", {"uuid": uuid}, "DELETE", f"/v2/images/{uuid}")
 
 
-async def _wait_settled(site: Site, promise: str, find_violations: Callable[[], Awaitable[list[str]]]) -> None:
+async def _wait_settled(site: RunContext, promise: str, find_violations: Callable[[], Awaitable[list[str]]]) -> None:
     """Poll `find_violations` until it returns no violation of `promise`, and record the result in the history.
 
     After _SETTLE_MAX_S, the remaining violations are recorded.
@@ -195,7 +195,7 @@ async def _wait_settled(site: Site, promise: str, find_violations: Callable[[], 
     operation = site.history.invoke(_READER, SETTLED, promise=promise)
     end = time.monotonic() + _SETTLE_MAX_S
     while (violations := await find_violations()) and time.monotonic() < end:  # noqa: ASYNC110 - other processes
-        await asyncio.sleep(config.FILES_LOOK_S)
+        await asyncio.sleep(config.FILES_POLL_S)
     site.history.ok(operation, exceptions=violations[: config.PROBLEMS_SHOWN_MAX])
 
 

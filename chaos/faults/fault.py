@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from chaos.cluster.under_test import ClusterUnderTest
-from chaos.workloads.workload import Site
+from chaos.workloads.workload import RunContext
 
 
 @dataclass(frozen=True)
@@ -55,7 +55,7 @@ class Fault(ABC):
     def inject(self, cluster: ClusterUnderTest) -> None:
         """Inject the fault into the target that `aim` has chosen."""
 
-    async def observe(self, site: Site) -> None:
+    async def observe(self, site: RunContext) -> None:
         """Record in the history how the cluster behaves. The fault stays in force until this returns."""
         return
 

@@ -60,7 +60,7 @@ class OfOneGateway(OfGroup):
         def is_replaced() -> bool:
             return group.balancer.serving() == others and any((group.view(peer) or {}).get("leads") for peer in others)
 
-        if not wait_until(is_replaced, config.RECOVERY_MAX_S, config.LOOK_S):
+        if not wait_until(is_replaced, config.RECOVERY_MAX_S, config.POLL_S):
             raise ClusterError(f"{group.gateway} does not serve without {self._victim} after {config.RECOVERY_MAX_S} s")
 
 

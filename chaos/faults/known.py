@@ -18,7 +18,7 @@ from chaos.faults.rebuilds import Restore, VoterChange
 from chaos.faults.rolled_back_zone import RolledBackZone
 from chaos.faults.slow_links import Bandwidth, FarPeer, FarZone, Flapping
 from chaos.faults.stores import CorruptedFile, RolledBackDisk, WipedDisk
-from chaos.names import chosen
+from chaos.names import select_by_name
 
 _ALL: tuple[type[Fault], ...] = (
     Kill,
@@ -78,4 +78,4 @@ def faults(names: Iterable[str]) -> list[type[Fault]]:
     """Return the named faults, or all faults if `names` is empty. A prefix such as "partition" selects
     "partition-*".
     """
-    return chosen("fault", FAULTS, names)
+    return select_by_name("fault", FAULTS, names)

@@ -18,7 +18,7 @@ from chaos.cluster.state_file import ClusterError
 from chaos.faults import schedule
 from chaos.faults.fault import Aim, Fault
 from chaos.faults.schedule import Step
-from chaos.workloads.workload import Site
+from chaos.workloads.workload import RunContext
 
 PROCESS = "faults"
 KIND = "fault"
@@ -48,7 +48,9 @@ class FaultSequence:
     `injected` and the file at `path` record the faults, and `troubles` describes failed injections and recoveries.
     """
 
-    def __init__(self, site: Site, kinds: Sequence[type[Fault]], path: Path, progress: Callable[[str], None]) -> None:
+    def __init__(
+        self, site: RunContext, kinds: Sequence[type[Fault]], path: Path, progress: Callable[[str], None]
+    ) -> None:
         self._site = site
         self._path = path
         self._kinds = {kind.name: kind for kind in kinds}
@@ -159,7 +161,7 @@ class FaultSequence:
     async def _wait_recovered(self, step: Step, records: Sequence[Injected]) -> None:
         healed = time.monotonic()
         cluster = self._site.cluster
-        is_healthy = await asyncio.to_thread(wait_until, cluster.is_healthy, config.RECOVERY_MAX_S, config.LOOK_S)
+        is_healthy = await asyncio.to_thread(wait_until, cluster.is_healthy, config.RECOVERY_MAX_S, config.POLL_S)
         for record in records:
             record.healed = healed
             record.recovered = time.monotonic() if is_healthy else None

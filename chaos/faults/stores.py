@@ -80,7 +80,7 @@ class CorruptedFile(StoreFault):
 
     def inject(self, cluster: ClusterUnderTest) -> None:
         cluster.kill(self._victim)
-        rot(cluster, self._victim)
+        corrupt_row(cluster, self._victim)
         cluster.restart(self._victim)
 
     def heal(self, cluster: ClusterUnderTest) -> None:
@@ -93,7 +93,7 @@ class CorruptedFile(StoreFault):
         cluster.restart(self._victim)
 
 
-def rot(cluster: Cluster, peer: str) -> None:
+def corrupt_row(cluster: Cluster, peer: str) -> None:
     """Flip a bit in a stopped peer's LMDB environment: in the oldest change record, which is normally not read."""
     store = store_path(cluster.wiring.peer_dir(peer))
     with lmdb.open(str(store), max_dbs=32, map_size=1 << 36) as environment:

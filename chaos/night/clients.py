@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
 from chaos.workloads.image_set import create
-from chaos.workloads.images_api import OCTETS, Answer
+from chaos.workloads.images_api import OCTETS, ApiResponse
 from chaos.workloads.recording import ZoneClient
-from chaos.workloads.workload import Site, new_uuid
+from chaos.workloads.workload import RunContext, new_uuid
 
 # Requests may queue under load, so a client waits as long as HAProxy does.
 REQUEST_MAX_S = 330.0
@@ -28,7 +28,7 @@ class Upload:
     The data are the shared bytes `noise`, made unique by the image's UUID and the offset at the start of each piece.
     """
 
-    def __init__(self, site: Site, gateway: str, process: str, noise: bytes) -> None:
+    def __init__(self, site: RunContext, gateway: str, process: str, noise: bytes) -> None:
         self._site = site
         self._gateway = gateway
         self._process = process
@@ -81,7 +81,7 @@ class Upload:
 
 
 class _HashingClient(ZoneClient):
-    async def request(self, method: str, path: str, pause_s: float = 0.0, **options: Any) -> Answer:
+    async def request(self, method: str, path: str, pause_s: float = 0.0, **options: Any) -> ApiResponse:
         """Send a request, and return the response with the SHA-512 of its body in place of the body.
 
         The body is read `pause_s` after the headers.
@@ -92,10 +92,10 @@ class _HashingClient(ZoneClient):
             digest = hashlib.sha512()
             async for chunk in response.content.iter_any():
                 digest.update(chunk)
-            return Answer(response.status, response.headers, digest.digest())
+            return ApiResponse(response.status, response.headers, digest.digest())
 
 
-async def download(site: Site, gateway: str, process: str, images: list[str]) -> None:
+async def download(site: RunContext, gateway: str, process: str, images: list[str]) -> None:
     """Download a random image of `images`, and record its hash. Half of the clients pause before they read the body."""
     chance = site.chance(process)
     uuid = chance.choice(images)

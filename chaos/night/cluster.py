@@ -102,7 +102,7 @@ class NightCluster(ClusterUnderTest):
                     terms[name] = max(status["term"] for status in statuses if status)
             return terms.keys() == views.keys()
 
-        if not wait_until(all_respond, config.RECOVERY_MAX_S, config.LOOK_S):
+        if not wait_until(all_respond, config.RECOVERY_MAX_S, config.POLL_S):
             raise ClusterError(f"no status from {', '.join(self.not_ready())}; see {self.base / 'logs'}")
         return terms
 

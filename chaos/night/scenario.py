@@ -20,8 +20,8 @@ from chaos.faults.group import KillLeader, PauseLeader, TransferLeadership
 from chaos.faults.sequence import KIND, PROCESS, Injected
 from chaos.night.clients import Upload, download
 from chaos.night.cluster import GATEWAY, REMOTE_GATEWAY, ZONE, NightCluster
-from chaos.scenarios import Now, Plan, Ran, noting, read_evidence
-from chaos.workloads.workload import Site
+from chaos.scenarios import Plan, ProgressCallback, RunResult, read_evidence, record_failure
+from chaos.workloads.workload import RunContext
 
 NAME = "night"
 FAULTS = (PauseLeader, TransferLeadership, KillLeader)
@@ -43,7 +43,7 @@ class Load:
     shared_store: bool = False
 
 
-async def run(plan: Plan, load: Load, report_progress: Now = lambda activity, done_s: None) -> Ran:
+async def run(plan: Plan, load: Load, report_progress: ProgressCallback = lambda activity, done_s: None) -> RunResult:
     """Run and check the night workload, with the plan's directory, seed and faults.
 
     Raises ClusterError if HAProxy is missing, or if the cluster can't start or be read.
@@ -68,12 +68,12 @@ async def _watch_memory(cluster: NightCluster) -> None:
 
 
 class _Night:
-    def __init__(self, plan: Plan, load: Load, cluster: NightCluster, report_progress: Now) -> None:
+    def __init__(self, plan: Plan, load: Load, cluster: NightCluster, report_progress: ProgressCallback) -> None:
         self._plan = plan
         self._load = load
         self._cluster = cluster
         self._report_progress = report_progress
-        self._site = Site(cluster, History(plan.directory / HISTORY_FILE), plan.seed)
+        self._site = RunContext(cluster, History(plan.directory / HISTORY_FILE), plan.seed)
         chance = self._site.chance("noise")
         self._noise = b"".join(chance.randbytes(2**20) for _ in range(load.image_mib))
         self._began = time.monotonic()
@@ -81,7 +81,7 @@ class _Night:
         self._injected: list[Injected] = []
         self._elections: dict[str, int] = {}
 
-    async def run(self) -> Ran:
+    async def run(self) -> RunResult:
         cluster = self._cluster
         site = self._site
         before = cluster.bytes_between_gateways
@@ -104,7 +104,7 @@ class _Night:
         evidence.save(self._plan.directory)
         operations = history.read(site.history.path)
         checks = await asyncio.to_thread(check_run, operations, evidence)
-        return Ran(self._plan, "HAProxy", operations, self._injected, checks, evidence, {})
+        return RunResult(self._plan, "HAProxy", operations, self._injected, checks, evidence, {})
 
     def _show(self, activity: str) -> None:
         self._report_progress(activity, time.monotonic() - self._began)
@@ -159,7 +159,7 @@ class _Night:
                 clients.create_task(upload.send(after=begins[rank % len(begins)]))
             for kind, begin in zip(faults, begins, strict=True):
                 await asyncio.sleep(_BEFORE_FAULT_S)
-                await noting(kind.name, self._inject_and_heal(kind(), begin), self._troubles)
+                await record_failure(kind.name, self._inject_and_heal(kind(), begin), self._troubles)
                 begin.set()  # also if the fault found no target
             end.set()
         return uploads

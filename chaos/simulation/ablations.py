@@ -29,7 +29,7 @@ from raftreg.raft.snapshots import Snapshots
 from raftreg.raft.transport import RaftTransport
 from raftreg.service.age_clock import AgeClock
 from raftreg.state import commands, idempotency, machine, sessions
-from raftreg.state.context import Context, outcome
+from raftreg.state.context import Context, run_handler
 from raftreg.state.queries import get_image
 from raftreg.storage.store import Store
 from zonegw.blobs.ledger.arrivals import Arrivals
@@ -114,7 +114,9 @@ RULES: dict[str, Callable[[], Patches]] = {
     "reads-have-a-barrier": lambda: [(Reads, "barrier", _no_barrier)],
     "reads-wait-for-a-majority": lambda: [(ReadRounds, "confirm", _confirm_at_once)],
     "reads-return-the-state": lambda: [(rpc, "get_image", _invented)],
-    "keys-are-remembered": lambda: [(machine, "once", lambda ctx, command, action: outcome(action, ctx, command))],
+    "keys-are-remembered": lambda: [
+        (machine, "run_once", lambda ctx, command, action: run_handler(action, ctx, command))
+    ],
     "keys-belong-to-callers": lambda: [(idempotency, "SCOPE", ())],
     "sessions-apply-once": lambda: [(sessions, "_replay", _apply_again)],
     "epochs-have-numbers-of-their-own": lambda: [(recovery, "begin_epoch_entry", _continue_numbers)],
@@ -132,7 +134,7 @@ RULES: dict[str, Callable[[], Patches]] = {
     # With --declared.
     "later-disks-recover": lambda: [(founding, "decide", _votes_at_once)],
     "founders-hear-all": lambda: [(founding, "decide", _ignores_silence)],
-    "founders-void-earlier-answers": lambda: [(founding, "may_found", lambda *_: False)],
+    "founders-void-earlier-answers": lambda: [(founding, "may_bootstrap", lambda *_: False)],
     # With --groups.
     "groups-acknowledge-commits": lambda: [(ReplicatedStore, "durable", _durable_at_once)],
     "group-reads-catch-up": lambda: [(Replica, "caught_up", _no_barrier)],

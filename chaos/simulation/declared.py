@@ -18,7 +18,7 @@ from chaos.simulation.network import Connections
 from chaos.simulation.processes import RegistryProcess, Templates
 from chaos.simulation.schedule import Schedule
 from raftreg.config import TlsFiles, split_address
-from raftreg.credentials.holder import Holder
+from raftreg.credentials.holder import CertificateHolder
 from raftreg.links.founding import Founding
 from raftreg.offline import declared
 from raftreg.raft.founding import Empty
@@ -59,7 +59,7 @@ class DeclaredProcess(RegistryProcess):
         self.make_disk()
 
     def start(self) -> None:
-        own = declared.lacking(self.config)
+        own = declared.prepare_start(self.config)
         if own is None:
             super().start()
         else:
@@ -70,7 +70,7 @@ class DeclaredProcess(RegistryProcess):
     async def _bootstrap(self, own: Empty) -> None:
         config = self.config
         connections = Connections(config.limits)
-        founding = Founding(self.name, own, config.raft_peers, Holder(config.tls), connections, REGISTRY)  # type: ignore[arg-type]
+        founding = Founding(self.name, own, config.raft_peers, CertificateHolder(config.tls), connections, REGISTRY)  # type: ignore[arg-type]
         declared.make_store(config, await founding.run(split_address(config.raft_listen)))
         await asyncio.sleep(config.timing.tick_s)  # it may be killed before its next run starts the peer
 

@@ -130,7 +130,7 @@ async def _propose_in_session(server: RegistryProcess, body: Document) -> list[R
     else:
         session = queries.get_session(reads.view(), first["session"])
         beyond = first["sequence"] + (len(window(session)) if session else 0)
-    if queries.is_passed(reads.view(), first["session"], beyond):
+    if queries.has_applied(reads.view(), first["session"], beyond):
         raise errors.SessionDiverged(f"the session has reached operation {beyond}")
     return await _propose(server, body)
 

@@ -26,7 +26,7 @@ from chaos.simulation.schedule import Outcome, Schedule
 from raftreg.config import TlsFiles
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Subject
-from raftreg.credentials.holder import Holder
+from raftreg.credentials.holder import CertificateHolder
 from raftreg.peer import peer
 from raftreg.storage import durable
 from zonegw.group import replica
@@ -89,7 +89,7 @@ class Bench:
         authority = certificates.create_authority("simulation")
         # There are no TLS handshakes in a simulation, so all peers can share one certificate.
         self._tls: TlsFiles = certificates.issue(authority, Subject("simulated", "peer"), self.directory / "tls")
-        holder = Holder(self._tls)
+        holder = CertificateHolder(self._tls)
         self._patches = contextlib.ExitStack()
         shared = [(module, "Holder", lambda _tls: holder) for module in (peer, replica, declared)]
         self._patches.enter_context(

@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 from chaos import config
 from chaos.workloads.backup_job import BackupJob
 from chaos.workloads.images_api import RETRIED, ImagesApi
-from chaos.workloads.workload import Site, Workload
+from chaos.workloads.workload import RunContext, Workload
 
 CLIENTS_PER_ZONE = 2
 # A full disk has space again when its fault is healed.
@@ -19,10 +19,10 @@ RETRIED_LATER = (*RETRIED, 507)
 class Backup(Workload):
     name: ClassVar[str] = "backup"
 
-    def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
+    def clients(self, site: RunContext) -> Sequence[Coroutine[Any, Any, None]]:
         return [self._zone(site, number, gateway) for number, gateway in enumerate(site.cluster.gateways)]
 
-    async def _zone(self, site: Site, number: int, gateway: str) -> None:
+    async def _zone(self, site: RunContext, number: int, gateway: str) -> None:
         async with ImagesApi(site.cluster.zones[site.cluster.zone_of(gateway)]) as api, asyncio.TaskGroup() as tasks:
             seed = site.chance(f"backup-{number}").getrandbits(32)
             count = config.IMAGES_WITH_DATA_MAX

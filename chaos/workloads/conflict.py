@@ -13,7 +13,7 @@ from typing import Any, ClassVar
 from chaos.workloads.image_set import create, show
 from chaos.workloads.life import rename
 from chaos.workloads.recording import ZoneClient
-from chaos.workloads.workload import Site, Workload, new_uuid
+from chaos.workloads.workload import RunContext, Workload, new_uuid
 
 # An image is left after so many writes, before deletes and refused writes end the conflict.
 WRITES_PER_IMAGE = 12
@@ -22,13 +22,13 @@ WRITES_PER_IMAGE = 12
 class Conflict(Workload):
     name: ClassVar[str] = "conflict"
 
-    def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
+    def clients(self, site: RunContext) -> Sequence[Coroutine[Any, Any, None]]:
         gateways = site.cluster.gateways
         return [
             self._write_both(site, home, gateways[index - 1], f"conflict-{home}") for index, home in enumerate(gateways)
         ]
 
-    async def _write_both(self, site: Site, home: str, other: str, process: str) -> None:
+    async def _write_both(self, site: RunContext, home: str, other: str, process: str) -> None:
         chance = site.chance(process)
         async with (
             ZoneClient(site.cluster, home, site.history, f"{process}-home") as at_home,
@@ -41,7 +41,7 @@ class Conflict(Workload):
                     await self._write_one(site, at_home, remote, uuid, chance)
 
     async def _write_one(
-        self, site: Site, home: ZoneClient, remote: ZoneClient, uuid: str, chance: random.Random
+        self, site: RunContext, home: ZoneClient, remote: ZoneClient, uuid: str, chance: random.Random
     ) -> None:
         for number in range(WRITES_PER_IMAGE):
             if not await site.pace():

@@ -12,9 +12,9 @@ import aiohttp
 
 from chaos import config
 from chaos.workloads.image_set import create
-from chaos.workloads.images_api import OCTETS, Answer
+from chaos.workloads.images_api import OCTETS, ApiResponse
 from chaos.workloads.recording import Values, ZoneClient
-from chaos.workloads.workload import Site, Workload, new_uuid
+from chaos.workloads.workload import RunContext, Workload, new_uuid
 
 BYTES_MIN = 1
 BYTES_MAX = 256 * 1024
@@ -26,11 +26,11 @@ class Data(Workload):
     def __init__(self) -> None:
         self._stored: dict[str, list[str]] = {}
 
-    def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
+    def clients(self, site: RunContext) -> Sequence[Coroutine[Any, Any, None]]:
         gateways = site.cluster.gateways
         return [self._client(site, home, gateways[index - 1]) for index, home in enumerate(gateways)]
 
-    async def _client(self, site: Site, home: str, other: str) -> None:
+    async def _client(self, site: RunContext, home: str, other: str) -> None:
         process = f"data-{home}"
         chance = site.chance(process)
         stored = self._stored.setdefault(home, [])
@@ -55,13 +55,13 @@ class Data(Workload):
             if await upload(zone, uuid, data):
                 stored.append(uuid)
 
-    async def finish(self, site: Site) -> None:
+    async def finish(self, site: RunContext) -> None:
         """Read every image once more in another zone than its home."""
         gateways = site.cluster.gateways
         for index, home in enumerate(gateways):
             async with ZoneClient(site.cluster, gateways[index - 1], site.history, "data-reader") as remote:
                 for uuid in self._stored.get(home, ()):
-                    await arrived(remote, uuid)
+                    await wait_readable(remote, uuid)
                     await download(remote, uuid, promised=False)
 
 
@@ -74,7 +74,7 @@ async def upload(zone: ZoneClient, uuid: str, data: bytes) -> bool:
     )
 
 
-async def download(zone: ZoneClient, uuid: str, *, promised: bool = True) -> Answer | None:
+async def download(zone: ZoneClient, uuid: str, *, promised: bool = True) -> ApiResponse | None:
     """Download an image's data, and record their hash. Returns None unless the status is 200.
 
     A zone that doesn't know of the data yet returns 204. `promised`: the request must succeed even in a partitioned
@@ -84,7 +84,7 @@ async def download(zone: ZoneClient, uuid: str, *, promised: bool = True) -> Ans
     return await zone.record_request("download", {"uuid": uuid}, "GET", path, _checksum, good=(200,), promised=promised)
 
 
-async def arrived(zone: ZoneClient, uuid: str) -> None:
+async def wait_readable(zone: ZoneClient, uuid: str) -> None:
     """Wait until the zone serves the image's data. Raises TimeoutError after RECOVERY_MAX_S."""
     async with asyncio.timeout(config.RECOVERY_MAX_S):
         while True:
@@ -96,5 +96,5 @@ async def arrived(zone: ZoneClient, uuid: str) -> None:
             await asyncio.sleep(config.CLIENT_PACE_S)
 
 
-def _checksum(response: Answer) -> Values:
+def _checksum(response: ApiResponse) -> Values:
     return {"sha512": hashlib.sha512(response.body).hexdigest(), "size": len(response.body)}

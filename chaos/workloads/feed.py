@@ -16,7 +16,7 @@ from typing import Any, ClassVar
 from chaos import config
 from chaos.checker.changes import ImageChange, change_of, revision_of
 from chaos.cluster.wiring import PROJECT
-from chaos.workloads.workload import Site, Workload
+from chaos.workloads.workload import RunContext, Workload
 from raftreg import errors
 from raftreg.client.client import Client, FeedFilter
 
@@ -41,7 +41,7 @@ class Feed(Workload):
     def __init__(self) -> None:
         self._consumers: list[Consumer] = []
 
-    async def prepare(self, site: Site) -> None:
+    async def prepare(self, site: RunContext) -> None:
         async with site.client() as client:
             start = f"{(await client.status())['epoch']}.0"
         self._consumers = [
@@ -50,25 +50,25 @@ class Feed(Workload):
         ]
         self._consumers.append(Consumer("feed-tenant", site.client, OF_TENANT, PROJECT, start))
 
-    def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
+    def clients(self, site: RunContext) -> Sequence[Coroutine[Any, Any, None]]:
         return [self._client(site, consumer) for consumer in self._consumers]
 
-    async def _client(self, site: Site, consumer: Consumer) -> None:
+    async def _client(self, site: RunContext, consumer: Consumer) -> None:
         async with consumer.connect() as client:
             while await site.pace():
-                await stretch(site, consumer, client, None)
+                await read_stretch(site, consumer, client, None)
 
-    async def finish(self, site: Site) -> None:
+    async def finish(self, site: RunContext) -> None:
         """Let every consumer read up to the newest revision, so that a change that it lacks is certainly lost."""
         async with site.client() as client:
             head = (await client.status())["revision"]
         for consumer in self._consumers:
             async with asyncio.timeout(config.RECOVERY_MAX_S), consumer.connect() as client:
                 while revision_of(consumer.cursor) < head:
-                    await stretch(site, consumer, client, head)
+                    await read_stretch(site, consumer, client, head)
 
 
-async def stretch(site: Site, consumer: Consumer, client: Client, head: int | None) -> None:
+async def read_stretch(site: RunContext, consumer: Consumer, client: Client, head: int | None) -> None:
     """Read the changefeed for FEED_STRETCH_S or up to revision `head`, and record the changes as one operation."""
     request_values = {"consumer": consumer.name, "after": consumer.cursor, "wanted": consumer.owner}
     operation = site.history.invoke(consumer.name, "feed", **request_values)

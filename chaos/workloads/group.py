@@ -19,7 +19,7 @@ from chaos.workloads.image_set import create, show
 from chaos.workloads.images_api import OCTETS
 from chaos.workloads.life import rename
 from chaos.workloads.recording import Values, ZoneClient
-from chaos.workloads.workload import Site, Workload, new_uuid
+from chaos.workloads.workload import RunContext, Workload, new_uuid
 
 CLIENTS_PER_ZONE = 4
 STAGED_AT_ONCE = 3
@@ -38,14 +38,14 @@ class GroupLife(Workload):
     def __init__(self) -> None:
         self._staged: dict[str, Values] = {}
 
-    def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
+    def clients(self, site: RunContext) -> Sequence[Coroutine[Any, Any, None]]:
         return [
             self._client(site, group.gateway, f"group-{group.gateway}-{number}")
             for group in site.cluster.groups.values()
             for number in range(CLIENTS_PER_ZONE)
         ]
 
-    async def _client(self, site: Site, gateway: str, process: str) -> None:
+    async def _client(self, site: RunContext, gateway: str, process: str) -> None:
         chance = site.chance(process)
         alive = list[str]()
         waiting = deque[str]()
@@ -86,7 +86,7 @@ class GroupLife(Workload):
             "upload", request_values, "POST", f"/v2/images/{uuid}/import", good=(202,), json=IMPORT
         )
 
-    async def finish(self, site: Site) -> None:
+    async def finish(self, site: RunContext) -> None:
         """Import what is still staged, and wait for all imports."""
         for group in site.cluster.groups.values():
             async with ZoneClient(site.cluster, group.gateway, site.history, "group-importer") as zone:

@@ -14,7 +14,7 @@ from typing import Any, ClassVar
 
 from chaos import config
 from chaos.workloads.recording import RegistryClient, Values
-from chaos.workloads.workload import Site, Workload
+from chaos.workloads.workload import RunContext, Workload
 from raftreg import errors
 from raftreg.client import Client, SyncClient, new_key
 
@@ -33,16 +33,16 @@ CANCEL_MAX_S = 0.02
 class Ids(Workload):
     name: ClassVar[str] = "ids"
 
-    def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
+    def clients(self, site: RunContext) -> Sequence[Coroutine[Any, Any, None]]:
         bound = [site.client(name) for name in site.cluster.peers]
         with_keys = [self._client(site, number, client) for number, client in enumerate([*bound, site.client()])]
         return [*with_keys, self._tasks(site), self._threads(site)]
 
-    async def _tasks(self, site: Site) -> None:
+    async def _tasks(self, site: RunContext) -> None:
         async with site.client() as first, site.client() as second:
             await asyncio.gather(*(self._task(site, f"ids-task-{number}", (first, second)) for number in range(TASKS)))
 
-    async def _task(self, site: Site, process: str, clients: Sequence[Client]) -> None:
+    async def _task(self, site: RunContext, process: str, clients: Sequence[Client]) -> None:
         chance = site.chance(process)
         while await site.pace():
             for client in chance.choices(clients, k=BURST_CALLS):
@@ -52,7 +52,7 @@ class Ids(Workload):
                     async with asyncio.timeout(timeout_s):
                         await RegistryClient(client, site.history, process).record_call("allocate", {}, call)
 
-    async def _threads(self, site: Site) -> None:
+    async def _threads(self, site: RunContext) -> None:
         async def work(process: str) -> None:
             while await site.pace():
                 await asyncio.wrap_future(pool.submit(_blocking_burst, site, process, client))
@@ -62,7 +62,7 @@ class Ids(Workload):
         with ThreadPoolExecutor(THREADS) as pool, SyncClient(urls, ssl=tls, deadline_s=config.REQUEST_MAX_S) as client:
             await asyncio.gather(*(work(f"ids-thread-{number}") for number in range(THREADS)))
 
-    async def _client(self, site: Site, number: int, client: Client) -> None:
+    async def _client(self, site: RunContext, number: int, client: Client) -> None:
         process = f"ids-{number}"
         chance = site.chance(process)
         async with client:
@@ -74,7 +74,7 @@ class Ids(Workload):
                     await registry.record_call("allocate", {"key": key}, _allocate(client, key, count))
 
 
-def _blocking_burst(site: Site, process: str, client: SyncClient) -> None:
+def _blocking_burst(site: RunContext, process: str, client: SyncClient) -> None:
     for _ in range(BURST_CALLS):
         operation = site.history.invoke(process, "allocate")
         try:

@@ -7,9 +7,9 @@ from collections.abc import Coroutine, Sequence
 from typing import Any, ClassVar
 
 from chaos import config
-from chaos.workloads.images_api import Answer
+from chaos.workloads.images_api import ApiResponse
 from chaos.workloads.recording import Values, ZoneClient
-from chaos.workloads.workload import Site, Workload, new_uuid
+from chaos.workloads.workload import RunContext, Workload, new_uuid
 
 CLIENTS_PER_ZONE = 2
 
@@ -17,14 +17,14 @@ CLIENTS_PER_ZONE = 2
 class ImageSet(Workload):
     name: ClassVar[str] = "set"
 
-    def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
+    def clients(self, site: RunContext) -> Sequence[Coroutine[Any, Any, None]]:
         return [
             self._client(site, gateway, f"set-{gateway}-{number}")
             for gateway in site.cluster.gateways
             for number in range(CLIENTS_PER_ZONE)
         ]
 
-    async def _client(self, site: Site, gateway: str, process: str) -> None:
+    async def _client(self, site: RunContext, gateway: str, process: str) -> None:
         chance = site.chance(process)
         created = list[str]()
         async with ZoneClient(site.cluster, gateway, site.history, process) as zone:
@@ -50,17 +50,17 @@ async def create(zone: ZoneClient, uuid: str, created: list[str]) -> None:
         created.append(uuid)
 
 
-async def show(zone: ZoneClient, uuid: str) -> Answer | None:
+async def show(zone: ZoneClient, uuid: str) -> ApiResponse | None:
     """Get an image's metadata and record the read. A 404 counts as a success; a failed request returns None."""
     return await zone.record_request("get", {"uuid": uuid}, "GET", f"/v2/images/{uuid}", shown, good=(200, 404))
 
 
-def number(response: Answer) -> Values:
+def number(response: ApiResponse) -> Values:
     """Extract the image number from the response to a create, for the history."""
     return {"number": response.document()["os_glance_v1_id"]}
 
 
-def shown(response: Answer) -> Values:
+def shown(response: ApiResponse) -> Values:
     """Extract for the history whether a read found the image, and if so its number and name."""
     if response.status == 404:
         return {"found": False}
@@ -68,5 +68,5 @@ def shown(response: Answer) -> Values:
     return {"found": True, "number": image["os_glance_v1_id"], "attributes": {"name": image["name"]}}
 
 
-def _count(response: Answer) -> int:
+def _count(response: ApiResponse) -> int:
     return len(response.document()["images"])

@@ -32,7 +32,7 @@ class ImagesApiError(Exception):
 
 
 @dataclass(frozen=True)
-class Answer:
+class ApiResponse:
     """An HTTP response of a gateway or its balancer, with the complete body."""
 
     status: int
@@ -73,21 +73,21 @@ class ImagesApi:
         if self._http is not None:
             await self._http.close()
 
-    async def request(self, method: str, path: str, **options: Any) -> Answer:
+    async def request(self, method: str, path: str, **options: Any) -> ApiResponse:
         """Send one request without retries, and return the response, whatever its status."""
         if self._http is None:
             raise RuntimeError("the ImagesApi client is not open; use it in `async with`")
         async with self._http.request(method, self.url + path, **options) as response:
-            return Answer(response.status, response.headers, await response.read())
+            return ApiResponse(response.status, response.headers, await response.read())
 
-    async def expect(self, status: int, method: str, path: str, **options: Any) -> Answer:
+    async def expect(self, status: int, method: str, path: str, **options: Any) -> ApiResponse:
         """Send one request and return the response. Raises ImagesApiError unless it has the given `status`."""
         response = await self.request(method, path, **options)
         if response.status != status:
             raise self._refusal(method, path, response)
         return response
 
-    def _refusal(self, method: str, path: str, response: Answer) -> ImagesApiError:
+    def _refusal(self, method: str, path: str, response: ApiResponse) -> ImagesApiError:
         return ImagesApiError(f"{method} {self.url}{path} returned {response.status}: {response.body[:300]!r}")
 
     async def request_with_retries(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from chaos.names import chosen
+from chaos.names import select_by_name
 from chaos.workloads.backup import Backup
 from chaos.workloads.conflict import Conflict
 from chaos.workloads.data import Data
@@ -38,4 +38,4 @@ WORKLOADS = {workload.name: workload for workload in _ALL}
 
 def workloads(names: Iterable[str]) -> list[type[Workload]]:
     """Return the named workloads, or all workloads if `names` is empty."""
-    return chosen("workload", WORKLOADS, names)
+    return select_by_name("workload", WORKLOADS, names)

@@ -14,7 +14,7 @@ from typing import Any, ClassVar
 from chaos.workloads.image_set import create, show, shown
 from chaos.workloads.images_api import PATCH
 from chaos.workloads.recording import ZoneClient
-from chaos.workloads.workload import Site, Workload, new_uuid
+from chaos.workloads.workload import RunContext, Workload, new_uuid
 
 CLIENTS_PER_ZONE = 2
 # Few, so that each image changes several times.
@@ -25,7 +25,7 @@ REVISION = "X-Zonegw-Revision"
 class Life(Workload):
     name: ClassVar[str] = "life"
 
-    def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
+    def clients(self, site: RunContext) -> Sequence[Coroutine[Any, Any, None]]:
         gateways = site.cluster.gateways
         return [
             self._client(site, home, gateways[index - 1], f"life-{home}-{number}")
@@ -33,7 +33,7 @@ class Life(Workload):
             for number in range(CLIENTS_PER_ZONE)
         ]
 
-    async def _client(self, site: Site, home: str, other: str, process: str) -> None:
+    async def _client(self, site: RunContext, home: str, other: str, process: str) -> None:
         chance = site.chance(process)
         alive = list[str]()
         async with (
@@ -58,7 +58,7 @@ class Life(Workload):
         elif drawn < 0.8:
             await show(home, uuid)
         else:
-            await look_abroad(home, remote, uuid)
+            await read_in_other_zone(home, remote, uuid)
 
 
 async def rename(zone: ZoneClient, uuid: str, name: str, *, promised: bool = True) -> None:
@@ -70,7 +70,7 @@ async def rename(zone: ZoneClient, uuid: str, name: str, *, promised: bool = Tru
     )
 
 
-async def look_abroad(home: ZoneClient, remote: ZoneClient, uuid: str) -> None:
+async def read_in_other_zone(home: ZoneClient, remote: ZoneClient, uuid: str) -> None:
     """Read an image in its home zone, and then in another zone at the same revision or later.
 
     The other zone may refuse while it lags.

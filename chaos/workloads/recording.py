@@ -13,7 +13,7 @@ from chaos import config
 from chaos.checker.history import History
 from chaos.cluster.cluster import Zone
 from chaos.cluster.under_test import ClusterUnderTest
-from chaos.workloads.images_api import Answer, ImagesApi
+from chaos.workloads.images_api import ApiResponse, ImagesApi
 from raftreg import errors
 from raftreg.client.client import Client
 
@@ -46,12 +46,12 @@ class ZoneClient(ImagesApi):
         request_values: Values,
         method: str,
         path: str,
-        values: Callable[[Answer], Values] = lambda _: {},
+        values: Callable[[ApiResponse], Values] = lambda _: {},
         *,
         good: Sequence[int] = (200, 201, 204),
         promised: bool = True,
         **options: Any,
-    ) -> Answer | None:
+    ) -> ApiResponse | None:
         """Send a request and record it in the history. Return the response if its status is in `good`, or else None.
 
         `request_values` are recorded for the request, and `values` extracts those of the response. `promised`: the zone
@@ -75,7 +75,7 @@ class ZoneClient(ImagesApi):
         return response
 
 
-def _freshness(response: Answer) -> Values:
+def _freshness(response: ApiResponse) -> Values:
     """Extract the gateway's state, revision and staleness from the response headers."""
     freshness: Values = {
         "state": response.headers.get("X-Zonegw-State"),

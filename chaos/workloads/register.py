@@ -13,7 +13,7 @@ from typing import Any, ClassVar
 
 from chaos.checker.changes import FIRST_EPOCH
 from chaos.workloads.recording import RegistryClient, Values
-from chaos.workloads.workload import Site, Workload, new_uuid
+from chaos.workloads.workload import RunContext, Workload, new_uuid
 from raftreg.client.client import Client
 from raftreg.state.schema import Image
 
@@ -27,7 +27,7 @@ class Register(Workload):
     def __init__(self) -> None:
         self._registers: list[str] = []
 
-    async def prepare(self, site: Site) -> None:
+    async def prepare(self, site: RunContext) -> None:
         chance = site.chance("registers")
         async with site.client() as client:
             registry = RegistryClient(client, site.history, "registers")
@@ -38,7 +38,7 @@ class Register(Workload):
                 request_values = {"uuid": uuid, "value": value}
                 await registry.record_call("write", request_values, _create(client, uuid, value))
 
-    def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
+    def clients(self, site: RunContext) -> Sequence[Coroutine[Any, Any, None]]:
         bound = [site.client(name) for name in site.cluster.peers]
         free = [site.client() for _ in range(FREE_CLIENTS)]
         readers = [site.client(name) for name in site.cluster.observers]
@@ -47,7 +47,7 @@ class Register(Workload):
             for number, client in enumerate([*bound, *free, *readers])
         ]
 
-    async def _client(self, site: Site, number: int, client: Client, *, reads_only: bool) -> None:
+    async def _client(self, site: RunContext, number: int, client: Client, *, reads_only: bool) -> None:
         process = f"register-{number}"
         chance = site.chance(process)
         async with client:

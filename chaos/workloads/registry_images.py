@@ -14,7 +14,7 @@ from typing import Any, ClassVar
 from chaos.checker.changes import FIRST_EPOCH
 from chaos.cluster.wiring import PROJECT
 from chaos.workloads.recording import RegistryClient, Values
-from chaos.workloads.workload import Site, Workload, new_uuid
+from chaos.workloads.workload import RunContext, Workload, new_uuid
 from raftreg import errors
 from raftreg.client.client import Client, new_key
 
@@ -27,10 +27,10 @@ REPEATED = 0.2
 class RegistryImages(Workload):
     name: ClassVar[str] = "images"
 
-    def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
+    def clients(self, site: RunContext) -> Sequence[Coroutine[Any, Any, None]]:
         return [self._pair(site, number) for number in range(PAIRS)]
 
-    async def _pair(self, site: Site, number: int) -> None:
+    async def _pair(self, site: RunContext, number: int) -> None:
         chance = site.chance(f"images-{number}")
         peers = site.cluster.peers
         async with site.client() as free, site.client(peers[number % len(peers)]) as bound:
@@ -39,7 +39,9 @@ class RegistryImages(Workload):
             while await site.pace():
                 await self._life(site, creator, other, chance)
 
-    async def _life(self, site: Site, creator: RegistryClient, other: RegistryClient, chance: random.Random) -> None:
+    async def _life(
+        self, site: RunContext, creator: RegistryClient, other: RegistryClient, chance: random.Random
+    ) -> None:
         uuid = new_uuid(chance)
         attributes = {"name": f"first of {uuid}", "disk_format": "raw", "container_format": "bare", "owner": PROJECT}
         request_values = {"uuid": uuid, "attributes": {"name": attributes["name"]}}
@@ -51,10 +53,10 @@ class RegistryImages(Workload):
                 return
             await asyncio.gather(self._step(creator, uuid, chance), self._step(other, uuid, chance))
         delete = write(creator, chance, "delete", {"uuid": uuid}, "DELETE", f"images/{uuid}", None)
-        await asyncio.gather(delete, look(other, uuid))
+        await asyncio.gather(delete, read_image(other, uuid))
 
     async def _step(self, registry: RegistryClient, uuid: str, chance: random.Random) -> None:
-        seen = await look(registry, uuid)
+        seen = await read_image(registry, uuid)
         if chance.random() < 0.5:
             return
         name = f"{registry.process} {chance.getrandbits(40):010x}"
@@ -65,7 +67,7 @@ class RegistryImages(Workload):
         await write(registry, chance, "update", request_values, "PATCH", f"images/{uuid}", body)
 
 
-async def look(registry: RegistryClient, uuid: str) -> Values | None:
+async def read_image(registry: RegistryClient, uuid: str) -> Values | None:
     """Read an image linearizably, and record the read. A missing image counts as a successful read."""
     return await registry.record_call("get", {"uuid": uuid}, _read(registry.client, uuid))
 

@@ -24,10 +24,10 @@ from chaos.cluster.state_file import ClusterError
 from chaos.cluster.wiring import PROJECT
 from chaos.workloads.backup import RETRIED_LATER
 from chaos.workloads.backup_job import BackupRequests, backup_data
-from chaos.workloads.data import arrived
+from chaos.workloads.data import wait_readable
 from chaos.workloads.images_api import PATCH, RETRY_PAUSE_S, ImagesApi
 from chaos.workloads.recording import RegistryClient, Values, ZoneClient
-from chaos.workloads.workload import Site, Workload, new_uuid
+from chaos.workloads.workload import RunContext, Workload, new_uuid
 from raftreg import errors
 from raftreg.state.schema import Rule
 from zonegw.servers import plan
@@ -76,7 +76,9 @@ class _Server:
     `id` is the current server, and `backups` are its undeleted backups, the oldest first.
     """
 
-    def __init__(self, site: Site, seen: _Observations, name: str, retentions: Sequence[int | None], end: str) -> None:
+    def __init__(
+        self, site: RunContext, seen: _Observations, name: str, retentions: Sequence[int | None], end: str
+    ) -> None:
         self._site = site
         self._seen = seen
         self._name = name
@@ -216,7 +218,7 @@ class _Server:
         history = self._site.history
         operation = history.invoke(self._name, RESTORE, server=self.id, backup=backup, way=way)
         async with ZoneClient(self._site.cluster, self._target, history, self._name) as zone:
-            await arrived(zone, image)
+            await wait_readable(zone, image)
             history.ok(operation, sha512=(await zone.download(image))[0])
 
     async def _create(self, nova: BackupRequests) -> str:
@@ -247,20 +249,20 @@ class Servers(Workload):
         self._seen = _Observations()
         self._servers: list[_Server] = []
 
-    async def prepare(self, site: Site) -> None:
+    async def prepare(self, site: RunContext) -> None:
         if len(site.cluster.gateways) > 1:
             kinds = enumerate(product(_RULES, _ENDS))
             self._servers = [_Server(site, self._seen, f"server-{number}", *kind) for number, kind in kinds]
         await _run_all(server.protect() for server in self._servers)
 
-    def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
+    def clients(self, site: RunContext) -> Sequence[Coroutine[Any, Any, None]]:
         return [self._live(site)] if self._servers else []
 
-    async def _live(self, site: Site) -> None:
+    async def _live(self, site: RunContext) -> None:
         async with self._sampled(site):
             await _run_all(server.live() for server in self._servers)
 
-    async def finish(self, site: Site) -> None:
+    async def finish(self, site: RunContext) -> None:
         """Make all servers safe, delete all backups of some, and wait until the target zone has removed their
         copies.
         """
@@ -286,7 +288,7 @@ class Servers(Workload):
                     lambda: all(seen.on_disks.isdisjoint(seen.ever_safe.get(server_id, ())) for server_id in ended)
                 )
 
-    async def destroy(self, site: Site) -> None:
+    async def destroy(self, site: RunContext) -> None:
         """Destroy the home zone at the worst moment, and then restore the servers in the target zone.
 
         First the copying of data is blocked, the servers rotate their backups, and the target zone restarts.
@@ -309,7 +311,7 @@ class Servers(Workload):
             await asyncio.to_thread(cluster.restart, *cluster.wiring.processes_of(target))
             if troubles := await asyncio.to_thread(cluster.settle, config.DRAIN_MAX_S):
                 raise ClusterError("; ".join(troubles))
-            await asyncio.sleep(KEEP_S + 2 * config.DELETIONS_LOOK_S)  # let all retention periods expire
+            await asyncio.sleep(KEEP_S + 2 * config.DELETIONS_POLL_S)  # let all retention periods expire
             disaster = site.history.invoke(self.name, BURN)
             await asyncio.to_thread(cluster.kill, *cluster.wiring.processes_of(home))
             site.history.ok(disaster)
@@ -317,7 +319,7 @@ class Servers(Workload):
         planned = await self._plan(site)
         await _run_all(server.restore(planned) for server in self._servers)
 
-    async def _plan(self, site: Site) -> dict[str, str]:
+    async def _plan(self, site: RunContext) -> dict[str, str]:
         """Return and record, for each server, the backup that `zonegw server restore` would choose in the target
         zone.
         """
@@ -356,7 +358,7 @@ class Servers(Workload):
             raise ClusterError(f"the registry did not report these servers as safe in time: {unsafe}") from None
 
     @contextlib.asynccontextmanager
-    async def _sampled(self, site: Site) -> AsyncIterator[None]:
+    async def _sampled(self, site: RunContext) -> AsyncIterator[None]:
         """Record the registry's server report and the target zone's stored backups periodically during the block."""
 
         async def repeat(sample: Callable[[], Coroutine[Any, Any, object]]) -> None:
@@ -384,7 +386,7 @@ class Servers(Workload):
             self._seen.ever_safe.setdefault(server, set()).add(copies[server])
         return {"safe": safe, "copies": copies}
 
-    async def _sample_disks(self, site: Site) -> None:
+    async def _sample_disks(self, site: RunContext) -> None:
         """Record which backups are on the target zone's disks.
 
         The disks are read twice, because one pass could miss both an arriving backup and the backup that it replaces.

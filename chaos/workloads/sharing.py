@@ -8,9 +8,9 @@ from typing import Any, ClassVar
 
 from chaos.cluster.under_test import GUEST_PROJECT
 from chaos.workloads.image_set import create
-from chaos.workloads.images_api import Answer
+from chaos.workloads.images_api import ApiResponse
 from chaos.workloads.recording import Values, ZoneClient
-from chaos.workloads.workload import Site, Workload, new_uuid
+from chaos.workloads.workload import RunContext, Workload, new_uuid
 
 IMAGES_AT_ONCE = 6
 
@@ -21,11 +21,11 @@ class Sharing(Workload):
     def __init__(self) -> None:
         self._shared: set[str] = set()
 
-    def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
+    def clients(self, site: RunContext) -> Sequence[Coroutine[Any, Any, None]]:
         gateways = site.cluster.gateways
         return [self._client(site, home, gateways[index - 1]) for index, home in enumerate(gateways)]
 
-    async def _client(self, site: Site, home: str, other: str) -> None:
+    async def _client(self, site: RunContext, home: str, other: str) -> None:
         process = f"sharing-{home}"
         tokens = site.cluster.guest_tokens
         chance = site.chance(process)
@@ -52,12 +52,12 @@ class Sharing(Workload):
         elif drawn < 0.25 and uuid in self._shared:
             images.remove(uuid)
             await owner.record_request("unshare", tenant(uuid), "DELETE", f"/v2/images/{uuid}/members/{GUEST_PROJECT}")
-            await look(guest, uuid)
+            await read_as_guest(guest, uuid)
         else:
-            await look(guest, uuid)
+            await read_as_guest(guest, uuid)
 
 
-async def look(guest: ZoneClient, uuid: str) -> None:
+async def read_as_guest(guest: ZoneClient, uuid: str) -> None:
     """Read an image as another tenant."""
     await guest.record_request("spy", tenant(uuid), "GET", f"/v2/images/{uuid}", _found, good=(200, 404))
 
@@ -67,5 +67,5 @@ def tenant(uuid: str) -> Values:
     return {"uuid": uuid, "tenant": GUEST_PROJECT}
 
 
-def _found(response: Answer) -> Values:
+def _found(response: ApiResponse) -> Values:
     return {"found": response.status == 200}

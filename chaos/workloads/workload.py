@@ -17,7 +17,7 @@ from raftreg.client.client import Client
 
 
 @dataclass
-class Site:
+class RunContext:
     """The context that a run's workloads and faults share: cluster, history, seed, and the event that stops clients."""
 
     cluster: ClusterUnderTest
@@ -47,19 +47,19 @@ class Workload(ABC):
 
     name: ClassVar[str]
 
-    async def prepare(self, site: Site) -> None:
+    async def prepare(self, site: RunContext) -> None:
         """Create what must exist before the first fault."""
         return
 
     @abstractmethod
-    def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
+    def clients(self, site: RunContext) -> Sequence[Coroutine[Any, Any, None]]:
         """Return a coroutine for each of the workload's clients. Each must end once `site.stopped` is set."""
 
-    async def finish(self, site: Site) -> None:
+    async def finish(self, site: RunContext) -> None:
         """Run the workload's final requests after healing and draining, such as reads of what another zone created."""
         return
 
-    async def destroy(self, site: Site) -> None:
+    async def destroy(self, site: RunContext) -> None:
         """Run a destructive last phase after the final state was read. It may leave the cluster broken.
 
         Only the checks of the servers workload see its operations.

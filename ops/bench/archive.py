@@ -52,7 +52,7 @@ def archive_all(life: Life, directory: Directory) -> None:
     writer, steps = Writer(), []
     after: int | None = 0
     while after is not None:
-        due, after = archiving.due(life.view, after, life.now_us)
+        due, after = archiving.find_due(life.view, after, life.now_us)
         writer.add(due)
         steps.append({"numbers": [one.number for one in due], "checksums": [one.checksum for one in due]})
     data = writer.finish()

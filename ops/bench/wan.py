@@ -240,7 +240,7 @@ def _watch_prefetch(figures: Figures, zone: RemoteZone, size_bytes: int, baselin
         return False
     began = time.monotonic()
     before = zone.link.sent_bytes()
-    is_held = wait_until(holds_image, baseline_s + _STALL_S, config.LOOK_S)
+    is_held = wait_until(holds_image, baseline_s + _STALL_S, config.POLL_S)
     took_s = time.monotonic() - began if is_held else None
     sent = zone.link.sent_bytes() - before
     online = states["online"] / states.total()

@@ -13,13 +13,13 @@ from aiohttp.typedefs import Handler
 from raftreg import errors
 from raftreg.api.compressed import compress_response, wants_compression
 from raftreg.api.console import refuse_other_sites
-from raftreg.api.context import PATIENCE, Context
+from raftreg.api.context import LEADER_DEADLINE, Context
 from raftreg.api.forward import Forwarder
 from raftreg.listeners.admission import Admission, Route
-from raftreg.listeners.answers import Answers
+from raftreg.listeners.answers import ResponseSender
 from raftreg.listeners.request_log import note, request_id
 from raftreg.listeners.shares import Shares
-from raftreg.peer.leadership import NO_PATIENCE
+from raftreg.peer.leadership import NO_WAIT
 from raftreg.protocol import wire
 
 logger = logging.getLogger("raftreg.api.app")  # the name by which operators filter these lines
@@ -34,7 +34,7 @@ _READ_ONLY_POSTS = [
 class RegistryAdmission(Admission):
     """The middleware around every API handler: it limits and authorizes requests, forwards writes, and maps errors."""
 
-    def __init__(self, context: Context, forwarder: Forwarder, answers: Answers) -> None:
+    def __init__(self, context: Context, forwarder: Forwarder, answers: ResponseSender) -> None:
         super().__init__("registry", answers, context.metrics.requests, reads=_READ_ONLY_POSTS)
         self._context = context
         self._forwarder = forwarder
@@ -94,8 +94,8 @@ class RegistryAdmission(Admission):
         forwarder = self._forwarder
         was_forwarded = wire.HEADER_HOP in request.headers
         # The forwarding peer does the waiting, so that the waits of two peers don't add up.
-        deadline = NO_PATIENCE if was_forwarded else leadership.wait_deadline()
-        PATIENCE.set(deadline)
+        deadline = NO_WAIT if was_forwarded else leadership.wait_deadline()
+        LEADER_DEADLINE.set(deadline)
         while True:
             version = leadership.version
             try:

@@ -31,7 +31,7 @@ from raftreg.api.joins import Joins
 from raftreg.api.leader import Leader
 from raftreg.api.level import Level, Raising
 from raftreg.api.metadefs import Metadefs
-from raftreg.api.metrics import named, of_base_images
+from raftreg.api.metrics import base_image_metrics, prefixed_metrics
 from raftreg.api.openapi import OpenApi
 from raftreg.api.projects import Projects
 from raftreg.api.relay import Relay
@@ -43,7 +43,7 @@ from raftreg.api.voters import Changes as VoterChanges
 from raftreg.api.voters import Voters
 from raftreg.api.zones import Zones
 from raftreg.config import PeerConfig
-from raftreg.listeners.answers import Answers
+from raftreg.listeners.answers import ResponseSender
 from raftreg.listeners.connections import Connections, Site
 from raftreg.listeners.monitoring import Check
 from raftreg.peer.archive_keeper import ArchiveKeeper
@@ -60,7 +60,7 @@ def build_app(
     archive: ArchiveKeeper,
     levels: Raising,
     voters: VoterChanges,
-    answers: Answers,
+    answers: ResponseSender,
 ) -> web.Application:
     """Build the aiohttp application that serves one peer's API.
 
@@ -104,7 +104,7 @@ def build_app(
     ):
         app.add_routes(handlers.routes())
     context.metrics.at_scrape(lambda: _metrics_of(context))
-    context.metrics.at_scrape(lambda: of_base_images(distribution.census.latest()))
+    context.metrics.at_scrape(lambda: base_image_metrics(distribution.census.latest()))
     app.cleanup_ctx.append(distribution.run_census)
 
     async def end_streams(_app: web.Application) -> None:
@@ -146,7 +146,7 @@ async def serve(
 
 def _metrics_of(context: Context) -> Iterator[Metric]:
     """Return the gauges of running requests and feed consumers. `raftreg.main` adds the peer's other gauges."""
-    return named(
+    return prefixed_metrics(
         ("http_requests_running", "Requests in progress.", context.running),
         ("feed_consumers", "Connected feed consumers.", context.feed.consumers),
     )

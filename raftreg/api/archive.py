@@ -13,7 +13,7 @@ from raftreg.listeners.request_log import note
 from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.protocol import wire
 from raftreg.state import archived, history
-from raftreg.state.archived import Remains
+from raftreg.state.archived import ArchivedImage
 from raftreg.state.schema import ImageRef, Tombstone
 
 _DELETION_DETAILS = ("uuid", "version", "revision", "deleted_at")
@@ -59,7 +59,7 @@ class Archive:
             )
         return self._context.respond(request, {"data": data})
 
-    async def deleted_error(self, remains: Remains, ref: ImageRef) -> errors.ImageDeleted:
+    async def deleted_error(self, remains: ArchivedImage, ref: ImageRef) -> errors.ImageDeleted:
         """Return the ImageDeleted error for an archived image.
 
         Details that only the archive file has are None if that file is unavailable.
@@ -73,7 +73,7 @@ class Archive:
         message = f"the image with {named} was deleted"
         return errors.ImageDeleted(message, deleted=True, number=remains.number, holders=[], **details)
 
-    async def history(self, remains: Remains, ref: ImageRef, after: int) -> Document:
+    async def history(self, remains: ArchivedImage, ref: ImageRef, after: int) -> Document:
         """Return the history of an archived image after revision `after`, as a single page.
 
         Raises Unavailable, and ImageDeleted if the number and UUID in `ref` belong to different images.
@@ -82,7 +82,7 @@ class Archive:
             raise await self.deleted_error(remains, ref)
         record = await self._keeper.record(remains.number)
         uuid, kept = (record.tombstone["uuid"], record.acts) if record else (remains.uuid, [])
-        acts = [act._asdict() for act in map(history.Stored._make, kept) if act.revision > after]
+        acts = [act._asdict() for act in map(history.StoredAct._make, kept) if act.revision > after]
         return {"number": remains.number, "uuid": uuid, "is_kept": True, "acts": acts, "next": None}
 
     async def tombstone(self, number: int) -> Tombstone | None:

@@ -42,7 +42,7 @@ _KINDS = {
 }
 
 
-def checked(value: object, kind: type[_Body]) -> _Body:
+def validate_body(value: object, kind: type[_Body]) -> _Body:
     """Validate a decoded request body, and convert it to the type `kind`. Raises BadRequest."""
     if not isinstance(value, dict):
         raise errors.BadRequest(f"the body must be a map (JSON object), not {type(value).__name__}")

@@ -55,7 +55,9 @@ class Certificates(Handlers):
 
     async def list(self, request: web.Request) -> web.Response:
         """Respond with the latest revocation of each role and name: {"revocations": [...]}."""
-        return self._context.respond(request, {"revocations": revocations.listed(await self._context.view(request))})
+        return self._context.respond(
+            request, {"revocations": revocations.list_revocations(await self._context.view(request))}
+        )
 
     async def revoke(self, request: web.Request) -> web.Response:
         """Store a signed revocation, and respond with {"revocation", "fenced": whether a session was fenced}.

@@ -21,7 +21,7 @@ from raftreg.peer.census import BaseImages, Census
 from raftreg.protocol import wire
 from raftreg.state import queries, replication
 from raftreg.state.schema import Change, Zone
-from raftreg.state.servers.rows import doubts_of
+from raftreg.state.servers.rows import health_report_of
 from raftreg.state.tables import View
 
 # Limits of the activity document. A page polls twice a second, whatever the registry's size and rate of changes.
@@ -136,7 +136,7 @@ class Console:
         return sorted(zones, key=rank)[:ZONES_MAX]
 
     def _is_healthy(self, view: View, zone: Zone) -> bool:
-        if not zone["live"] or doubts_of(view, zone["zone"])["problem"]:
+        if not zone["live"] or health_report_of(view, zone["zone"])["problem"]:
             return "retired" in zone
         silent_s, report = self._context.leases.last_heartbeat(zone["zone"])
         if report is None or silent_s is None:
@@ -152,7 +152,7 @@ class Console:
             "retired": "retired" in zone,
             "silent_s": silent_s,
             "report": report and msgspec.structs.asdict(report),
-            "problem": doubts_of(view, zone["zone"])["problem"],
+            "problem": health_report_of(view, zone["zone"])["problem"],
         }
 
 

@@ -23,11 +23,11 @@ from raftreg.api.parameters import number_parameter
 from raftreg.config import Limits, PeerConfig
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Subject
-from raftreg.credentials.handshake import Checked
-from raftreg.credentials.holder import Holder
+from raftreg.credentials.handshake import CheckedConnection
+from raftreg.credentials.holder import CertificateHolder
 from raftreg.links.addresses import Addresses
 from raftreg.listeners import pace, transports
-from raftreg.listeners.decoding import Decoding, arrived
+from raftreg.listeners.decoding import Decoding, read_if_complete
 from raftreg.listeners.request_log import note, notes_of, request_id
 from raftreg.listeners.shares import Shares
 from raftreg.peer.leases import LeaseKeeper
@@ -56,7 +56,7 @@ _ORIGIN_HEADERS: tuple[tuple[Literal["zone", "gateway"], str], ...] = (
     ("gateway", wire.HEADER_GATEWAY),
 )
 _ACTOR_BYTES_MAX = 255
-PATIENCE: ContextVar[float | None] = ContextVar("patience", default=None)
+LEADER_DEADLINE: ContextVar[float | None] = ContextVar("patience", default=None)
 """The deadline until which the current request may wait for a leader, over all its attempts; None for the default."""
 _PAGE_STEP_ROWS = 50
 
@@ -138,7 +138,7 @@ class Context:
     feed: Feed
     leases: LeaseKeeper
     now_us: Callable[[], int]
-    holder: Holder
+    holder: CertificateHolder
     running: int = field(default=0)
     served: int = field(default=0)
     stopping: bool = field(default=False)
@@ -287,12 +287,12 @@ class Context:
         data = await self.read_body(request)
         if not data:
             if optional:
-                return bodies.checked({}, kind)
+                return bodies.validate_body({}, kind)
             raise errors.BadRequest("the body is empty; send a map in JSON or msgpack")
         content_type = request.headers.get("Content-Type", wire.JSON)
 
         def decode(data: bytes) -> AnyBody:
-            return bodies.checked(wire.decode(data, content_type), kind)
+            return bodies.validate_body(wire.decode(data, content_type), kind)
 
         return await self.decoding.decode(self.caller(request).subject.key, data, decode)
 
@@ -306,7 +306,7 @@ class Context:
         max_bytes = self.limits.body_bytes_max
         is_compressed = compressed.is_compressed(request)
         self._reserve_body_memory(request, min(request.content_length or max_bytes, max_bytes))
-        data = arrived(request) or await self._receive(request)
+        data = read_if_complete(request) or await self._receive(request)
         if is_compressed:
             self._reserve_body_memory(request, max_bytes)
             data = compressed.unpack_body(data, max_bytes)
@@ -409,7 +409,7 @@ class Context:
         try:
             with self._reserve_queue_slots(subject.key, proposed):
                 results = await self.proposer.propose(
-                    proposed, deadline_s=self.deadline_s(request), patience=PATIENCE.get()
+                    proposed, deadline_s=self.deadline_s(request), patience=LEADER_DEADLINE.get()
                 )
         except errors.RegistryError as error:
             self.metrics.proposals.labels(error.code).inc(len(proposed))
@@ -513,10 +513,10 @@ def _note_results(request: web.Request, results: Sequence[Any]) -> None:
         note(request, outcome=outcome, code=refusals[0]["code"], reason=refusals[0]["message"])
 
 
-def connection_of(request: web.Request) -> Checked:
+def connection_of(request: web.Request) -> CheckedConnection:
     """Return the TLS connection of a request. Raises ConnectionResetError when it has ended."""
     connection = request.transport.get_extra_info("ssl_object") if request.transport is not None else None
-    if not isinstance(connection, Checked):
+    if not isinstance(connection, CheckedConnection):
         raise ConnectionResetError("the client has disconnected")
     return connection
 

@@ -14,7 +14,7 @@ from raftreg.peer.levels import admit
 from raftreg.protocol import wire
 from raftreg.state import imports
 from raftreg.state.commands import validate
-from raftreg.state.context import Refused, outcome
+from raftreg.state.context import Refused, run_handler
 from raftreg.state.schema import IMPORT_OPS, Command, Result
 from raftreg.state.values import Invalid, identifier, uuid
 
@@ -72,7 +72,7 @@ class Imports(Handlers):
         if body.dry_run:
             view = await context.view(request)
             admit(view, valid)
-            results = [outcome(imports.try_import, view, command) for command in valid]
+            results = [run_handler(imports.try_import, view, command) for command in valid]
         else:
             results = await context.propose_all(request, valid) if valid else []
         for position, refusal in refused.items():

@@ -14,7 +14,7 @@ from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 
 from raftreg import aliases
 from raftreg.backup.run import REASONS
-from raftreg.listeners.metrics import AtScrape, RequestMetrics, process_registry, reading, readings, rendered
+from raftreg.listeners.metrics import AtScrape, RequestMetrics, process_registry, reading, readings, render_metrics
 from raftreg.peer.census import OTHER_ZONES, OWING_NAMED_MAX, BaseImages, Zones
 from raftreg.protocol import wire
 from raftreg.state.distribution import REASONS as LACK_REASONS
@@ -64,18 +64,18 @@ class PeerMetrics:
 
     def render(self) -> bytes:
         """Return the metrics in the Prometheus text format."""
-        return rendered(self.registry, aliases.METRICS)
+        return render_metrics(self.registry, aliases.METRICS)
 
 
-def named(*rows: tuple[str, str, float | None]) -> Iterator[Metric]:
+def prefixed_metrics(*rows: tuple[str, str, float | None]) -> Iterator[Metric]:
     """Return a metric for each row of (name, description, value). The names get the prefix `raftreg_`."""
     return (reading(f"raftreg_{name}", text, value) for name, text, value in rows)
 
 
-def of_status(status: Document) -> Iterator[Metric]:
+def status_metrics(status: Document) -> Iterator[Metric]:
     """Yield the metrics derived from a peer's status document."""
     db = status["db"]
-    yield from named(
+    yield from prefixed_metrics(
         ("errors", "Entries in `errors` of this peer's status.", len(status["errors"])),
         ("log_entries", "Entries in the log.", db["log_entries"]),
         ("log_bytes", "Bytes of the entries in the log.", db["log_bytes"]),
@@ -90,13 +90,13 @@ def of_status(status: Document) -> Iterator[Metric]:
     text = "Age of this peer's newest backup, scheduled or by `raftreg backup create`; +Inf: none."
     yield reading("raftreg_backup_age_seconds", text, float("inf") if age_s is None else age_s)
     yield from _archive_metrics(status["archive"])
-    yield from of_ids(status["ids"])
+    yield from id_metrics(status["ids"])
 
 
 def _consensus_metrics(status: Document) -> Iterator[Metric]:
     voters = status["voters"]["names"]
     peers = status["peers"]
-    yield from named(
+    yield from prefixed_metrics(
         ("has_leader", "1 while this peer knows a leader.", status["leader"] is not None),
         ("is_leader", "1 while this peer is the leader.", status["leader"] == status["name"]),
         ("is_voter", "1 at a voter, 0 at an observer or learner.", status["name"] in voters),
@@ -131,7 +131,7 @@ def _integrity_metrics(integrity: Document) -> Iterator[Metric]:
     digests = integrity["digest"]
     scrub = integrity["scrub"]
     progress = min(1.0, scrub["rows"] / max(1, scrub["rows_total"])) if scrub["running"] else 1.0
-    return named(
+    return prefixed_metrics(
         ("damage_found", "1 if this peer has found corruption in its data.", integrity["damage"] is not None),
         ("digest_mismatches_total", "Digest comparisons that differed.", digests["mismatches"]),
         ("digest_compared_index", "Log index at which the digest last matched the others.", digests["compared_index"]),
@@ -147,7 +147,7 @@ def _integrity_metrics(integrity: Document) -> Iterator[Metric]:
 
 
 def _archive_metrics(archive: Document) -> Iterator[Metric]:
-    return named(
+    return prefixed_metrics(
         ("archive_images", "Deleted images that were moved from the database to the archive.", archive["images"]),
         ("archive_files", "Archive files that have not expired.", archive["files"]),
         ("archive_bytes", "Size of the archive files.", archive["bytes"]),
@@ -161,7 +161,7 @@ def _backup_metrics(backup: Document | None) -> Iterator[Metric]:
     last = backup and backup["last"]
     time_s, size, took_s = (last["created_us"] / 1e6, last["bytes"], last["seconds"]) if last else (None, None, None)
     is_failing = backup is not None and backup["trouble"] is not None
-    return named(
+    return prefixed_metrics(
         (
             "backup_last_success_timestamp_seconds",
             "Time of the state in the newest backup; NaN: none.",
@@ -173,7 +173,7 @@ def _backup_metrics(backup: Document | None) -> Iterator[Metric]:
     )
 
 
-def of_ids(ids: Document) -> Iterator[Metric]:
+def id_metrics(ids: Document) -> Iterator[Metric]:
     """Yield the metrics of the ID allocator: the next number, how many remain, and how long they will last."""
     yield reading("raftreg_ids_next", "The next image number to be issued.", ids["next"])
     text = "Numbers left up to 2^31-1, the last for clients with 32-bit integers (int32), and up to 2^53-1 (int53)."
@@ -191,7 +191,7 @@ def _runway_s(remaining: int, per_day: float | None) -> float | None:
     return remaining / per_day * _DAY_S if per_day else math.inf
 
 
-def of_census(zones: Zones | None, lost: Mapping[str, int] | None) -> Iterator[Metric]:
+def census_metrics(zones: Zones | None, lost: Mapping[str, int] | None) -> Iterator[Metric]:
     """Yield the metrics of zone states and lost images. They have no series until `raftreg.peer.census` has run."""
     text = "Zones that send heartbeats (live), that don't (away), and that are retired."
     yield readings("raftreg_zones", text, "state", zones.by_state if zones else {})
@@ -202,7 +202,7 @@ def of_census(zones: Zones | None, lost: Mapping[str, int] | None) -> Iterator[M
     yield readings("raftreg_images_lost", text, "reason", lost or {})
 
 
-def of_servers(sums: ServerSums | None) -> Iterator[Metric]:
+def server_metrics(sums: ServerSums | None) -> Iterator[Metric]:
     """Yield the metrics of servers' backups, from `raftreg.peer.census.count_servers`. Without `sums`, they are
     empty.
     """
@@ -238,7 +238,7 @@ def of_servers(sums: ServerSums | None) -> Iterator[Metric]:
     yield readings("raftreg_servers_by_copy_age", text, "age", ages)
 
 
-def of_base_images(counted: BaseImages | None) -> Iterator[Metric]:
+def base_image_metrics(counted: BaseImages | None) -> Iterator[Metric]:
     """Yield the metrics of the distribution of base images, from `raftreg.peer.census.count_base_images`."""
     images = counted.report["images"] if counted else []
     owed = list(counted.report["owed"].items()) if counted else []
@@ -260,7 +260,7 @@ def of_base_images(counted: BaseImages | None) -> Iterator[Metric]:
     yield reading("raftreg_base_images_equal_names", "Base images that share their name in some zone.", equal)
 
 
-def of_rules(report: Document) -> Iterator[Metric]:
+def rule_metrics(report: Document) -> Iterator[Metric]:
     """Yield the metrics of each replication rule, from `raftreg.state.replication.report`."""
     for name, field, text in (
         ("images", "images", "Images that this replication rule covers."),

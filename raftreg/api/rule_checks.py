@@ -100,7 +100,7 @@ def check_zones(zones: Mapping[str, Zone], rule: Rule, *, refuse: bool) -> list[
     return warnings
 
 
-def check_room(rules: Mapping[str, Rule], name: str) -> None:
+def check_rule_limit(rules: Mapping[str, Rule], name: str) -> None:
     """Check that storing the rule `name` stays within `RULES_MAX`. Raises StorageFull, as the state machine would."""
     if name not in rules and len(rules) >= RULES_MAX:
         message = f"there are {RULES_MAX} rules, which is the most: merge or delete some"

@@ -11,7 +11,7 @@ from aiohttp import web
 from raftreg import errors
 from raftreg.api import rule_checks
 from raftreg.api.bodies import Body
-from raftreg.api.context import PATIENCE, Handlers
+from raftreg.api.context import LEADER_DEADLINE, Handlers
 from raftreg.peer.levels import admit
 from raftreg.protocol import wire
 from raftreg.state import commands, queries, replication
@@ -69,7 +69,7 @@ class Rules(Handlers):
         except Invalid as invalid:
             raise errors.BadRequest(str(invalid)) from None
         # Only the leader has the heartbeats.
-        if (leader := await context.leadership.wait_for_leader(PATIENCE.get())) != context.peer_name:
+        if (leader := await context.leadership.wait_for_leader(LEADER_DEADLINE.get())) != context.peer_name:
             raise errors.NotLeader(leader)
         view = await context.view(request)
         rules = replication.rules_of(view)
@@ -78,7 +78,7 @@ class Rules(Handlers):
         is_new = rules.get(name) != rule
         if is_new:
             admit(view, [valid])
-            rule_checks.check_room(rules, name)
+            rule_checks.check_rule_limit(rules, name)
         warnings = rule_checks.check_zones(zones, rule, refuse=is_new)
         warnings += rule_checks.check_stores(context.leases, rule, refuse=is_new)
         done: Mapping[str, Any] = {"name": name, "changed": is_new, "revision": queries.revision(view)}

@@ -159,7 +159,10 @@ class Servers(Handlers):
         zone = request.match_info["zone"]
         body = await context.body(request, DoubtsBody)
         view = await self._view(request)
-        if (body.doubts, body.verified or {}) == (rows.doubts_of(view, zone[:255]), rows.verified_in(view, zone[:255])):
+        if (body.doubts, body.verified or {}) == (
+            rows.health_report_of(view, zone[:255]),
+            rows.verified_in(view, zone[:255]),
+        ):
             return context.respond(request, {"changed": False, "revision": queries.revision(view)})
         verified = {"verified": body.verified} if body.verified else {}
         return await context.write(request, {"op": "set_doubts", "zone": zone, "doubts": body.doubts, **verified})
@@ -181,7 +184,7 @@ class Servers(Handlers):
         body = await context.body(request, PlacesBody)
         view = await self._view(request)
         old = places.places_of(view, zone[:255])
-        if not old or old != places.updated(old, body.places, STORES_MAX):
+        if not old or old != places.merge_reported(old, body.places, STORES_MAX):
             await context.propose(request, {"op": "set_places", "zone": zone, "places": body.places})
             view = await context.view(request)
         sharers = places.sharers(view, zone, places.places_of(view, zone).values())

@@ -223,7 +223,7 @@ class Zones:
         )
         epoch = (body.epoch or 0, body.epoch_began or 0)
         view = await context.view(request)
-        if has_valid_names and queries.is_passed(view, body.session.lower(), body.highest_sequence + 1):
+        if has_valid_names and queries.has_applied(view, body.session.lower(), body.highest_sequence + 1):
             # The gateway's database was rolled back, or this is a delayed duplicate, which must change nothing.
             raise errors.SessionDiverged(
                 f"the registry has applied operations of this session after the gateway's last, {body.highest_sequence}"

@@ -19,7 +19,7 @@ from typing import Any
 import zstandard
 from blake3 import blake3
 
-from raftreg.state.archiving import Due
+from raftreg.state.archiving import DueImage
 from raftreg.state.tables import pack, unpack
 
 BYTES_MAX = 16 << 20
@@ -52,7 +52,7 @@ class Writer:
     def is_full(self) -> bool:
         return len(self._data) >= BYTES_MAX or self._images >= IMAGES_MAX
 
-    def add(self, images: Iterable[Due]) -> None:
+    def add(self, images: Iterable[DueImage]) -> None:
         for image in images:
             self._block.append((image.number, image.record))
             self._block_bytes += len(image.record)

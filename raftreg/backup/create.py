@@ -62,7 +62,7 @@ def create(
 
     Raises BackupError, StoreError, OSError (including TimeoutError); no partial file is left.
     """
-    until_committed(settings.data_dir, settings.name, settings.limits)
+    wait_until_committed(settings.data_dir, settings.name, settings.limits)
     return create_at(
         settings.data_dir,
         settings.name,
@@ -74,7 +74,7 @@ def create(
     )
 
 
-def until_committed(data_dir: Path, name: str, limits: Limits) -> None:
+def wait_until_committed(data_dir: Path, name: str, limits: Limits) -> None:
     """Wait until a running peer has recorded on disk that its currently newest log entry is committed.
 
     A restore renumbers the images of entries that are not known to be committed. Without a majority, this gives up

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from raftreg.archive.directory import Directory, Files
 from raftreg.backup.file import BackupError, Progress, Unreadable, names_beside, no_progress, read_label
-from raftreg.backup.retention import Kept
+from raftreg.backup.retention import ScheduledBackup
 
 # Every file is verified once in this time. Verifying all of them for each backup would take too long.
 _READ_AGAIN_US = 7 * 24 * 3600 * 1_000_000
@@ -50,7 +50,7 @@ class Folder:
     raise OSError.
     """
 
-    def __init__(self, directory: Path, cluster_id: str, peer: str, last: Kept | None, now_us: int) -> None:
+    def __init__(self, directory: Path, cluster_id: str, peer: str, last: ScheduledBackup | None, now_us: int) -> None:
         self._directory = directory
         self._owner = (cluster_id, peer)
         self._files = Files(directory / folder_name(cluster_id, peer))

@@ -20,7 +20,7 @@ RECENT_DAYS = 8
 _NOTE = "last-backup"
 
 
-def note(data_dir: Path, cluster_id: str, created_us: int) -> None:
+def record_backup(data_dir: Path, cluster_id: str, created_us: int) -> None:
     """Record a backup's time in the peer's data directory. The peer can read the file even if root has written it.
     Raises OSError.
     """

@@ -21,7 +21,7 @@ _STAMP = re.compile(r"\d{8}T\d{6}\.\d{6}Z")
 
 
 @dataclass(frozen=True)
-class Kept:
+class ScheduledBackup:
     """A complete scheduled backup of this peer; `created_us` is in µs since 1970."""
 
     file: Path
@@ -38,7 +38,7 @@ def file_name(cluster_id: str, peer: str, created_us: int) -> str:
     return f"{cluster_id}-{peer}-{_utc(created_us):%Y%m%dT%H%M%S.%fZ}{_SUFFIX}"
 
 
-def own(directory: Path, cluster_id: str, peer: str) -> list[Kept]:
+def list_own_backups(directory: Path, cluster_id: str, peer: str) -> list[ScheduledBackup]:
     """Return a peer's scheduled backups in a directory, oldest first. Raises OSError."""
     found = []
     with os.scandir(directory) as entries:
@@ -49,7 +49,7 @@ def own(directory: Path, cluster_id: str, peer: str) -> list[Kept]:
         except (BackupError, FileNotFoundError):
             continue
         if (label.cluster_id, label.peer) == (cluster_id, peer):
-            found.append(Kept(file, label.created_us, file.stat().st_size))
+            found.append(ScheduledBackup(file, label.created_us, file.stat().st_size))
     return sorted(found, key=lambda kept: kept.created_us)
 
 
@@ -71,19 +71,21 @@ def remove_partial(directory: Path, cluster_id: str, peer: str) -> int:
     return len(partial)
 
 
-def expired(backups: Iterable[Kept], made: Kept, *, keep: int, keep_daily: int) -> list[Kept]:
+def expired(
+    backups: Iterable[ScheduledBackup], made: ScheduledBackup, *, keep: int, keep_daily: int
+) -> list[ScheduledBackup]:
     """Return the backups to delete, oldest first. The new, verified backup `made` is kept, as are the `keep` newest and
     the newest of each of the last `keep_daily` days that have one.
     """
     newest_first = sorted({*backups, made}, key=lambda kept: kept.created_us, reverse=True)
-    newest_by_day: dict[datetime.date, Kept] = {}
+    newest_by_day: dict[datetime.date, ScheduledBackup] = {}
     for backup in newest_first:
         newest_by_day.setdefault(backup.day, backup)
     stay = {made, *newest_first[:keep], *list(newest_by_day.values())[:keep_daily]}
     return [backup for backup in reversed(newest_first) if backup not in stay]
 
 
-def remove(backups: Iterable[Kept]) -> int:
+def remove(backups: Iterable[ScheduledBackup]) -> int:
     """Delete the files of these backups, and return their number. Raises OSError."""
     count = 0
     for backup in backups:

@@ -29,16 +29,16 @@ from typing import Any
 
 from raftreg.backup import create as backup
 from raftreg.backup import retention as backup_retention
-from raftreg.backup.create import BackupError, NoRoom, NothingYet, until_committed
+from raftreg.backup.create import BackupError, NoRoom, NothingYet, wait_until_committed
 from raftreg.backup.file import Unreadable
 from raftreg.backup.folder import Folder
-from raftreg.backup.retention import Kept
+from raftreg.backup.retention import ScheduledBackup
 from raftreg.config import Limits
 from raftreg.storage.errors import StoreError
 
 NO_ROOM, TOO_SLOW, UNREADABLE, OTHER, DIED = REASONS = ("no_room", "too_slow", "unreadable", "other", "died")
 _NICENESS = 10  # clients come first
-_NO_ROOM_ERRORS = (errno.ENOSPC, errno.EDQUOT)
+_NO_SPACE_ERRORS = (errno.ENOSPC, errno.EDQUOT)
 
 
 @dataclass(frozen=True)
@@ -62,10 +62,10 @@ class Job:
         return cls(**json.loads(text))
 
 
-Tell = Callable[..., None]
+EmitEvent = Callable[..., None]
 
 
-def run(job: Job, emit: Tell, go_on: Callable[[], bool], now_us: int) -> None:
+def run(job: Job, emit: EmitEvent, go_on: Callable[[], bool], now_us: int) -> None:
     """Make a backup if one is due, verify it, then delete expired ones. Reports progress by `emit(event, **facts)`.
 
     Raises BackupError, StoreError, OSError; then no older backup was deleted.
@@ -73,7 +73,7 @@ def run(job: Job, emit: Tell, go_on: Callable[[], bool], now_us: int) -> None:
     directory = Path(job.directory)
     directory.mkdir(mode=0o700, exist_ok=True)
     backup_retention.remove_partial(directory, job.cluster_id, job.peer)
-    before = backup_retention.own(directory, job.cluster_id, job.peer)
+    before = backup_retention.list_own_backups(directory, job.cluster_id, job.peer)
     # A backup that is dated in the future does not delay the next one.
     past = [kept for kept in before if kept.created_us <= now_us]
     if past:
@@ -89,12 +89,14 @@ def run(job: Job, emit: Tell, go_on: Callable[[], bool], now_us: int) -> None:
         folder.collect_garbage()
 
 
-def _make(job: Job, directory: Path, folder: Folder, emit: Tell, go_on: Callable[[], bool], now_us: int) -> Kept:
+def _make(
+    job: Job, directory: Path, folder: Folder, emit: EmitEvent, go_on: Callable[[], bool], now_us: int
+) -> ScheduledBackup:
     started = time.monotonic()
     file = directory / backup_retention.file_name(job.cluster_id, job.peer, now_us)
     data_dir = Path(job.data_dir)
     limits = Limits(**job.limits)
-    until_committed(data_dir, job.peer, limits)
+    wait_until_committed(data_dir, job.peer, limits)
     reported_at = started
 
     def progress(_done: int, _total: int) -> None:
@@ -110,20 +112,20 @@ def _make(job: Job, directory: Path, folder: Folder, emit: Tell, go_on: Callable
     except BackupError as error:
         file.unlink()
         raise Unreadable(f"the backup was not read back as it was written: {error}") from error
-    made = Kept(file, now_us, file.stat().st_size)
+    made = ScheduledBackup(file, now_us, file.stat().st_size)
     emit("done", **_facts(made), seconds=time.monotonic() - started)
     if label.archive_missing:
         emit("lacks", count=label.archive_missing)
     return made
 
 
-def _facts(kept: Kept) -> dict[str, Any]:
+def _facts(kept: ScheduledBackup) -> dict[str, Any]:
     return {"file": str(kept.file), "created_us": kept.created_us, "bytes": kept.size_bytes}
 
 
 def reason_of(error: Exception) -> str:
     """Classify a backup's error as one of `REASONS`, for metrics."""
-    if isinstance(error, NoRoom) or (isinstance(error, OSError) and error.errno in _NO_ROOM_ERRORS):
+    if isinstance(error, NoRoom) or (isinstance(error, OSError) and error.errno in _NO_SPACE_ERRORS):
         return NO_ROOM
     if isinstance(error, TimeoutError):
         return TOO_SLOW

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import TypedDict
 
-from raftreg.cli.connection import moment
+from raftreg.cli.connection import format_time
 from raftreg.service.typed_values import counted
 from raftreg.state.schema import Zone
 
@@ -14,28 +14,28 @@ _LISTED_MAX = 100
 _PRINTED_MAX = 10
 
 
-class AwayZone(TypedDict):
+class UnreachableZone(TypedDict):
     zone: str
     since: int
 
 
-class Away(TypedDict):
+class UnreachableZones(TypedDict):
     """The number of unreachable zones, and a list of up to `_LISTED_MAX` of them. Retired zones don't count."""
 
     count: int
-    zones: list[AwayZone]
+    zones: list[UnreachableZone]
 
 
-def away_of(zones: Mapping[str, Zone], first: Collection[str] = ()) -> Away:
+def find_unreachable(zones: Mapping[str, Zone], first: Collection[str] = ()) -> UnreachableZones:
     """Return the unreachable zones, longest outage first. Zones named in `first` precede all others."""
     away = [zone for zone in zones.values() if not zone["live"] and "retired" not in zone]
     away.sort(key=lambda zone: (zone["zone"] not in first, zone["since"]))
     return {"count": len(away), "zones": [{"zone": row["zone"], "since": row["since"]} for row in away[:_LISTED_MAX]]}
 
 
-def away_lines(away: Away) -> list[str]:
+def describe_unreachable(away: UnreachableZones) -> list[str]:
     lines = [
-        f"zone {zone['zone']} has been unreachable since {moment(zone['since'])}"
+        f"zone {zone['zone']} has been unreachable since {format_time(zone['since'])}"
         for zone in away["zones"][:_PRINTED_MAX]
     ]
     if more := away["count"] - len(lines):

@@ -61,23 +61,23 @@ def _create(arguments: argparse.Namespace) -> int:
 
     def note(label: Label) -> None:
         try:
-            newest.note(settings.data_dir, label.cluster_id, label.created_us)
+            newest.record_backup(settings.data_dir, label.cluster_id, label.created_us)
         except OSError as error:
             print(f"raftreg: warning: `raftreg status` won't know of this backup: {error}", file=sys.stderr)
 
     with bar(f"backup to {arguments.file}") as progress:
         label = backup.create(settings, arguments.file, progress=progress, on_complete=note)
-    return print_result(arguments, vars(label), f"{arguments.file} has {described(label)}")
+    return print_result(arguments, vars(label), f"{arguments.file} has {describe_backup(label)}")
 
 
 def _verify(arguments: argparse.Namespace) -> int:
-    label, rows, lacking = verified(arguments.file)
+    label, rows, lacking = verify_backup(arguments.file)
     document = {**vars(label), "rows": rows, "archive_not_found": lacking}
     print_result(arguments, document, verdict(arguments.file, label, rows, lacking))
     return FAILED if lacking else DONE
 
 
-def verified(file: Path) -> tuple[Label, int, list[str]]:
+def verify_backup(file: Path) -> tuple[Label, int, list[str]]:
     """Verify a backup; return its label, its number of rows, and the missing or corrupt archive files beside it."""
     with bar(f"reading {file}") as progress:
         label, rows = backup.verify(file, progress)
@@ -90,7 +90,7 @@ def verified(file: Path) -> tuple[Label, int, list[str]]:
 def verdict(file: Path, label: Label, rows: int, lacking: list[str]) -> str:
     """Return the message that describes a verified backup, with advice if archive files are missing (`lacking`)."""
     state = "lacks archive files, and has everything else" if lacking or label.archive_missing else "is complete"
-    lines = [f"{file} {state}: {described(label)}, {rows} rows"]
+    lines = [f"{file} {state}: {describe_backup(label)}, {rows} rows"]
     if lacking:
         folder = file.parent / folder_name(label.cluster_id, label.peer)
         lines += [
@@ -102,7 +102,7 @@ def verdict(file: Path, label: Label, rows: int, lacking: list[str]) -> str:
     return "\n  ".join(lines)
 
 
-def described(label: Label) -> str:
+def describe_backup(label: Label) -> str:
     """Describe a backup in one line."""
     made = datetime.datetime.fromtimestamp(label.created_us / 1e6, datetime.UTC).isoformat(timespec="seconds")
     hours = label.age_s(time.time_ns() // 1000) / _HOUR_S

@@ -12,7 +12,7 @@ from raftreg.cli.connection import (
     add_command,
     add_key,
     add_noun,
-    ask,
+    call_registry,
     count,
     more_line,
     print_result,
@@ -51,7 +51,7 @@ def add(commands: Commands) -> None:
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    page = ask(arguments, lambda client: _page(client, arguments))
+    page = call_registry(arguments, lambda client: _page(client, arguments))
     return print_result(arguments, page, rows_table(_COLUMNS, page["blocks"]), more_line("--after", page["next"]))
 
 
@@ -68,5 +68,7 @@ async def _page(client: Client, arguments: argparse.Namespace) -> BlockPage:
 
 
 def _seal(arguments: argparse.Namespace) -> int:
-    done = ask(arguments, lambda client: client.seal_blocks(arguments.gateway, arguments.session, key=arguments.key))
+    done = call_registry(
+        arguments, lambda client: client.seal_blocks(arguments.gateway, arguments.session, key=arguments.key)
+    )
     return print_result(arguments, done, f"{done['sealed']} blocks of gateway {arguments.gateway} were sealed")

@@ -16,10 +16,10 @@ from raftreg.cli.connection import (
     WrongUsage,
     add_command,
     add_noun,
-    ask,
+    call_registry,
     client,
     config_path,
-    moment,
+    format_time,
     print_json,
     print_result,
     rows_table,
@@ -28,7 +28,7 @@ from raftreg.cli.voters import authority_of
 from raftreg.client.client import Client
 from raftreg.client.configured import CLIENTS, OPERATOR, tls_directory
 from raftreg.credentials import certificates
-from raftreg.credentials.holder import Holder
+from raftreg.credentials.holder import CertificateHolder
 from raftreg.credentials.revocations import Revocation
 from raftreg.offline import init
 from raftreg.offline.init import InitError
@@ -153,7 +153,7 @@ def _revoke(arguments: argparse.Namespace) -> int:
             fenced = False
         return zone, fenced, is_known
 
-    zone, fenced, is_known = ask(arguments, revoke)
+    zone, fenced, is_known = call_registry(arguments, revoke)
     init.mark_revoked(directory, role, name)
     if not is_known:
         warning = f"no {role} {name} is known here. If role or name is wrong, the stolen certificate is still valid"
@@ -175,7 +175,7 @@ def _revoke(arguments: argparse.Namespace) -> int:
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    revocations = ask(arguments, lambda registry: registry.revocations())
+    revocations = call_registry(arguments, lambda registry: registry.revocations())
     document = {
         "revocations": [
             {"role": revocation.role, "name": revocation.name, "issued_until": revocation.issued_until}
@@ -183,7 +183,7 @@ def _list(arguments: argparse.Namespace) -> int:
         ]
     }
     rows = [
-        {"role": revocation.role, "name": revocation.name, "revoked": moment(revocation.issued_until)}
+        {"role": revocation.role, "name": revocation.name, "revoked": format_time(revocation.issued_until)}
         for revocation in revocations
     ]
     table = rows_table(("role", "name", "revoked"), rows)
@@ -194,7 +194,7 @@ def _renew(arguments: argparse.Namespace) -> int:
     files = None if arguments.tls is None else tls_directory(arguments.tls)
     if files is None:
         raise WrongUsage("name the certificate to renew: use --tls DIR")
-    holder = Holder(files)
+    holder = CertificateHolder(files)
 
     async def renew() -> None:
         async with client(arguments) as registry:
@@ -209,7 +209,7 @@ def _renew(arguments: argparse.Namespace) -> int:
 
 
 def _extend(arguments: argparse.Namespace) -> int:
-    extended = certificates.extended(certificates.load_authority(arguments.directory))
+    extended = certificates.extend_authority(certificates.load_authority(arguments.directory))
     file = arguments.directory / "ca.pem"
     replace_file(file, certificates.certificate_pem(extended).decode())
     print(f"{file} now expires on {extended.not_valid_after_utc.date()}; copy it over every ca.pem of the cluster")

@@ -15,7 +15,7 @@ from types import FrameType
 from typing import Any
 
 from raftreg import errors
-from raftreg.cli.connection import CURSOR_GONE, DONE, Commands, add_command, add_noun, client, count, moment
+from raftreg.cli.connection import CURSOR_GONE, DONE, Commands, add_command, add_noun, client, count, format_time
 from raftreg.client.client import Client
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import KINDS, FeedFilter
@@ -198,7 +198,7 @@ def _line(change: Changed | ImageGone) -> str:
     changed = [f"({', '.join(fields['changed'])})"] if fields.get("changed") else []
     actor: Mapping[str, Any] = change["actor"]
     by = [f"{name} {actor[name]}" for name in ("user", "project", "gateway", "peer") if actor.get(name)]
-    words = [change["cursor"], moment(change["time"]), change["op"], *subject, *changed]
+    words = [change["cursor"], format_time(change["time"]), change["op"], *subject, *changed]
     if by:
         words += ["by", *by]
     return printable(" ".join(words))

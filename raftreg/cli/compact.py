@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from raftreg.cli.connection import Commands, add_command, ask, count, duration_s, print_result
+from raftreg.cli.connection import Commands, add_command, call_registry, count, duration_s, print_result
 from raftreg.cli.progress import bar
 
 _EXAMPLES = """\
@@ -32,7 +32,7 @@ def add(commands: Commands) -> None:
 
 def _compact(arguments: argparse.Namespace) -> int:
     with bar("removing changes") as progress:
-        floor = ask(
+        floor = call_registry(
             arguments, lambda client: client.compact(floor=arguments.floor, age_s=arguments.age, progress=progress)
         )
     return print_result(arguments, {"floor": floor}, f"the changefeed starts at revision {floor}")

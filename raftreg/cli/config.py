@@ -62,7 +62,7 @@ def _check(arguments: argparse.Namespace) -> int:
     if problems:
         with in_toml(file):
             raise ConfigError(*problems)
-    print(config_check.verdict(file, warnings))
+    print(config_check.summary_line(file, warnings))
     return DONE
 
 

@@ -45,7 +45,7 @@ class WrongUsage(Exception):
     """Invalid arguments or input of a command, which then exits with status 2. The message has the remedy."""
 
 
-def explained(examples: str) -> dict[str, Any]:
+def help_options(examples: str) -> dict[str, Any]:
     """Return the keyword arguments for an argparse parser whose help ends with `examples` and the exit statuses."""
     statuses = EXIT_STATUSES + (_TAIL_STATUS if "change tail" in examples else "")
     statuses += _SERVERS_STATUS if re.search("server (list|show)", examples) else ""
@@ -60,7 +60,7 @@ class _Verb(CommandParser):
         # An example may continue in lines that are indented further.
         all_examples = re.findall(r"^  \S.*\n(?:   .*\n)*", examples, re.MULTILINE)
         own = "".join(example for example in all_examples if example.strip().startswith(prog))
-        super().__init__(prog=prog, **{**explained(own), **options})
+        super().__init__(prog=prog, **{**help_options(own), **options})
 
 
 def add_command(
@@ -80,7 +80,7 @@ def add_command(
     """
     if description is None or "\n" not in description:
         description = f"{help_text[0].upper()}{help_text[1:]}. {description or ''}".rstrip()
-    options = {} if examples is None else explained(examples)
+    options = {} if examples is None else help_options(examples)
     parser: argparse.ArgumentParser = commands.add_parser(name, help=help_text, description=description, **options)
     if connected:
         add_connection(parser)
@@ -94,7 +94,7 @@ def add_noun(commands: Commands, noun: str, help_text: str, examples: str) -> Co
     `examples` has lines for each subcommand.
     """
     description = help_text[0].upper() + help_text[1:] + "."
-    parser = commands.add_parser(noun, help=help_text, description=description, **explained(examples))
+    parser = commands.add_parser(noun, help=help_text, description=description, **help_options(examples))
     return parser.add_subparsers(
         metavar="VERB", required=True, parser_class=functools.partial(_Verb, examples=examples)
     )
@@ -176,7 +176,7 @@ def client(arguments: argparse.Namespace) -> Client:
     return Client.from_config(_named_config(arguments), endpoints=arguments.endpoint, tls=arguments.tls, adaptive=True)
 
 
-def ask(arguments: argparse.Namespace, question: Callable[[Client], Awaitable[Answer]]) -> Answer:
+def call_registry(arguments: argparse.Namespace, question: Callable[[Client], Awaitable[Answer]]) -> Answer:
     """Run the coroutine function `question` with a new registry client in a new event loop, and return its result."""
 
     async def asking() -> Answer:
@@ -231,7 +231,7 @@ def rows_table(columns: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> Tab
     """Build a table that shows the fields named in `columns` for each row."""
     table = Table(*(column.replace("_", " ") for column in columns))
     for row in rows:
-        table.add_row(*(shown(row[column]) for column in columns))
+        table.add_row(*(format_cell(row[column]) for column in columns))
     return table
 
 
@@ -239,11 +239,11 @@ def fields_table(row: Mapping[str, Any]) -> Table:
     """Return a table with a line for each field of a row."""
     table = Table(show_header=False)
     for name, value in row.items():
-        table.add_row(name, shown(value))
+        table.add_row(name, format_cell(value))
     return table
 
 
-def shown(value: Any) -> str:
+def format_cell(value: Any) -> str:
     """Format a value for a table cell: None as empty, lists and dictionaries as JSON, and bytes as hexadecimal."""
     if value is None:
         return ""
@@ -253,6 +253,6 @@ def shown(value: Any) -> str:
     return value.hex() if isinstance(value, bytes) else plain(str(value))
 
 
-def moment(time_us: int) -> str:
+def format_time(time_us: int) -> str:
     """Format a time of the registry, which is in microseconds since 1970, in UTC."""
     return datetime.datetime.fromtimestamp(time_us / 1e6, datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")

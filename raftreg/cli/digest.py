@@ -9,7 +9,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from raftreg import errors
-from raftreg.cli.connection import DONE, FAILED, Commands, add_command, advise_if_unreachable, ask, print_json
+from raftreg.cli.connection import DONE, FAILED, Commands, add_command, advise_if_unreachable, call_registry, print_json
 from raftreg.service.printing import print_table
 
 _EXAMPLES = """\
@@ -32,7 +32,7 @@ def add(commands: Commands) -> None:
 
 
 def _digest(arguments: argparse.Namespace) -> int:
-    answers = ask(arguments, lambda client: client.each("GET", "digest"))
+    answers = call_registry(arguments, lambda client: client.each("GET", "digest"))
     failures = [answer for answer in answers.values() if isinstance(answer, errors.RegistryError)]
     if arguments.json:
         print_json({url: _document(answer) for url, answer in answers.items()})

@@ -11,7 +11,17 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from raftreg import errors
-from raftreg.cli.connection import AT_RISK, DONE, FAILED, Commands, add_command, ask, duration_s, print_json, rows_table
+from raftreg.cli.connection import (
+    AT_RISK,
+    DONE,
+    FAILED,
+    Commands,
+    add_command,
+    call_registry,
+    duration_s,
+    print_json,
+    rows_table,
+)
 from raftreg.cli.progress import bar
 from raftreg.client.client import Client
 from raftreg.protocol.zone_report import ZoneReport, write_lag_s
@@ -79,7 +89,7 @@ def _wait_s(text: str) -> int:
 
 def _run(arguments: argparse.Namespace) -> int:
     waits = arguments.wait is not None
-    report = ask(arguments, lambda client: (_wait if waits else _read)(client, arguments))
+    report = call_registry(arguments, lambda client: (_wait if waits else _read)(client, arguments))
     if arguments.json:
         print_json(report)
     else:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 
-from raftreg.cli.connection import Commands, add_command, add_noun, ask, print_result
+from raftreg.cli.connection import Commands, add_command, add_noun, call_registry, print_result
 from raftreg.cli.voters import authority_of
 from raftreg.client.client import Client
 from raftreg.credentials import certificates
@@ -46,7 +46,7 @@ def _add(arguments: argparse.Namespace) -> int:
     except ValueError as error:
         raise InitError(str(error)) from None
     authority = authority_of(arguments)
-    token = ask(arguments, lambda registry: _invite(registry, authority, name, zone))
+    token = call_registry(arguments, lambda registry: _invite(registry, authority, name, zone))
     document = {"name": name, "zone": zone, "token": str(token), "valid_s": joining.VALID_S}
     return print_result(
         arguments, document, f"on the machine of {name}, within an hour:\n\n  zonegw init --join {token}\n"
@@ -56,7 +56,7 @@ def _add(arguments: argparse.Namespace) -> int:
 async def _invite(registry: Client, authority: certificates.Authority, name: str, zone: str) -> Token:
     _check_name_and_zone(await registry.zones(), name, zone)
     urls = [voter["api"] for voter in (await registry.voters()).values() if voter["api"]]
-    made = certificates.make(authority, Subject(name, "gateway", zone))
+    made = certificates.create_credentials(authority, Subject(name, "gateway", zone))
     invitation = GatewayInvitation(
         gateway=name,
         zone=zone,
@@ -65,7 +65,7 @@ async def _invite(registry: Client, authority: certificates.Authority, name: str
         cert=certificates.certificate_pem(made.certificate),
         key=certificates.key_pem(made.key),
     )
-    return await joining.leave(registry, Token.make(authority, urls), invitation)
+    return await joining.store_invitation(registry, Token.make(authority, urls), invitation)
 
 
 def _check_name_and_zone(zones: dict[str, Zone], name: str, zone: str) -> None:

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from raftreg import errors
-from raftreg.cli.connection import Commands, WrongUsage, add_command, ask, print_result
+from raftreg.cli.connection import Commands, WrongUsage, add_command, call_registry, print_result
 from raftreg.client.client import Client, new_key
 from raftreg.state.image_rules import VISIBILITIES
 from raftreg.state.schema import Image
@@ -36,7 +36,7 @@ def _run(arguments: argparse.Namespace) -> int:
         raise WrongUsage("name either images or --zone ZONE")
     if arguments.images and (arguments.owner or arguments.visibility):
         raise WrongUsage("--owner and --visibility can be used only with --zone")
-    count = ask(arguments, lambda client: _globalize(client, arguments))
+    count = call_registry(arguments, lambda client: _globalize(client, arguments))
     line = f"{count} more {'image is' if count == 1 else 'images are'} listed in all zones"
     return print_result(arguments, {"images": count}, line)
 

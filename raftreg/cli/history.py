@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from raftreg.cli.connection import Commands, add_command, ask, moment, print_result
+from raftreg.cli.connection import Commands, add_command, call_registry, format_time, print_result
 from raftreg.service.printing import printable
 from raftreg.state import history
 from raftreg.state.schema import Act
@@ -34,7 +34,7 @@ def add(verbs: Commands) -> None:
 
 
 def _history(arguments: argparse.Namespace) -> int:
-    found = ask(arguments, lambda client: client.image_history(arguments.image))
+    found = call_registry(arguments, lambda client: client.image_history(arguments.image))
     lines = [f"image {found['number']} ({found['uuid'] or 'deleted'})"]
     if not found["acts"] or found["acts"][0]["act"] != "created":
         lines.append(f"Earlier history entries have expired, or were compacted before feature level {history.LEVEL}.")
@@ -47,13 +47,15 @@ def _history(arguments: argparse.Namespace) -> int:
 
 def _lines(act: Act) -> list[str]:
     """Format one entry of an image's history. Each detail gets its own line, since two IDs don't fit in 80 columns."""
-    lines = [f"{moment(act['time'])}  {_SENTENCES.get(act['act'], act['act']).format(act['detail'] or '?')}"]
+    lines = [f"{format_time(act['time'])}  {_SENTENCES.get(act['act'], act['act']).format(act['detail'] or '?')}"]
     values = {
         "user": act["user"],
         "project": act["project"],
         "zone": act["zone"],
         "certificate": act["certificate"],
         "request": act["request_id"],
-        "more": f"{act['more']} further actions of this kind until {moment(act['until'])}" if act["until"] else None,
+        "more": f"{act['more']} further actions of this kind until {format_time(act['until'])}"
+        if act["until"]
+        else None,
     }
     return lines + [f"  {name:<12}{value}" for name, value in values.items() if value]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from raftreg.cli.connection import Commands, add_command, add_key, add_noun, ask, count, print_result
+from raftreg.cli.connection import Commands, add_command, add_key, add_noun, call_registry, count, print_result
 
 _EXAMPLES = """\
   raftreg id allocate
@@ -27,5 +27,5 @@ def add(commands: Commands) -> None:
 
 
 def _allocate(arguments: argparse.Namespace) -> int:
-    first, last = ask(arguments, lambda client: client.allocate_ids(arguments.count, key=arguments.key))
+    first, last = call_registry(arguments, lambda client: client.allocate_ids(arguments.count, key=arguments.key))
     return print_result(arguments, {"first": first, "last": last}, str(first) if first == last else f"{first} {last}")

@@ -13,10 +13,10 @@ from raftreg.cli.connection import (
     add_command,
     add_key,
     add_noun,
-    ask,
+    call_registry,
     count,
     fields_table,
-    moment,
+    format_time,
     more_line,
     pair,
     print_result,
@@ -189,12 +189,12 @@ def _list(arguments: argparse.Namespace) -> int:
     filters = {name: getattr(arguments, name) for name in names}
     for name, value in arguments.filter:
         filters[name] = [*filters.get(name, []), value] if name == "tag" else value
-    page = ask(arguments, lambda client: client.list_images(**filters))
+    page = call_registry(arguments, lambda client: client.list_images(**filters))
     return print_result(arguments, page, rows_table(_COLUMNS, page["images"]), more_line("--marker", page["next"]))
 
 
 def _lost(arguments: argparse.Namespace) -> int:
-    page = ask(arguments, lambda client: _lost_page(client, arguments))
+    page = call_registry(arguments, lambda client: _lost_page(client, arguments))
     table = rows_table(_LOST_COLUMNS, ({**image, "held_by": ", ".join(_holders(image))} for image in page["images"]))
     return print_result(arguments, page, table, more_line("--marker", page["next"]))
 
@@ -221,7 +221,7 @@ def _holders(image: Image) -> list[str]:
 
 
 def _show(arguments: argparse.Namespace) -> int:
-    return _print(arguments, ask(arguments, lambda client: client.get_image(arguments.image)))
+    return _print(arguments, call_registry(arguments, lambda client: client.get_image(arguments.image)))
 
 
 def _create(arguments: argparse.Namespace) -> int:
@@ -233,7 +233,7 @@ def _create(arguments: argparse.Namespace) -> int:
         "tags": arguments.tag,
     }
     given = {name: value for name, value in fields.items() if value is not None}
-    return _print(arguments, ask(arguments, lambda client: client.create_image(key=arguments.key, **given)))
+    return _print(arguments, call_registry(arguments, lambda client: client.create_image(key=arguments.key, **given)))
 
 
 def _update(arguments: argparse.Namespace) -> int:
@@ -248,7 +248,7 @@ def _update(arguments: argparse.Namespace) -> int:
         raise WrongUsage("there is nothing to change; use for example --name NAME (raftreg image update --help)")
     if arguments.key is not None and (arguments.tag or arguments.remove_tag):
         raise WrongUsage("a change of tags can't be repeated with --key; repeat it without")
-    return _print(arguments, ask(arguments, lambda client: _send_update(client, arguments, wanted, unset)))
+    return _print(arguments, call_registry(arguments, lambda client: _send_update(client, arguments, wanted, unset)))
 
 
 async def _send_update(
@@ -277,7 +277,7 @@ async def _send_update(
 
 
 def _delete(arguments: argparse.Namespace) -> int:
-    deleted = ask(
+    deleted = call_registry(
         arguments, lambda client: client.delete_image(arguments.image, force=arguments.force, key=arguments.key)
     )
     return print_result(arguments, deleted, f"image {deleted['number']} ({deleted['uuid']}) was deleted")
@@ -290,5 +290,5 @@ def _attributes(arguments: argparse.Namespace) -> dict[str, Any]:
 
 
 def _print(arguments: argparse.Namespace, image: Image) -> int:
-    times = {"created_at": moment(image["created_at"]), "updated_at": moment(image["updated_at"])}
+    times = {"created_at": format_time(image["created_at"]), "updated_at": format_time(image["updated_at"])}
     return print_result(arguments, image, fields_table({**image, **times}))

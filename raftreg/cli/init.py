@@ -72,7 +72,7 @@ def _init(arguments: argparse.Namespace) -> int:
     init.check_plan(plan)
     if plan.declared:
         return _declare(arguments.directory, plan)
-    if (existing := init.made_before(arguments.directory, plan)) is not None:
+    if (existing := init.existing_cluster_id(arguments.directory, plan)) is not None:
         print(f"cluster {existing} is in {arguments.directory} already; nothing was changed")
         return DONE
     cluster_id = init.initialise(arguments.directory, plan, offline=arguments.offline)
@@ -93,7 +93,7 @@ def _declare(directory: Path, plan: Plan) -> int:
             "a cluster with --declared begins at the newest level and without observers: leave out --level, and use "
             "`raftreg observer add` when it runs"
         )
-    if init.made_before(directory, plan) is not None:
+    if init.existing_cluster_id(directory, plan) is not None:
         print(f"the files are in {directory} already; nothing was changed")
         return DONE
     init.initialise(directory, plan, offline=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from raftreg.cli.connection import Commands, add_command, add_noun, ask, print_result
+from raftreg.cli.connection import Commands, add_command, add_noun, call_registry, print_result
 
 _EXAMPLES = """\
   raftreg leader transfer
@@ -25,6 +25,6 @@ def add(commands: Commands) -> None:
 
 
 def _transfer(arguments: argparse.Namespace) -> int:
-    done = ask(arguments, lambda client: client.transfer_leadership(arguments.to))
+    done = call_registry(arguments, lambda client: client.transfer_leadership(arguments.to))
     moved = f"leadership was transferred from {done['from']} to {done['to']} in {done['took_s'] * 1000:.0f} ms"
     return print_result(arguments, done, f"{done['to']} is the leader already" if done["from"] == done["to"] else moved)

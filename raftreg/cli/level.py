@@ -12,7 +12,7 @@ from raftreg.cli.connection import (
     add_command,
     add_noun,
     advise_if_unreachable,
-    ask,
+    call_registry,
     count,
     print_result,
     rows_table,
@@ -52,8 +52,8 @@ def add(commands: Commands) -> None:
 
 
 def _show(arguments: argparse.Namespace) -> int:
-    statuses = ask(arguments, lambda client: client.peer_status())
-    levels = of_leader(statuses)
+    statuses = call_registry(arguments, lambda client: client.peer_status())
+    levels = levels_from_leader(statuses)
     if levels is None:
         print("no leader responds")
         advise_if_unreachable(arguments, statuses)
@@ -66,11 +66,11 @@ def _show(arguments: argparse.Namespace) -> int:
 
 def _raise(arguments: argparse.Namespace) -> int:
     with bar("raising the feature level"):
-        level = ask(arguments, lambda client: client.raise_level(arguments.to))
+        level = call_registry(arguments, lambda client: client.raise_level(arguments.to))
     return print_result(arguments, {"level": level}, f"feature level {level} is in force")
 
 
-def of_leader(answers: Answers) -> dict[str, Any] | None:
+def levels_from_leader(answers: Answers) -> dict[str, Any] | None:
     """Return the feature levels from the leader's status, or None if no leader responded."""
     for answer in answers.values():
         if not isinstance(answer, errors.RegistryError) and answer["role"] == "leader":

@@ -22,12 +22,12 @@ from raftreg.cli.connection import (
     WRONG_USAGE,
     WrongUsage,
     add_command,
-    explained,
+    help_options,
 )
 from raftreg.config import ConfigError
 from raftreg.offline.init import InitError
 from raftreg.service.causes import cause_of
-from raftreg.service.printing import CommandParser, grouped_help, parsed
+from raftreg.service.printing import CommandParser, grouped_help, parse_command_line
 from raftreg.storage.errors import StoreError
 
 _EXAMPLES = """\
@@ -87,7 +87,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # names may have characters that this terminal lacks
     argv = sys.argv[1:] if argv is None else argv
-    arguments = parsed(parser(argv[0] if argv else None), argv)
+    arguments = parse_command_line(parser(argv[0] if argv else None), argv)
     try:
         return int(arguments.run(arguments))
     except (ConfigError, InitError, StoreError, lmdb.Error) as error:
@@ -124,7 +124,7 @@ def parser(chosen: str | None = None) -> argparse.ArgumentParser:
     top = argparse.ArgumentParser(
         prog="raftreg",
         description="A Raft-replicated registry of images and monotonic IDs for OpenStack clouds.",
-        **explained(_EXAMPLES),
+        **help_options(_EXAMPLES),
     )
     top.add_argument("--version", action="version", version=_version_line())
     top.formatter_class = grouped_help(

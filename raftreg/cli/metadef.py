@@ -13,7 +13,7 @@ from raftreg.cli.connection import (
     add_command,
     add_key,
     add_noun,
-    ask,
+    call_registry,
     print_json,
     print_result,
     rows_table,
@@ -56,7 +56,7 @@ def add(commands: Commands) -> None:
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    metadefs = ask(arguments, lambda client: client.metadefs())
+    metadefs = call_registry(arguments, lambda client: client.metadefs())
     counted = ("properties", "objects", "tags")
     rows = [
         {
@@ -70,13 +70,13 @@ def _list(arguments: argparse.Namespace) -> int:
 
 
 def _show(arguments: argparse.Namespace) -> int:
-    metadef = ask(arguments, lambda client: client.metadef(arguments.namespace))
+    metadef = call_registry(arguments, lambda client: client.metadef(arguments.namespace))
     print_json({"namespace": metadef["namespace"], **metadef["definition"]})
     return DONE
 
 
 def _delete(arguments: argparse.Namespace) -> int:
-    result = ask(arguments, lambda client: client.set_metadef(arguments.namespace, None, key=arguments.key))
+    result = call_registry(arguments, lambda client: client.set_metadef(arguments.namespace, None, key=arguments.key))
     line = f"{arguments.namespace}: {'deleted' if result['changed'] else 'there is no such namespace'}"
     return print_result(arguments, result, line)
 
@@ -87,7 +87,7 @@ def _delete(arguments: argparse.Namespace) -> int:
 def _load(arguments: argparse.Namespace) -> int:
     with mistakes.printed("raftreg"):
         definitions = _read(arguments.paths)
-    done = ask(arguments, lambda client: _store_definitions(client, definitions, replace=arguments.replace))
+    done = call_registry(arguments, lambda client: _store_definitions(client, definitions, replace=arguments.replace))
     outcomes = [f"{name}: {outcome}" for name, outcome in done.items()]
     kept = "namespaces that were kept differ from their files; --replace replaces them"
     return print_result(arguments, done, *outcomes, kept if "kept" in done.values() else None)
@@ -128,7 +128,7 @@ def _read(paths: list[Path]) -> dict[str, dict[str, Any]]:
 
 
 def _read_file(file: Path) -> tuple[str, dict[str, Any]]:
-    text = typed_files.decoded(file.read_bytes(), file)
+    text = typed_files.decode_text(file.read_bytes(), file)
     document = typed_files.parse_json(text, file)
     with mistakes.in_file(file, lambda: typed_files.json_lines(text)):
         try:
@@ -137,7 +137,7 @@ def _read_file(file: Path) -> tuple[str, dict[str, Any]]:
             raise mistakes.ConfigError(f"this is not a metadata definition: {error}") from None
         typed_files.check_value("namespace", name)
         for key, schema in property_schemas.schemas_in(definition):
-            property_schemas.mend(key, schema)
+            property_schemas.repair_schema(key, schema)
     return name, definition
 
 

@@ -100,7 +100,7 @@ def confirm(arguments: argparse.Namespace, cluster_id: str) -> None:
         raise InitError("that is not the cluster's ID; nothing was changed")
 
 
-def resumed(arguments: argparse.Namespace, found: StoredPeer) -> Identity:
+def resume(arguments: argparse.Namespace, found: StoredPeer) -> Identity:
     """Resume a recovery whose first peer is already in the new epoch: apply any --id-floor, and return its identity."""
     print(f"{found.identity.peer} was recovered already, and has not been started since")
     if arguments.id_floor is not None:
@@ -151,7 +151,7 @@ def _add_voters(
         if other.settings.data_dir not in local_directories
     ]
     if not arguments.offline:
-        voter_change.refuse_answering(change)
+        voter_change.check_peers_stopped(change)
     # Change the peer with the state last: until then, running the command again completes the change.
     for plan in elsewhere:
         voter_change.carry_out(plan)

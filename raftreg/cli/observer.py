@@ -14,7 +14,7 @@ from raftreg.config import PeerConfig
 from raftreg.credentials import certificates
 from raftreg.offline import init
 from raftreg.offline.init import ClusterIdentity, InitError, PlannedObserver
-from raftreg.storage.directories import filled, is_vacant
+from raftreg.storage.directories import fill_directory, is_vacant
 from raftreg.storage.identity import has_store, read_identity
 
 _REQUEST_DEADLINE_S = 1.0
@@ -68,7 +68,7 @@ def _add(arguments: argparse.Namespace) -> int:
     if not _is_made(directory / planned.name, planned, raft_peers):
         _check(directory, planned, raft_peers)
         if not arguments.offline:
-            init.refuse_answering([planned.api])
+            init.check_addresses_unused([planned.api])
         _make(directory, planned, raft_peers, api_peers, _identity(directory, known, api_peers, may_run=may_run))
     cluster_id = read_identity(directory / planned.name).cluster_id
     print(f"observer {planned.name} of cluster {cluster_id} is in {directory / planned.name}")
@@ -159,5 +159,5 @@ def _make(
     identity: ClusterIdentity,
 ) -> None:
     authority = certificates.load_authority(directory)
-    with filled(directory / planned.name, config.FILE_NAME) as unfinished:
+    with fill_directory(directory / planned.name, config.FILE_NAME) as unfinished:
         init.make_observer(unfinished, planned, raft_peers, api_peers, authority, identity)

@@ -20,11 +20,11 @@ from raftreg.cli.connection import (
     add_command,
     add_noun,
     advise_if_unreachable,
-    ask,
+    call_registry,
     config_path,
     print_json,
 )
-from raftreg.cli.status import ask_members, no_vote_yet, role_of
+from raftreg.cli.status import no_vote_yet, query_membership, role_of
 from raftreg.client.configured import CONFIG_VARIABLE
 from raftreg.offline import init, voter_change
 from raftreg.offline.init import InitError
@@ -137,7 +137,7 @@ def _running_rows(arguments: argparse.Namespace) -> list[dict[str, Any]]:
 
     `connected` and `match` are as the leader reports them, or another peer if no leader responds.
     """
-    voters, answers = ask(arguments, ask_members)
+    voters, answers = call_registry(arguments, query_membership)
     advise_if_unreachable(arguments, answers)
     statuses = {answer["name"]: answer for answer in answers.values() if not isinstance(answer, errors.RegistryError)}
     api = {answer["name"]: url for url, answer in answers.items() if not isinstance(answer, errors.RegistryError)}
@@ -183,7 +183,7 @@ def _row(name: str | None, **values: Any) -> dict[str, Any]:
 def _stored_rows(arguments: argparse.Namespace) -> list[dict[str, Any]]:
     path = config_path(arguments)
     rows = []
-    for configured in stored_peer.below(path) or [stored_peer.configured(path)]:
+    for configured in stored_peer.load_peers(path) or [stored_peer.configured(path)]:
         name = configured.settings.name
         settings = configured.settings
         # An observer has no address for other peers, and is not in its own list.
@@ -224,7 +224,7 @@ def _rewrite(arguments: argparse.Namespace) -> int:
     origin = Origin.parse(arguments.after) if arguments.after else None
     change = voter_change.plan(config_path(arguments), peers, origin)
     if not arguments.offline:
-        voter_change.refuse_answering(change)
+        voter_change.check_peers_stopped(change)
     made = voter_change.carry_out(change)
     for line in report(change, made):
         print(line)

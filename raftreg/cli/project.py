@@ -13,7 +13,7 @@ from raftreg.cli.connection import (
     add_command,
     add_key,
     add_noun,
-    ask,
+    call_registry,
     count,
     fields_table,
     more_line,
@@ -99,13 +99,15 @@ def _size_limit(text: str) -> int | str:
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    page = ask(arguments, lambda client: client.projects(after=arguments.after, limit=arguments.limit))
+    page = call_registry(arguments, lambda client: client.projects(after=arguments.after, limit=arguments.limit))
     return print_result(arguments, page, rows_table(_COLUMNS, page["projects"]), more_line("--after", page["next"]))
 
 
 def _usage(arguments: argparse.Namespace) -> int:
     zone = arguments.zone
-    rows = ask(arguments, lambda client: _usage_in_all_zones(client) if zone is None else _usage_in_zone(client, zone))
+    rows = call_registry(
+        arguments, lambda client: _usage_in_all_zones(client) if zone is None else _usage_in_zone(client, zone)
+    )
     largest = sorted(rows, key=lambda row: (-row["bytes"], -row["images"]))[: arguments.limit]
     return print_result(arguments, {"projects": largest}, rows_table(("project", "images", "bytes"), largest))
 
@@ -144,7 +146,7 @@ async def _usage_in_zone(client: Client, zone: str) -> list[dict[str, Any]]:
 
 
 def _show(arguments: argparse.Namespace) -> int:
-    project = ask(arguments, lambda client: _find_project(client, arguments.project))
+    project = call_registry(arguments, lambda client: _find_project(client, arguments.project))
     table = fields_table({name: "no limit" if value is None else value for name, value in project.items()})
     return print_result(arguments, project, table)
 
@@ -163,7 +165,7 @@ async def _find_project(client: Client, typed: str, *, exact: bool = False) -> P
 def _set(arguments: argparse.Namespace) -> int:
     if arguments.images is None and arguments.bytes is None:
         raise WrongUsage("set a limit with --images or --bytes")
-    done = ask(arguments, lambda client: _set_quota(client, arguments))
+    done = call_registry(arguments, lambda client: _set_quota(client, arguments))
     name = quoted(done["project"])
     lines = []
     if done["project"] != arguments.project:

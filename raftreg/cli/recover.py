@@ -64,20 +64,20 @@ def _recover(arguments: argparse.Namespace) -> int:
 
 
 def _from_survivor(arguments: argparse.Namespace, configured: Configured, peers: list[PlannedPeer]) -> Identity:
-    survivor = recovery.survivor(configured)
+    survivor = recovery.read_survivor(configured)
     if recovery.is_begun(survivor, [peer.name for peer in peers]) and arguments.epoch in (
         None,
         survivor.identity.epoch,
     ):
-        return new_epoch.resumed(arguments, survivor)
+        return new_epoch.resume(arguments, survivor)
     if not arguments.offline:
-        recovery.refuse_answering(
+        recovery.check_peers_stopped(
             configured.settings,
             [address for addresses in survivor.addresses.values() for address in addresses if address],
         )
     print(f"epoch {survivor.identity.epoch} of cluster {survivor.identity.cluster_id} ends here:")
     head = recovery.head_of(survivor)
-    for line in recovery.losses(survivor) + recovery.wrong_clock(head.time_us, new_epoch.now_us()):
+    for line in recovery.describe_losses(survivor) + recovery.wrong_clock(head.time_us, new_epoch.now_us()):
         print(f"  {line}")
     epoch = new_epoch.announce(
         arguments, [configured], survivor.identity.cluster_id, survivor.identity.epoch, head.next_id

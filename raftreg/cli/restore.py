@@ -9,7 +9,7 @@ from pathlib import Path
 from raftreg import stored_peer
 from raftreg.backup.file import Backup
 from raftreg.cli import new_epoch
-from raftreg.cli.backup import verdict, verified
+from raftreg.cli.backup import verdict, verify_backup
 from raftreg.cli.connection import DONE, Commands, add_command
 from raftreg.cli.progress import bar
 from raftreg.offline import init, recovery
@@ -101,16 +101,16 @@ def _restore_first_peer(
             with Backup(file) as backup:
                 is_same = recovery.is_from(stored, backup.label, arguments.epoch)
             if is_same:
-                return new_epoch.resumed(arguments, stored)
+                return new_epoch.resume(arguments, stored)
     for peer in (first, *others):
         if peer.has_store:
             raise InitError(
                 f"{peer.settings.data_dir} has a store, so nothing was changed. To use the backup instead, move the "
                 f"store away: only {store_path(peer.settings.data_dir)}, since the restore reads the files beside it"
             )
-    label, rows, lacking = verified(file)
+    label, rows, lacking = verify_backup(file)
     if not arguments.offline:
-        recovery.refuse_answering(first.settings)
+        recovery.check_peers_stopped(first.settings)
     print(verdict(file, label, rows, lacking))
     if unknown := sorted({*label.voters} - first.settings.api_peers.keys()):
         print(

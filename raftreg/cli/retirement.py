@@ -8,7 +8,7 @@ from typing import TypedDict
 
 from raftreg import errors
 from raftreg.cli import unregistered
-from raftreg.cli.connection import DONE, Commands, add_command, ask, print_json, rows_table
+from raftreg.cli.connection import DONE, Commands, add_command, call_registry, print_json, rows_table
 from raftreg.cli.progress import bar
 from raftreg.cli.server import age, collect, is_current, servers_table
 from raftreg.client.client import Client
@@ -83,7 +83,7 @@ def add(verbs: Commands) -> None:
 
 
 def _retire(arguments: argparse.Namespace) -> int:
-    report = ask(arguments, lambda client: _run(client, arguments))
+    report = call_registry(arguments, lambda client: _run(client, arguments))
     if arguments.json:
         print_json(report)
     else:
@@ -126,7 +126,7 @@ async def _run(client: Client, arguments: argparse.Namespace) -> Report:
         report["unregistered"] = await unregistered.counts(client, name) or {}
     else:
         with bar("other zones register the images that they hold"):
-            report["unregistered"] = await unregistered.awaited(client, name)
+            report["unregistered"] = await unregistered.wait_for_registration(client, name)
     parts = await _add_image_effects(client, report)
     with suppress(errors.LevelNotInForce, errors.NotFound):
         report["held_by"] = held_by = await _holders(client, report)

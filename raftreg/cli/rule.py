@@ -10,7 +10,7 @@ from rich.filesize import decimal
 
 from raftreg import errors
 from raftreg.cli import rule_cover, rule_words
-from raftreg.cli.away import away_lines, away_of
+from raftreg.cli.away import describe_unreachable, find_unreachable
 from raftreg.cli.connection import (
     UNITS_S,
     Commands,
@@ -18,17 +18,17 @@ from raftreg.cli.connection import (
     add_command,
     add_key,
     add_noun,
-    ask,
+    call_registry,
     count,
     duration_s,
-    moment,
+    format_time,
     pair,
     print_result,
     print_warnings,
     quoted,
     rows_table,
 )
-from raftreg.cli.rule_slips import Slips
+from raftreg.cli.rule_slips import MistakeFinder
 from raftreg.cli.typed_options import add_exact, read_rule
 from raftreg.client.client import Client
 from raftreg.service.mistakes import nearest
@@ -144,7 +144,7 @@ def _retention_s(text: str) -> int:
 def _set(arguments: argparse.Namespace) -> int:
     if arguments.to_zones is None and arguments.copies is None:
         raise WrongUsage("the rule needs a destination for the copies: --to ZONE, or --copies 2")
-    done = ask(arguments, lambda client: _replace(client, arguments))
+    done = call_registry(arguments, lambda client: _replace(client, arguments))
     name = done["name"]
     rule = done["rule"]
     old = done["replaces"]
@@ -179,7 +179,7 @@ async def _replace(client: Client, arguments: argparse.Namespace) -> dict[str, A
         warnings.append(f"copies will be missing until there are {rule['copies']} zones, not {present}")
     counts = {}
     if not arguments.no_count:
-        checker = Slips(rule)
+        checker = MistakeFinder(rule)
         counts = await rule_cover.count_cover(client, old, rule, [*rules.values()], checker.see)
         warnings += checker.warnings()
     return await _write(client, arguments, old, rule) | counts | {"notes": notes, "warnings": warnings}
@@ -207,7 +207,7 @@ def _losses(done: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _delete(arguments: argparse.Namespace) -> int:
-    done = ask(arguments, lambda client: _remove(client, arguments))
+    done = call_registry(arguments, lambda client: _remove(client, arguments))
     outcome = "would be deleted" if arguments.dry_run else "is deleted"
     lines = [f"rule {done['name']} {outcome}; its copies stay as long as their images"]
     if done["replaces"] is not None:  # not after a repetition with --key
@@ -230,7 +230,7 @@ async def _remove(client: Client, arguments: argparse.Namespace) -> dict[str, An
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    report = ask(arguments, _report)
+    report = call_registry(arguments, _report)
     rows = [
         {
             **sums,
@@ -244,7 +244,7 @@ def _list(arguments: argparse.Namespace) -> int:
     table = rows_table(("rule", "images", "size", "missing", "their_size", "oldest"), rows)
     lines = [line for name, sums in report["rules"].items() for line in _remarks(name, sums)]
     applying = _APPLYING if report["applying"] else None
-    return print_result(arguments, report, table, *lines, *away_lines(report["zones_away"]), applying)
+    return print_result(arguments, report, table, *lines, *describe_unreachable(report["zones_away"]), applying)
 
 
 async def _report(client: Client, only: str | None = None) -> dict[str, Any]:
@@ -262,7 +262,7 @@ async def _report(client: Client, only: str | None = None) -> dict[str, Any]:
         rules[name] = {**sums, "sources_retired": bool(sources) and retired.issuperset(sources)}
         if only in (None, name):
             named |= {*sources, *sums["rule"].get("to_zones", ())}
-    return {**report, "rules": rules, "zones_away": away_of(zones, named)}
+    return {**report, "rules": rules, "zones_away": find_unreachable(zones, named)}
 
 
 def _remarks(name: str, sums: Mapping[str, Any]) -> Iterator[str]:
@@ -284,17 +284,17 @@ def _age(seconds: float) -> str:
 
 
 def _missing(arguments: argparse.Namespace) -> int:
-    report = ask(arguments, lambda client: _first_missing(client, arguments.name, arguments.limit))
+    report = call_registry(arguments, lambda client: _first_missing(client, arguments.name, arguments.limit))
     rows = [
         row
-        | {"since": moment(row["since"]), "is_in": " ".join(row["is_in"]) or "no zone"}
+        | {"since": format_time(row["since"]), "is_in": " ".join(row["is_in"]) or "no zone"}
         | {"waits_for": " ".join(row["waits_for"]) or "a further zone"}
         for row in report["images"]
     ]
     table = rows_table(("uuid", "name", "owner", "since", "is_in", "waits_for"), rows)
     more = "More images lack a copy: raise --limit." if report["more"] else None
     applying = _APPLYING if report["applying"] else None
-    return print_result(arguments, report, table, more, *away_lines(report["zones_away"]), applying)
+    return print_result(arguments, report, table, more, *describe_unreachable(report["zones_away"]), applying)
 
 
 async def _first_missing(client: Client, name: str, limit: int) -> dict[str, Any]:
@@ -327,7 +327,7 @@ def _row(image: Image, rule: str) -> dict[str, Any]:
 
 
 def _cost(arguments: argparse.Namespace) -> int:
-    activity = ask(arguments, lambda client: client.request("GET", "overview"))["activity"]
+    activity = call_registry(arguments, lambda client: client.request("GET", "overview"))["activity"]
     if activity is None:
         raise errors.Unavailable("the registry's leader has not responded; try again")
     costs = {

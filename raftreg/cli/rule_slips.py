@@ -9,7 +9,7 @@ from typing import Any, cast
 
 from raftreg.cli.connection import quoted
 from raftreg.cli.rule_words import Option, selectors
-from raftreg.cli.typed_options import as_meant
+from raftreg.cli.typed_options import normalize_option
 from raftreg.service import recovery_points
 from raftreg.service.mistakes import nearest
 from raftreg.service.typed_values import counted, listed
@@ -40,7 +40,7 @@ def _normalize(text: str) -> str:
     return text.strip("'\"“”‘’` ").lower()
 
 
-class Slips:
+class MistakeFinder:
     """Detects likely mistakes in a replication rule by comparing its options with the images, in bounded memory.
 
     Pass every image to `see`, then call `warnings`.
@@ -121,7 +121,7 @@ class Slips:
         word = _normalize(value)
         key = _normalize(name)
         known_values = self._values(flag, name)
-        if flag != "--from" and (options := as_meant(option)) != [option]:
+        if flag != "--from" and (options := normalize_option(option)) != [option]:
             return f". Did you mean {' '.join(map(str, options))}?"
         if flag == "--project" and (project := self._project_named(word, 1)):
             return f": that is a project's name. Did you mean {project}?"

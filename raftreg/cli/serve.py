@@ -31,7 +31,7 @@ def _serve(arguments: argparse.Namespace) -> int:
         raise WrongUsage(str(error)) from error
     if settings.observer != arguments.observer:
         raise WrongUsage(_wrong_role(settings))
-    logs.set_up(logs.chosen(settings.log, arguments), settings.name)
+    logs.set_up(logs.with_options(settings.log, arguments), settings.name)
     mistakes.log(*warnings)
     # Imported late: `raftreg --help` loads this module, and should not load the event loop and Raft.
     from raftreg.main import run

@@ -20,11 +20,11 @@ from raftreg.cli.connection import (
     WrongUsage,
     add_command,
     add_noun,
-    ask,
+    call_registry,
     count,
     duration_s,
     fields_table,
-    moment,
+    format_time,
     print_result,
     rows_table,
 )
@@ -195,16 +195,18 @@ def _filters(arguments: argparse.Namespace) -> dict[str, Any]:
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    page = ask(arguments, lambda client: collect(client, arguments.limit, **_filters(arguments)))
+    page = call_registry(arguments, lambda client: collect(client, arguments.limit, **_filters(arguments)))
     sums = page["sums"]
     servers = page["servers"]
     if arguments.states and not servers:
-        all_sums = ask(arguments, lambda client: collect(client, 1, **_filters(arguments) | {"states": ()}))["sums"]
+        all_sums = call_registry(arguments, lambda client: collect(client, 1, **_filters(arguments) | {"states": ()}))[
+            "sums"
+        ]
         risk = _risk(all_sums, arguments.max_age, accepted=all_sums["states"])
     else:
         risk = _risk(sums, arguments.max_age, accepted=["safe"] if arguments.max_age is None else ["safe", "behind"])
     zones = [f"zone {zone or 'unknown'}: {summary(own)}" for zone, own in sums["zones"].items()]
-    lost = ask(arguments, unregistered.counts) if risk and not arguments.json else None
+    lost = call_registry(arguments, unregistered.counts) if risk and not arguments.json else None
     print_result(
         arguments,
         {"servers": servers, "sums": sums, "more": page["next"] is not None, "at_risk": risk},
@@ -301,7 +303,7 @@ def _describe_backup(backup: ServerBackup | None) -> str:
     if backup is None:
         return "none"
     suffix = " (deleted)" if backup["deleted"] else ""
-    return f"{backup['name'] or backup['uuid']} {moment(backup['created_at'])}{suffix}"
+    return f"{backup['name'] or backup['uuid']} {format_time(backup['created_at'])}{suffix}"
 
 
 def _describe_scrubs(server: ServerReport) -> str:
@@ -310,13 +312,13 @@ def _describe_scrubs(server: ServerReport) -> str:
     """
     return ", ".join(
         f"store {scrub['store']} in {scrub['zone']} "
-        + ("never verified" if scrub["verified_at"] is None else f"verified {moment(scrub['verified_at'])}")
+        + ("never verified" if scrub["verified_at"] is None else f"verified {format_time(scrub['verified_at'])}")
         for scrub in server.get("scrubs") or ()
     )
 
 
 def _describe_drill(drill: ServerDrill) -> str:
-    when = f"{moment(drill['time'])} in {drill['zone']}"
+    when = f"{format_time(drill['time'])} in {drill['zone']}"
     return f"passed {when}" if drill["passed"] else f"FAILED {when}: {drill['failure']!r}"
 
 
@@ -343,14 +345,14 @@ def _backups_table(backups: Iterable[ServerBackup]) -> Table | None:
         zones = ", ".join(backup["zones"]) or "no zone"
         if backup["deleted"]:
             zones += " (deleted; the last copy)"
-        rows.append({**backup, "made": moment(backup["created_at"]), "is_in": zones})
+        rows.append({**backup, "made": format_time(backup["created_at"]), "is_in": zones})
     has_several_disks = any(row.get("disk", "1/1") != "1/1" for row in rows)
     columns = ("uuid", "name", "disk", "made", "is_in") if has_several_disks else ("uuid", "name", "made", "is_in")
     return rows_table(columns, rows) if rows else None
 
 
 def _show(arguments: argparse.Namespace) -> int:
-    servers = ask(arguments, lambda client: _find_servers(client, arguments.server, arguments.project))
+    servers = call_registry(arguments, lambda client: _find_servers(client, arguments.server, arguments.project))
     parts: list[Table | str | None] = []
     for server in servers:
         copy = server["copy"]
@@ -382,7 +384,7 @@ def _forget(arguments: argparse.Namespace) -> int:
     is_ambiguous = arguments.servers and by_options
     if is_ambiguous or not (arguments.servers or by_options or arguments.project):
         raise WrongUsage("name servers by their IDs, or choose them with --zone, --project, --state or --older-than")
-    servers = ask(arguments, lambda client: _select_servers(client, arguments))
+    servers = call_registry(arguments, lambda client: _select_servers(client, arguments))
     endangered = [
         server
         for server in servers
@@ -397,7 +399,7 @@ def _forget(arguments: argparse.Namespace) -> int:
     if servers and not (arguments.yes or arguments.servers):
         print_result(arguments, {"servers": servers, "forgotten": 0}, servers_table(servers[:100]))
         raise WrongUsage(f"nothing was changed; --yes forgets {counted(len(servers), 'server')}")
-    forgotten = ask(arguments, lambda client: _forget_all(client, servers))
+    forgotten = call_registry(arguments, lambda client: _forget_all(client, servers))
     line = f"Servers forgotten: {forgotten}. Their images stay until they are deleted."
     ends = (
         f"Last copies that are removed after their rule's --keep, or at once: {len(endangered)}."
@@ -423,7 +425,7 @@ def _forget_runs(arguments: argparse.Namespace) -> int:
             await client.forget_servers([], runs_of=zone)
         return zones
 
-    zones = ask(arguments, forget)
+    zones = call_registry(arguments, forget)
     line = f"No further backup run is expected in {', '.join(zones)}, until one ends there. No server was forgotten."
     return print_result(arguments, {"servers": [], "forgotten": 0, "runs_of": zones}, line)
 

@@ -5,7 +5,16 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from raftreg.cli.connection import Commands, add_command, add_noun, ask, fields_table, moment, print_result, rows_table
+from raftreg.cli.connection import (
+    Commands,
+    add_command,
+    add_noun,
+    call_registry,
+    fields_table,
+    format_time,
+    print_result,
+    rows_table,
+)
 from raftreg.state.schema import Session
 
 _EXAMPLES = """\
@@ -25,7 +34,7 @@ def add(commands: Commands) -> None:
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    found = ask(arguments, lambda client: client.sessions())
+    found = call_registry(arguments, lambda client: client.sessions())
     sessions = [
         session
         for session in sorted(found.values(), key=lambda session: (session["gateway"], session["opened_at"]))
@@ -36,9 +45,9 @@ def _list(arguments: argparse.Namespace) -> int:
 
 
 def _show(arguments: argparse.Namespace) -> int:
-    session = ask(arguments, lambda client: client.session(arguments.session))
+    session = call_registry(arguments, lambda client: client.session(arguments.session))
     return print_result(arguments, session, fields_table(_readable(session)))
 
 
 def _readable(session: Session) -> dict[str, Any]:
-    return {**session, "opened_at": moment(session["opened_at"])}
+    return {**session, "opened_at": format_time(session["opened_at"])}

@@ -12,8 +12,17 @@ from rich.table import Table
 from raftreg import config, errors
 from raftreg.backup import newest
 from raftreg.cli import level
-from raftreg.cli.away import Away, away_lines, away_of
-from raftreg.cli.connection import DONE, FAILED, Commands, add_command, advise_if_unreachable, ask, moment, print_json
+from raftreg.cli.away import UnreachableZones, describe_unreachable, find_unreachable
+from raftreg.cli.connection import (
+    DONE,
+    FAILED,
+    Commands,
+    add_command,
+    advise_if_unreachable,
+    call_registry,
+    format_time,
+    print_json,
+)
 from raftreg.client.client import Client
 from raftreg.service.capacity import forecast
 from raftreg.service.printing import print_table
@@ -62,7 +71,7 @@ def add(commands: Commands) -> None:
 
 
 def _status(arguments: argparse.Namespace) -> int:
-    answers, away = ask(arguments, _query_peers_and_zones)
+    answers, away = call_registry(arguments, _query_peers_and_zones)
     has_backup = newest.has_recent(answer for answer in answers.values() if not _failed(answer))
     if arguments.json:
         cluster_fields = {"zones_away": away, "recent_backup": has_backup}
@@ -76,25 +85,25 @@ def _status(arguments: argparse.Namespace) -> int:
             print(line)
         if has_backup is False:
             print(_NO_BACKUP)
-        for line in ["it is unknown which zones are unreachable"] if away is None else away_lines(away):
+        for line in ["it is unknown which zones are unreachable"] if away is None else describe_unreachable(away):
             print(line)
     advise_if_unreachable(arguments, answers)
     return DONE if any(not _failed(answer) and answer["leader"] for answer in answers.values()) else FAILED
 
 
-async def _query_peers_and_zones(registry: Client) -> tuple[dict[str, Any], Away | None]:
+async def _query_peers_and_zones(registry: Client) -> tuple[dict[str, Any], UnreachableZones | None]:
     """Return the status of all peers, and the unreachable zones. The zones are None without a leader or on an error."""
     answers = await _query_peers(registry)
     if not any(not _failed(answer) and answer["leader"] for answer in answers.values()):
         return answers, None
     try:
         async with asyncio.timeout(registry.paths.extend_deadline(_ZONES_WAIT_S)):
-            return answers, away_of(await registry.zones(consistency="stale"))
+            return answers, find_unreachable(await registry.zones(consistency="stale"))
     except (errors.RegistryError, TimeoutError):
         return answers, None
 
 
-async def ask_members(registry: Client) -> tuple[dict[str, Any], dict[str, Any]]:
+async def query_membership(registry: Client) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the voters and learners by name (empty if unavailable), and each peer's status or error by URL."""
     answers = await registry.peer_status()
     if all(map(_failed, answers.values())):
@@ -123,7 +132,7 @@ async def _query_peers(registry: Client) -> dict[str, Any]:
 
     Errors are dropped if all current voters and learners respond, since the configuration may list removed peers.
     """
-    members, answers = await ask_members(registry)
+    members, answers = await query_membership(registry)
     if not members:
         return answers
     urls = {member["api"]: name for name, member in members.items()}
@@ -187,7 +196,7 @@ def numbers_left(answers: dict[str, Any]) -> str | None:
 def _forecasts(answers: dict[str, Any]) -> list[str]:
     """Return a line for each peer that forecasts when its storage will be full. Earlier releases make no forecast."""
     return [
-        f"{answer['name']} is full {forecast.described(answer['db']['full_first'], answer['db']['full_in_s'])}"
+        f"{answer['name']} is full {forecast.format_forecast(answer['db']['full_first'], answer['db']['full_in_s'])}"
         for answer in answers.values()
         if not _failed(answer) and answer["db"].get("full_first")
     ]
@@ -205,7 +214,7 @@ def _problems(answers: dict[str, Any]) -> list[str]:
             lines += [f"{answer['name']}: {error}" for error in answer.get("errors", [])]
             if role_of(answer) == "learner":
                 lines.append(no_vote_yet(answer["name"]))
-    levels = level.of_leader(answers)
+    levels = level.levels_from_leader(answers)
     return lines if levels is None else [*lines, *level.next_step(levels)]
 
 
@@ -213,7 +222,7 @@ def _last_backup(backup: dict[str, Any] | None) -> str:
     """Return the time of a peer's last scheduled backup."""
     if backup is None:
         return "no schedule"
-    return "none yet" if backup["last"] is None else moment(backup["last"]["created_us"])
+    return "none yet" if backup["last"] is None else format_time(backup["last"]["created_us"])
 
 
 def _clocks(answers: dict[str, Any]) -> str | None:

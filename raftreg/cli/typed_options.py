@@ -57,7 +57,7 @@ async def read_rule(
     options = []
     notes = []
     for option in typed:
-        meant = as_meant(option)
+        meant = normalize_option(option)
         is_literal = meant == [option] or arguments.exact or option in selectors(old or {})
         if is_literal or await first_image(client, option):
             options.append(option)
@@ -86,7 +86,7 @@ def zone_named(name: str, zones: Collection[str]) -> str:
     return alike[0] if len(alike) == 1 else name
 
 
-def as_meant(option: Option) -> list[Option]:
+def normalize_option(option: Option) -> list[Option]:
     """Return the normalized options for a --tag, --project or --property, with lists split and spaces stripped."""
     flag, name, value = option
     if flag == "--tag":

@@ -44,7 +44,7 @@ async def counts(client: Client, without: str | None = None) -> Counts | None:
     return by_zone
 
 
-async def awaited(client: Client, retired: str) -> Counts:
+async def wait_for_registration(client: Client, retired: str) -> Counts:
     """Wait while other zones make progress in registering the images that a restore has lost; return the counts
     left.
     """

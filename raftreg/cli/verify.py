@@ -16,7 +16,7 @@ from rich.progress import Progress, TextColumn
 from rich.table import Table
 
 from raftreg import config, errors
-from raftreg.cli.connection import DONE, FAILED, Commands, add_command, advise_if_unreachable, ask, print_json
+from raftreg.cli.connection import DONE, FAILED, Commands, add_command, advise_if_unreachable, call_registry, print_json
 from raftreg.cli.progress import bar, bars
 from raftreg.client.client import Client
 from raftreg.service.printing import print_table
@@ -41,9 +41,9 @@ _SCRUB_SILENCE_S = 10.0
 """How long a scrubbing peer may fail to respond before its scrub counts as failed."""
 _AGREES = "agrees"
 _DEVIATES = "deviates"
-_AWAY = "away"
+_UNREACHABLE = "away"
 _NOT_COMPARED = "not compared"
-_STYLES = {_AGREES: "green", _DEVIATES: "bold red", _AWAY: "red", _NOT_COMPARED: "yellow"}
+_STYLES = {_AGREES: "green", _DEVIATES: "bold red", _UNREACHABLE: "red", _NOT_COMPARED: "yellow"}
 _COLUMNS = ("peer", "role", "applied", "digest", "scrub", "verdict")
 _DIGEST_SHOWN = 12
 
@@ -101,7 +101,7 @@ class Verification:
 
     def _verdict(self, url: str, digest: str | None, right: str | None) -> str:
         if isinstance(self.answers[url], errors.RegistryError):
-            return _AWAY
+            return _UNREACHABLE
         if digest is None:
             return _NOT_COMPARED
         return _AGREES if digest == right else _DEVIATES
@@ -129,7 +129,7 @@ def _online(arguments: argparse.Namespace) -> int:
         result.troubles += troubles
         return result
 
-    result = ask(arguments, verify)
+    result = call_registry(arguments, verify)
     if arguments.json:
         print_json(_document(result))
     else:

@@ -10,7 +10,7 @@ from collections.abc import Awaitable
 from typing import Any, TypeVar
 
 from raftreg import errors
-from raftreg.cli.connection import DONE, Commands, add_command, ask, config_path, print_json, print_result
+from raftreg.cli.connection import DONE, Commands, add_command, call_registry, config_path, print_json, print_result
 from raftreg.cli.progress import bar
 from raftreg.client.client import Client
 from raftreg.config import ConfigError, split_address
@@ -82,11 +82,11 @@ def add_verbs(verbs: Commands) -> None:
 
 
 def _add(arguments: argparse.Namespace) -> int:
-    return ask(arguments, lambda registry: _add_voter(registry, arguments))
+    return call_registry(arguments, lambda registry: _add_voter(registry, arguments))
 
 
 def _replace(arguments: argparse.Namespace) -> int:
-    return ask(arguments, lambda registry: _replace_voter(registry, arguments))
+    return call_registry(arguments, lambda registry: _replace_voter(registry, arguments))
 
 
 async def _replace_voter(registry: Client, arguments: argparse.Namespace) -> int:
@@ -189,7 +189,7 @@ async def _invite(
     status = await registry.status()
     name = arguments.name
     hosts = [split_address(address)[0] for address in (arguments.raft, arguments.api)]
-    made = certificates.make(authority, Subject(name, "peer", incarnation=incarnation), hosts)
+    made = certificates.create_credentials(authority, Subject(name, "peer", incarnation=incarnation), hosts)
     urls = [voter["api"] for other, voter in voters.items() if other != name and voter["api"]]
     token = Token.make(authority, urls)
     invitation = Invitation(
@@ -206,7 +206,7 @@ async def _invite(
         cert=made.pem,
         key=certificates.key_pem(made.key),
     )
-    return await joining.leave(registry, token, invitation)
+    return await joining.store_invitation(registry, token, invitation)
 
 
 async def _promote_when_ready(registry: Client, name: str) -> None:
@@ -263,6 +263,6 @@ def _run_change(arguments: argparse.Namespace, change: Any, done: str) -> int:
         await _await_change(change(registry))
         return await registry.voters()
 
-    voters = ask(arguments, changed)
+    voters = call_registry(arguments, changed)
     names = ", ".join(name for name, voter in voters.items() if voter["votes"])
     return print_result(arguments, {"voters": voters}, f"{arguments.name} {done}; the voters are {names}")

@@ -14,9 +14,9 @@ from raftreg.cli.connection import (
     add_command,
     add_key,
     add_noun,
-    ask,
+    call_registry,
     fields_table,
-    moment,
+    format_time,
     pair,
     print_json,
     print_result,
@@ -70,29 +70,29 @@ def add(commands: Commands) -> None:
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    zones = ask(arguments, lambda client: client.zones())
+    zones = call_registry(arguments, lambda client: client.zones())
     if arguments.json:
         print_json({"zones": zones})
     else:
-        levels = level.of_leader(ask(arguments, lambda client: client.peer_status()))
+        levels = level.levels_from_leader(call_registry(arguments, lambda client: client.peer_status()))
         live_gateways = (
             None if levels is None else {member["name"] for member in levels["members"] if member["kind"] == "gateway"}
         )
         print_table(rows_table(_COLUMNS, (_readable(zone, live_gateways) for zone in zones.values())))
         with suppress(errors.LevelNotInForce, errors.NotFound):  # NotFound comes from an older registry
-            if lacking := ask(arguments, lambda client: client.distribution(names=0))["lacking"]:
+            if lacking := call_registry(arguments, lambda client: client.distribution(names=0))["lacking"]:
                 print(f"zones that lack base images: {len(lacking)}; see `raftreg image distribution`")
     return DONE
 
 
 def _show(arguments: argparse.Namespace) -> int:
-    return _print(arguments, ask(arguments, lambda client: client.zone(arguments.zone)))
+    return _print(arguments, call_registry(arguments, lambda client: client.zone(arguments.zone)))
 
 
 def _add(arguments: argparse.Namespace) -> int:
     endpoint = arguments.zone_endpoint
     capabilities = dict(arguments.capability) or None
-    zone = ask(
+    zone = call_registry(
         arguments,
         lambda client: client.register_zone(
             arguments.zone, endpoint=endpoint, capabilities=capabilities, key=arguments.key
@@ -102,7 +102,7 @@ def _add(arguments: argparse.Namespace) -> int:
 
 
 def _print(arguments: argparse.Namespace, zone: Zone) -> int:
-    table = fields_table({**zone, "since": moment(zone["since"]), "retired": _retired(zone)})
+    table = fields_table({**zone, "since": format_time(zone["since"]), "retired": _retired(zone)})
     return print_result(arguments, zone, table)
 
 
@@ -113,7 +113,12 @@ def _readable(zone: Zone, live_gateways: set[str] | None) -> dict[str, Any]:
         name if live_gateways is None or name in live_gateways else f"{name} (unreachable)" for name in names
     )
     endpoint = zone["endpoint"] or " ".join(filter(None, (zone["gateways"][name]["endpoint"] for name in names)))
-    readable = {"since": moment(zone["since"]), "gateways": gateways, "endpoint": endpoint, "retired": _retired(zone)}
+    readable = {
+        "since": format_time(zone["since"]),
+        "gateways": gateways,
+        "endpoint": endpoint,
+        "retired": _retired(zone),
+    }
     return {**zone, **readable}
 
 
@@ -122,4 +127,4 @@ def _retired(zone: Zone) -> str | None:
         return None
     retired = zone["retired"]
     rest = "" if retired["next_number"] is None else "; not complete: repeat `raftreg zone retire`"
-    return f"{moment(retired['at'])}, new home {retired['new_home']}{rest}"
+    return f"{format_time(retired['at'])}, new home {retired['new_home']}{rest}"

@@ -119,7 +119,7 @@ class ClusterRequests(Requests):
                 return int(ok["level"])
 
     async def renewed_certificate(self) -> bytes:
-        """Return a renewal of this client's certificate, for `raftreg.credentials.holder.Holder.renew`."""
+        """Return a renewal of this client's certificate, for `raftreg.credentials.holder.CertificateHolder.renew`."""
         return str((await self.request("POST", "renewal", safe=True)).get("certificate")).encode()
 
     async def revoke(self, revocation: Revocation) -> CertificatesRevoked:

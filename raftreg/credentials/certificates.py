@@ -77,7 +77,7 @@ def create_authority(cluster_id: str) -> Authority:
     return Authority(_self_signed(subject, key), key)
 
 
-def extended(authority: Authority) -> x509.Certificate:
+def extend_authority(authority: Authority) -> x509.Certificate:
     """Return the authority's certificate with a later expiry. Name and key stay, so issued certificates remain
     valid.
     """
@@ -138,7 +138,7 @@ class Credentials:
         return b"".join(certificate_pem(part) for part in (self.certificate, self.issuing) if part is not None)
 
 
-def make(
+def create_credentials(
     authority: Authority,
     subject: Subject,
     hosts: Iterable[str] = (),
@@ -167,7 +167,7 @@ def issue(authority: Authority, subject: Subject, directory: Path, hosts: Iterab
     `hosts` (names or addresses) become subject alternative names, for clients that check them. Raises ValueError for an
     invalid name or role, FileExistsError when a file exists.
     """
-    credentials = make(authority, subject, hosts)
+    credentials = create_credentials(authority, subject, hosts)
     directory.mkdir(parents=True, exist_ok=True)
     directory.chmod(0o700)
     files = TlsFiles(directory / "ca.pem", directory / "cert.pem", directory / "key.pem")
@@ -312,7 +312,7 @@ def subject_in(certificate: x509.Certificate) -> Subject:
     return subject_of({"subject": fields}) or Subject(certificate.subject.rfc4514_string(), "")
 
 
-def problem_with(certificate: x509.Certificate, file: Path) -> str | None:
+def validity_problem(certificate: x509.Certificate, file: Path) -> str | None:
     """Return a message if the certificate from `file` is not yet valid, has expired or expires soon; otherwise None."""
     now = datetime.datetime.now(datetime.UTC)
     begin = certificate.not_valid_before_utc
@@ -341,7 +341,7 @@ class PemFiles(Protocol):
 def server_context(tls: PemFiles) -> ssl.SSLContext:
     """Return a TLS context for listeners, which accepts only clients with a certificate of the cluster's authority."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.sslobject_class = handshake.Accepted
+    context.sslobject_class = handshake.ServerConnection
     return _configure(context, tls)
 
 
@@ -349,7 +349,7 @@ def client_context(tls: PemFiles) -> ssl.SSLContext:
     """Return a TLS context for outgoing connections. It checks no host names, so the caller must check the subject."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
-    context.sslobject_class = handshake.Checked
+    context.sslobject_class = handshake.CheckedConnection
     return _configure(context, tls)
 
 
@@ -389,5 +389,5 @@ def api_client_context(tls: PemFiles, *, observers: bool = True) -> ssl.SSLConte
     voters.
     """
     context = client_context(tls)
-    context.sslobject_class = handshake.ToRegistry if observers else handshake.ToVoter
+    context.sslobject_class = handshake.RegistryConnection if observers else handshake.VoterConnection
     return context

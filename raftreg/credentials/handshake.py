@@ -61,7 +61,7 @@ class Refused(ssl.SSLCertVerificationError):
         return str(self.args[0])
 
 
-class Checked(ssl.SSLObject):
+class CheckedConnection(ssl.SSLObject):
     """A TLS connection that verifies the other end's identity in the cluster, and can be blocked after a revocation.
 
     After the handshake, `subject`, `origin` and `issued_us` describe the other end. Once `refusal` is set, no byte
@@ -70,14 +70,14 @@ class Checked(ssl.SSLObject):
     """
 
     roles: tuple[str, ...] | None = None
-    _vet: Callable[[Checked], None] | None = None
+    _vet: Callable[[CheckedConnection], None] | None = None
     refusal: str | None = None
     is_revoked = False
     subject: Subject | None = None
     origin: x509.Certificate
     issued_us: int
 
-    def on_handshake(self, vet: Callable[[Checked], None]) -> None:
+    def on_handshake(self, vet: Callable[[CheckedConnection], None]) -> None:
         """Register `vet` to be called after the handshake, before any data pass. It may set `refusal`."""
         self._vet = vet
 
@@ -128,7 +128,7 @@ class Checked(ssl.SSLObject):
         return super().write(data)
 
 
-class Accepted(Checked):
+class ServerConnection(CheckedConnection):
     """The server's end of a TLS connection, which lets both ends report why a handshake has failed.
 
     It logs the cause and sends the TLS alert. By itself, asyncio would close the connection before the alert is sent.
@@ -152,13 +152,13 @@ class Accepted(Checked):
             raise ssl.SSLWantReadError from None
 
 
-class ToRegistry(Checked):
+class RegistryConnection(CheckedConnection):
     """A client's TLS connection that accepts only a registry peer, so that no request is sent to another server."""
 
     roles: tuple[str, ...] = ("peer", "observer")
 
 
-class ToVoter(Checked):
+class VoterConnection(CheckedConnection):
     """A client's TLS connection that accepts only a voter as the server."""
 
     roles = ("peer",)

@@ -23,7 +23,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from raftreg.config import ConfigError
 from raftreg.credentials import certificates, lineage, renewal
 from raftreg.credentials.certificates import Authority, PemFiles
-from raftreg.credentials.handshake import Checked
+from raftreg.credentials.handshake import CheckedConnection
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.credentials.revocations import Revocation
 from raftreg.errors import RegistryError
@@ -41,12 +41,12 @@ CHECK_S = 1.0
 _RETRY_MIN_S = 2.0
 _RETRY_MAX_S = 600.0
 
-Ask = Callable[[], Awaitable[bytes]]
+RequestRenewal = Callable[[], Awaitable[bytes]]
 """A function that requests a renewed certificate from the registry. It raises RegistryError."""
 
 
 @dataclass(frozen=True)
-class Loaded:
+class LoadedCertificates:
     """The parsed content of ca.pem, cert.pem and key.pem. `issuer` is set if this process can sign renewals."""
 
     authorities: list[x509.Certificate]
@@ -54,7 +54,7 @@ class Loaded:
     issuer: Authority | None
 
     @staticmethod
-    def read(files: PemFiles) -> Loaded:
+    def read(files: PemFiles) -> LoadedCertificates:
         """Read and parse the TLS files. Raises ConfigError with the name of a file that can't be used."""
         certificates.client_context(files)  # for its errors
         try:
@@ -65,7 +65,7 @@ class Loaded:
         except (OSError, ValueError) as error:
             raise ConfigError(f"{files.cert} or {files.ca} can't be read: {cause_of(error)}") from None
         can_sign = issuer is not None and isinstance(key, ec.EllipticCurvePrivateKey)
-        return Loaded(authorities, own, Authority(issuer, key) if can_sign else None)  # type: ignore[arg-type]
+        return LoadedCertificates(authorities, own, Authority(issuer, key) if can_sign else None)  # type: ignore[arg-type]
 
     @cached_property  # it verifies signatures, and each status request needs it
     def origin(self) -> x509.Certificate:
@@ -84,19 +84,21 @@ class Loaded:
 class _ReloadingContext(ssl.SSLContext):
     """A TLS context that creates each connection with the latest certificate files. Open connections are unaffected."""
 
-    def __init__(self, _protocol: int, make: Callable[[], ssl.SSLContext], vet: Callable[[Checked], None]) -> None:
+    def __init__(
+        self, _protocol: int, make: Callable[[], ssl.SSLContext], vet: Callable[[CheckedConnection], None]
+    ) -> None:
         self.make = make
         self.current = make()
         self._vet = vet
 
     def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
         connection = self.current.wrap_bio(*arguments, **options)
-        assert isinstance(connection, Checked)
+        assert isinstance(connection, CheckedConnection)
         connection.on_handshake(self._vet)
         return connection
 
 
-class Holder:
+class CertificateHolder:
     """Manages the certificate of a running process: reloads and renews it, tracks revocations, and provides TLS
     contexts.
 
@@ -107,10 +109,10 @@ class Holder:
     def __init__(self, files: PemFiles) -> None:
         self._files = files
         self._stamps = self._stamps_now()
-        self._loaded = Loaded.read(files)
+        self._loaded = LoadedCertificates.read(files)
         self._authority = self._loaded.authority
         self._contexts: dict[object, _ReloadingContext] = {}
-        self._open: weakref.WeakSet[Checked] = weakref.WeakSet()
+        self._open: weakref.WeakSet[CheckedConnection] = weakref.WeakSet()
         self._revocations: dict[tuple[str, str], Revocation] = {}
         self._reload_problem: str | None = None
         self._renewal_problem: str | None = None
@@ -148,7 +150,7 @@ class Holder:
         return self._context(("api", observers), make, self._vet)
 
     def _context(
-        self, kind: object, make: Callable[[], ssl.SSLContext], vet: Callable[[Checked], None]
+        self, kind: object, make: Callable[[], ssl.SSLContext], vet: Callable[[CheckedConnection], None]
     ) -> _ReloadingContext:
         if kind not in self._contexts:
             # It trusts no authority by itself, so a connection that bypasses `wrap_bio` fails.
@@ -185,12 +187,12 @@ class Holder:
         latest = self._revocations.get((role, name))
         return latest if latest is not None and issued_us <= latest.issued_until else None
 
-    def _refusal(self, connection: Checked) -> str | None:
+    def _refusal(self, connection: CheckedConnection) -> str | None:
         subject = connection.subject
         revocation = None if subject is None else self.revocation(subject.role, subject.name, connection.issued_us)
         return None if revocation is None else str(revocation)
 
-    def _vet(self, connection: Checked, *, admits_revoked: bool = False) -> None:
+    def _vet(self, connection: CheckedConnection, *, admits_revoked: bool = False) -> None:
         refusal = self._refusal(connection)
         if refusal is None:
             self._open.add(connection)
@@ -207,7 +209,7 @@ class Holder:
         """
         return None if self._loaded.issuer is None else renewal.sign(self._loaded.issuer, origin)
 
-    async def run(self, ask: Ask | None = None, hosts: Callable[[], Iterable[str]] = tuple) -> None:
+    async def run(self, ask: RequestRenewal | None = None, hosts: Callable[[], Iterable[str]] = tuple) -> None:
         """Reload the TLS files when they change, and renew the certificate when that is due. Runs until cancelled.
 
         A voter signs its own renewal, and does so at once if one of its `hosts` is not in its certificate. Other
@@ -240,7 +242,7 @@ class Holder:
             return True
         return renewal.is_due(own, certificates.subject_in(own).role, self._authority)
 
-    async def renew(self, ask: Ask | None, hosts: Iterable[str] = ()) -> None:
+    async def renew(self, ask: RequestRenewal | None, hosts: Iterable[str] = ()) -> None:
         """Replace cert.pem by a renewed certificate, and use it. Raises RegistryError, OSError, ValueError."""
         loaded = self._loaded
         if loaded.issuer is not None:
@@ -255,7 +257,7 @@ class Holder:
         try:
             target = self._files.target() if isinstance(self._files, WithRenewal) else self._files.cert.resolve()
             if loaded.issuer is None:
-                renewal.try_out(pem, self._files, target.parent)
+                renewal.check_handshake(pem, self._files, target.parent)
             _replace(target, pem)
         except OSError as error:
             raise ValueError(f"the certificate's directory must be writable ({cause_of(error)})") from None
@@ -272,7 +274,7 @@ class Holder:
         if stamps == self._stamps:
             return
         try:
-            loaded = Loaded.read(self._files)
+            loaded = LoadedCertificates.read(self._files)
             self._check_successor(loaded)
             new_contexts = [(context, context.make()) for context in self._contexts.values()]
         except (ConfigError, ValueError) as error:
@@ -291,7 +293,7 @@ class Holder:
         end = loaded.certificate.not_valid_after_utc.date()
         logger.info("the new certificate %s is in use; it expires on %s", self._files.cert, end, extra=STATE_CHANGE)
 
-    def _check_successor(self, loaded: Loaded) -> None:
+    def _check_successor(self, loaded: LoadedCertificates) -> None:
         before = certificates.subject_in(self._loaded.certificate)
         now = certificates.subject_in(loaded.origin)
         if now != before:
@@ -319,7 +321,9 @@ class Holder:
             refused = None if revocation is None else f"{revocation}: this machine needs a new one"
         except ValueError:
             refused = f"the certificate {files.cert} is of another authority than {files.ca}: copy both again"
-        dates = certificates.problem_with(own, files.cert) or certificates.problem_with(self._authority, files.ca)
+        dates = certificates.validity_problem(own, files.cert) or certificates.validity_problem(
+            self._authority, files.ca
+        )
         return "; ".join(filter(None, [refused, dates, self._reload_problem, self._renewal_problem])) or None
 
 

@@ -8,7 +8,7 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from raftreg.credentials.holder import Holder
+from raftreg.credentials.holder import CertificateHolder
 
 
 class CertificateMetrics(Collector):
@@ -18,7 +18,7 @@ class CertificateMetrics(Collector):
     authority.
     """
 
-    def __init__(self, package: str, cluster: Holder | None, group: Holder | None = None) -> None:
+    def __init__(self, package: str, cluster: CertificateHolder | None, group: CertificateHolder | None = None) -> None:
         self._package = package
         self._holders = {("own", "authority"): cluster, ("group", "group_authority"): group}
 

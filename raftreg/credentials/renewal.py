@@ -87,7 +87,7 @@ def check(pem: bytes, own: x509.Certificate, authorities: Sequence[x509.Certific
         )
 
 
-def try_out(pem: bytes, files: PemFiles, directory: Path | None = None) -> None:
+def check_handshake(pem: bytes, files: PemFiles, directory: Path | None = None) -> None:
     """Test a renewed certificate in an in-memory TLS handshake, and raise ValueError if that fails.
 
     OpenSSL refuses some encodings that the parser of `check` accepts. Raises OSError if `directory`, by default that of

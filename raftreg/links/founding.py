@@ -9,10 +9,10 @@ from pathlib import Path
 
 import msgspec
 
-from raftreg.credentials.holder import Holder
+from raftreg.credentials.holder import CertificateHolder
 from raftreg.links.frames import HELLO_BYTES_MAX, FrameProtocol, HelloAck
 from raftreg.listeners.connections import Connections
-from raftreg.raft.founding import Answer, Empty, Found, Join, Standing, decide, may_found
+from raftreg.raft.founding import Answer, Bootstrap, Empty, Join, Standing, decide, may_bootstrap
 from raftreg.raft.messages import Message
 from raftreg.service.settings import split_address
 from raftreg.storage.program import Program
@@ -43,7 +43,7 @@ class Founding:
         name: str,
         own: Empty,
         peers: Mapping[str, str],
-        holder: Holder,
+        holder: CertificateHolder,
         connections: Connections,
         program: Program,
         permit: Path | None = None,
@@ -59,7 +59,7 @@ class Founding:
         self._accepted: dict[FrameProtocol, None] = {}  # ordered, so that a simulation can be repeated
         self.waits_for = "querying the other peers before bootstrapping or joining"
 
-    async def run(self, listen: tuple[str, int], on_listening: Callable[[], None] = lambda: None) -> Found | Join:
+    async def run(self, listen: tuple[str, int], on_listening: Callable[[], None] = lambda: None) -> Bootstrap | Join:
         """Exchange bootstrap queries with the other voters, and return the decision to bootstrap or to join. No query
         gets a response after that. Raises OSError.
         """
@@ -74,7 +74,7 @@ class Founding:
                 decision = decide(self._name, self._own, by_name, self._program, missing)
                 if isinstance(decision, str):
                     self._wait_for(decision)
-                elif isinstance(decision, Found) or not self._responded_to_founder:
+                elif isinstance(decision, Bootstrap) or not self._responded_to_founder:
                     return decision
                 await asyncio.sleep(_PAUSE_S)
         finally:
@@ -117,7 +117,7 @@ class Founding:
                 await outgoing.connect(lambda: link, host, port, self.holder.client_context())
                 if link.certified_name() != name:
                     return f"the certificate at {address} is not that of {name}"
-                link.send({"type": QUESTION, "may_found": may_found(self._name, self._own)}, HELLO_BYTES_MAX)
+                link.send({"type": QUESTION, "may_found": may_bootstrap(self._name, self._own)}, HELLO_BYTES_MAX)
                 await asyncio.shield(link.closed)
         except (OSError, TimeoutError) as error:
             return f"{address}: {shared_resolver().explain(host, error)}"

@@ -14,7 +14,7 @@ from aiohttp import hdrs, web
 from aiohttp.typedefs import Handler, Middleware
 
 from raftreg.listeners import request_log
-from raftreg.listeners.answers import Answers, sent_at_once
+from raftreg.listeners.answers import ResponseSender, try_send_directly
 from raftreg.listeners.metrics import RequestMetrics
 
 
@@ -38,7 +38,7 @@ class Admission:
     """
 
     def __init__(
-        self, api: str, answers: Answers, metrics: RequestMetrics | None = None, *, reads: Collection[str] = ()
+        self, api: str, answers: ResponseSender, metrics: RequestMetrics | None = None, *, reads: Collection[str] = ()
     ) -> None:
         self._answers = answers
         self._connections = answers.connections
@@ -117,7 +117,7 @@ class Admission:
             with self._connections.serving(request.protocol):
                 response = await self.respond(request, handler, route)
                 took_s = time.perf_counter() - began
-                is_begun = sent_at_once(request, response, self.stamp) or response.prepared
+                is_begun = try_send_directly(request, response, self.stamp) or response.prepared
                 if not is_begun and not self._answers.fits_budget(request, response):
                     response = self.respond_over_budget(request, response)
                 if self._counts is not None:

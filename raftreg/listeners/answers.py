@@ -13,7 +13,7 @@ from aiohttp.http_writer import _serialize_headers
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.pace import outgoing
 from raftreg.listeners.precedence import give_way
-from raftreg.listeners.request_log import broken
+from raftreg.listeners.request_log import note_incomplete
 from raftreg.listeners.shares import Shares
 from raftreg.service.listener_limits import ListenerLimits
 
@@ -35,7 +35,7 @@ class LongResponse(web.StreamResponse):
         self.pieces = pieces
 
 
-class Answers:
+class ResponseSender:
     """Sends the responses of a process, and accounts for their memory per caller until the clients have read them."""
 
     def __init__(self, connections: Connections, limits: ListenerLimits) -> None:
@@ -67,13 +67,15 @@ class Answers:
                         await _write_in_pieces(response)
                     await response.write_eof()
         except TimeoutError:
-            broken(request, f"the client reads a response of {size} bytes too slowly: its connection is closed")
+            note_incomplete(
+                request, f"the client reads a response of {size} bytes too slowly: its connection is closed"
+            )
             self.connections.cut(request.protocol, "slow_reader")
         except ConnectionError:  # aiohttp notices it by itself
-            broken(request, "the client closed the connection before it received the response")
+            note_incomplete(request, "the client closed the connection before it received the response")
 
 
-def sent_at_once(
+def try_send_directly(
     request: web.Request, response: web.StreamResponse, stamp: Callable[[web.Request, web.StreamResponse], None]
 ) -> bool:
     """Write a simple response directly to the socket if possible, and return whether it was sent.

@@ -26,7 +26,7 @@ _PAUSE_FACTOR = 4
 BODIES_AT_ONCE = 4
 
 
-def arrived(request: web.Request) -> bytes | None:
+def read_if_complete(request: web.Request) -> bytes | None:
     """Return the request's body without waiting if it is small and complete, or was read before; otherwise None.
 
     `request.read` still returns the body afterwards.

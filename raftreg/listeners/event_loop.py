@@ -31,17 +31,17 @@ class Loop(uvloop.Loop):
 
     async def create_connection(self, *arguments: Any, **options: Any) -> Any:
         transport, protocol = await super().create_connection(*arguments, **options)
-        keep_end(transport)
+        deliver_before_close(transport)
         return transport, protocol
 
     async def connect_accepted_socket(self, *arguments: Any, **options: Any) -> Any:
         transport, protocol = await super().connect_accepted_socket(*arguments, **options)
-        keep_end(transport)
+        deliver_before_close(transport)
         return transport, protocol
 
     async def start_tls(self, *arguments: Any, **options: Any) -> Any:
         transport = await super().start_tls(*arguments, **options)
-        keep_end(transport)
+        deliver_before_close(transport)
         return transport
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
@@ -61,16 +61,16 @@ def _is_lost_connection(context: dict[str, Any]) -> bool:
     return str(error).endswith("the handler is closed") and context.get("message") == "Fatal error on SSL protocol"
 
 
-def keep_end(transport: Any) -> None:
+def deliver_before_close(transport: Any) -> None:
     """Make a new TLS connection deliver all received data before it reports its end. Plain connections already do."""
     if transport is None or transport.is_closing() or transport.get_extra_info("ssl_object") is None:
         return
     transport.set_read_buffer_limits(high=1, low=0)
     if isinstance(transport.get_protocol(), ResponseHandler):
-        Ending.of(transport)
+        DeferredClose.of(transport)
 
 
-class Ending(asyncio.Protocol):
+class DeferredClose(asyncio.Protocol):
     """A wrapper of aiohttp's client protocol that delays the end of a TLS connection while its reader is paused.
 
     `is_broken` is whether the connection has ended with an error.
@@ -83,13 +83,13 @@ class Ending(asyncio.Protocol):
         self.is_broken = False
 
     @classmethod
-    def of(cls, transport: asyncio.Transport) -> Ending:
+    def of(cls, transport: asyncio.Transport) -> DeferredClose:
         """Return the wrapper of an open aiohttp client connection, and install it first if necessary."""
         protocol = transport.get_protocol()
         if isinstance(protocol, ResponseHandler):
             protocol = cls(transport, protocol)
             transport.set_protocol(protocol)
-        assert isinstance(protocol, Ending)
+        assert isinstance(protocol, DeferredClose)
         return protocol
 
     def data_received(self, data: bytes) -> None:

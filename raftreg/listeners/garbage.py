@@ -23,7 +23,7 @@ _CPU_SHARE_MAX = 0.001
 _taken_bytes = 0
 
 
-def spare_long_lived() -> None:
+def freeze_loaded_objects() -> None:
     """Exclude all existing objects from Python's garbage collection, and make collections rarer.
 
     Call it once everything is loaded: these objects stay alive, and scanning them would take 0.1 s.
@@ -55,7 +55,7 @@ def _release_free_memory() -> None:
         trim(ctypes.c_size_t(0))
 
 
-def note_taken(size_bytes: int) -> None:
+def count_bytes(size_bytes: int) -> None:
     """Count bytes read into memory, and run Python's garbage collector after each `TAKEN_MAX_BYTES`.
 
     Reference cycles could otherwise keep the buffers alive.

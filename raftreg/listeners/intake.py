@@ -77,7 +77,7 @@ class Intake(asyncio.Protocol):
         self._protocol.connection_made(transport)
 
     def data_received(self, data: bytes) -> None:
-        garbage.note_taken(len(data))
+        garbage.count_bytes(len(data))
         self._parsing.arrivals += 1
         self._on_input()
         self._unparsed += data
@@ -179,5 +179,5 @@ class Intake(asyncio.Protocol):
         self._transport = None
         if self._turn is not None:
             self._turn.cancel()
-        malformed.drop_unbegun(self._protocol)
+        malformed.cancel_unstarted_request(self._protocol)
         self._protocol.connection_lost(error)

@@ -96,7 +96,7 @@ def forget_frames(protocol: web.RequestHandler) -> None:
             message.exc.__traceback__ = None
 
 
-def drop_unbegun(protocol: web.RequestHandler) -> None:
+def cancel_unstarted_request(protocol: web.RequestHandler) -> None:
     """Cancel a request that has arrived but not started when its client disconnects.
 
     aiohttp would otherwise start it and log a TypeError.

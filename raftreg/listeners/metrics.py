@@ -69,7 +69,7 @@ class AtScrape(Collector):
         return self._read()
 
 
-def rendered(registry: CollectorRegistry, former_gauges: Collection[str]) -> bytes:
+def render_metrics(registry: CollectorRegistry, former_gauges: Collection[str]) -> bytes:
     """Return the registry's metrics in the Prometheus text format.
 
     The counters in `former_gauges` are also exported as gauges without `_total`, as an earlier release named them.

@@ -52,7 +52,7 @@ def note(request: web.BaseRequest, **fields: object) -> None:
     notes_of(request).update(fields)
 
 
-def broken(request: web.BaseRequest, reason: str) -> None:
+def note_incomplete(request: web.BaseRequest, reason: str) -> None:
     """Record for the log why a response was not completed. The first reason is kept, since later ones result from
     it.
     """
@@ -108,7 +108,7 @@ class RequestLog:
             notes_of(request).setdefault("reason", error.text)
             self._write(request, error, began)
         else:
-            broken(request, _cause(error))
+            note_incomplete(request, _cause(error))
             self._write(request, None, began)
 
     def _write(self, request: web.Request, response: web.StreamResponse | None, began: float) -> None:
@@ -130,7 +130,7 @@ class RequestLog:
             fields["created"] = response.headers["Location"].rpartition("/")[2]
         if cut is not None:
             fields["reason"] = "; ".join(filter(None, (fields.get("reason"), cut)))
-        logs.request_ended(outcome, "request", fields, is_error=status == 500)
+        logs.log_request(outcome, "request", fields, is_error=status == 500)
 
 
 def _outcome(path: str, status: int | None, *, is_read: bool, is_cut: bool) -> logs.Outcome:

@@ -12,7 +12,7 @@ from raftreg.state.scrub import Pass
 from raftreg.state.tables import Rules, read_head
 from raftreg.storage.errors import StoreError
 from raftreg.storage.store import Store
-from raftreg.stored_peer import readable
+from raftreg.stored_peer import require_readable
 from raftreg.upgraded_store import may_be_wrongly_marked
 
 _STEP_ROWS = 5_000
@@ -40,7 +40,7 @@ def check(data_dir: Path, progress: Callable[[int, int], None] = lambda _done, _
     `progress(rows read, rows in total)` is called periodically. All images are in memory while they are compared.
     Raises StoreError when the store cannot be opened.
     """
-    store = readable(Store(data_dir, map_size_bytes=0, read_only=True))
+    store = require_readable(Store(data_dir, map_size_bytes=0, read_only=True))
     try:
         report = Report(store.identity.peer)
         _check_log(store, report)

@@ -8,7 +8,7 @@ from dataclasses import replace
 from raftreg import stored_peer
 from raftreg.config import PeerConfig
 from raftreg.offline.voter_change import change_store
-from raftreg.raft.founding import Empty, Found, Join
+from raftreg.raft.founding import Bootstrap, Empty, Join
 from raftreg.raft.membership import decode
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.state.tables import FEATURE_LEVEL
@@ -18,7 +18,7 @@ from raftreg.storage.identity import has_store, initialise_as, read_identity
 logger = logging.getLogger(__name__)
 
 
-def lacking(config: PeerConfig) -> Empty | None:
+def prepare_start(config: PeerConfig) -> Empty | None:
     """Return this peer's response to bootstrap queries if it must still bootstrap or join a cluster.
 
     If its store is ready, delete the leftover bootstrap files and return None. Raises StoreError.
@@ -39,7 +39,7 @@ def _must_grow(config: PeerConfig) -> bool:
         return decode(store.members(), store.identity) is None and not store.recovering()
 
 
-def make_store(config: PeerConfig, decision: Found | Join) -> None:
+def make_store(config: PeerConfig, decision: Bootstrap | Join) -> None:
     """Carry out the decision to bootstrap or join: create the store, or extend a single voter's store to all configured
     voters. Raises StoreError.
     """
@@ -52,7 +52,7 @@ def make_store(config: PeerConfig, decision: Found | Join) -> None:
         initialise_as(config.data_dir, replace(decision.identity, initial_level=FEATURE_LEVEL))
     forget_disk_id(config.data_dir)
     forget_permit(config.data_dir)
-    if isinstance(decision, Found):
+    if isinstance(decision, Bootstrap):
         action = "bootstrapped"
     elif decision.recovering:
         action = "rejoined"

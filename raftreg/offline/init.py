@@ -23,7 +23,7 @@ from raftreg.config import FILE_NAME, PeerConfig
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Authority, Subject
 from raftreg.storage.directories import is_vacant, move_into_place
-from raftreg.storage.durable import built, sync_directory
+from raftreg.storage.durable import build_atomically, sync_directory
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import initialise as initialise_store
 from raftreg.storage.identity import read_identity
@@ -162,9 +162,9 @@ def initialise(directory: Path, plan: Plan, *, offline: bool = False) -> str:
     if not complete.exists():
         _refuse_existing(directory, plan)
         if not offline:
-            refuse_answering([*_addresses(plan.peers), *(observer.api for observer in plan.observers)])
+            check_addresses_unused([*_addresses(plan.peers), *(observer.api for observer in plan.observers)])
         directory.mkdir(parents=True, exist_ok=True)
-        with built(complete) as unfinished:
+        with build_atomically(complete) as unfinished:
             _make(unfinished, plan, secrets.token_hex(8))
     for part in sorted(complete.iterdir()):
         move_into_place(part, directory / part.name, FILE_NAME)
@@ -175,7 +175,7 @@ def initialise(directory: Path, plan: Plan, *, offline: bool = False) -> str:
     return read_identity(directory / plan.peers[0].name).cluster_id
 
 
-def made_before(directory: Path, plan: Plan) -> str | None:
+def existing_cluster_id(directory: Path, plan: Plan) -> str | None:
     """Return the cluster ID if `initialise` has already completed the same plan in `directory`, or else None. With
     static membership the ID may be empty.
     """
@@ -251,16 +251,16 @@ def _refuse_existing(directory: Path, plan: Plan) -> None:
             )
 
 
-def refuse_answering(addresses: Sequence[str]) -> None:
+def check_addresses_unused(addresses: Sequence[str]) -> None:
     """Check that no program listens at the addresses of new peers, and raise InitError otherwise."""
-    for address in asyncio.run(answering(addresses)):
+    for address in asyncio.run(addresses_in_use(addresses)):
         raise InitError(
             f"a program is listening at {address}: a peer of an existing cluster, or another server on that port. "
             "Stop it or choose other addresses; --offline skips this check."
         )
 
 
-async def answering(addresses: Iterable[str]) -> list[str]:
+async def addresses_in_use(addresses: Iterable[str]) -> list[str]:
     """Return the addresses, among those given, at which a program accepts connections."""
 
     async def answers(address: str) -> bool:
@@ -350,7 +350,7 @@ def add_certificates(
             parent.mkdir(mode=0o700, exist_ok=True)
         tls = (place / "tls").resolve()
         shutil.rmtree(tls, ignore_errors=True)
-        with built(tls) as unfinished:
+        with build_atomically(tls) as unfinished:
             certificates.issue(authority, subject, unfinished, hosts.get(place, ()))
     return {place / "tls": replace or place in missing for place in wanted}
 

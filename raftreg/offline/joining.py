@@ -35,7 +35,7 @@ from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Authority, Subject
 from raftreg.credentials.invitations import HEADER_CLAIM, claim_of
 from raftreg.offline.init import InitError
-from raftreg.storage.directories import filled, is_vacant
+from raftreg.storage.directories import fill_directory, is_vacant
 from raftreg.storage.identity import initialise
 
 T = TypeVar("T")
@@ -91,7 +91,7 @@ class Token:
     def make(authority: Authority, urls: list[str]) -> Token:
         join = secrets.token_hex(8)
         lifetime = datetime.timedelta(seconds=VALID_S)
-        made = certificates.make(authority, Subject(join, "joiner"), lifetime=lifetime)
+        made = certificates.create_credentials(authority, Subject(join, "joiner"), lifetime=lifetime)
         return Token(join, urls, made.certificate, made.key)
 
     def __str__(self) -> str:
@@ -147,7 +147,7 @@ class Token:
         return context
 
 
-async def leave(registry: Client, token: Token, invitation: msgspec.Struct) -> Token:
+async def store_invitation(registry: Client, token: Token, invitation: msgspec.Struct) -> Token:
     """Encrypt an invitation, store it on all reachable voters, and return the token. Raises RegistryError if none
     accepts it.
     """
@@ -195,7 +195,7 @@ def make_peer(directory: Path, invitation: Invitation) -> PeerConfig:
         return config.load(directory)
     check_vacant(directory)
     name = invitation.name
-    with filled(directory, config.FILE_NAME) as unfinished:
+    with fill_directory(directory, config.FILE_NAME) as unfinished:
         tls = unfinished / "tls"
         tls.mkdir(mode=0o700)
         files = TlsFiles(tls / "ca.pem", tls / "cert.pem", tls / "key.pem")

@@ -28,7 +28,7 @@ def read(data_dir: Path, cluster_id: str) -> int:
     return 1
 
 
-def note(data_dir: Path, identity: Identity) -> None:
+def record_epoch(data_dir: Path, identity: Identity) -> None:
     """Record a peer's epoch if it is the highest so far. Call it before the peer serves. A failure is only logged,
     because a full disk must not prevent the start.
     """

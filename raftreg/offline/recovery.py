@@ -49,7 +49,7 @@ from raftreg.state.values import Invalid
 from raftreg.storage.directories import move_aside
 from raftreg.storage.identity import DATA, Identity, initialise, new_store, store_path
 from raftreg.storage.store import Store
-from raftreg.stored_peer import Configured, StoredPeer, readable
+from raftreg.stored_peer import Configured, StoredPeer, require_readable
 
 EPOCH_STEP = 2  # the uncertain entries get the epoch between
 LOST_REVOCATIONS = (
@@ -120,12 +120,12 @@ def head_of(stored: StoredPeer) -> tables.Head:
         return tables.read_head(store.view())
 
 
-def refuse_answering(settings: PeerConfig, more: Sequence[str] = ()) -> None:
+def check_peers_stopped(settings: PeerConfig, more: Sequence[str] = ()) -> None:
     """Check that nothing listens at the configured peers' addresses or at `more`. Otherwise raise InitError, since the
     quorum may not be lost.
     """
     addresses = dict.fromkeys([*voter_change.addresses_of(settings), *more])
-    if answering := asyncio.run(cluster_init.answering(addresses)):
+    if answering := asyncio.run(cluster_init.addresses_in_use(addresses)):
         raise InitError(
             f"a program is listening at {', '.join(answering)}. If a majority can still be started, start it: "
             "then nothing is lost. If not, stop that peer; --offline skips this check"
@@ -135,7 +135,7 @@ def refuse_answering(settings: PeerConfig, more: Sequence[str] = ()) -> None:
 # -- from a survivor ----------------------------------------------------------------------------------------------
 
 
-def survivor(configured: Configured) -> StoredPeer:
+def read_survivor(configured: Configured) -> StoredPeer:
     """Read the stopped voter from which to recover. Raises InitError or StoreError if it can't be used for that."""
     if configured.settings.observer:
         raise InitError(
@@ -154,7 +154,7 @@ def survivor(configured: Configured) -> StoredPeer:
     return stored
 
 
-def losses(stored: StoredPeer) -> list[str]:
+def describe_losses(stored: StoredPeer) -> list[str]:
     """Return messages on what a recovery from this surviving voter may lose. It knows the other voters' logs only as of
     its last contact with them.
     """
@@ -361,7 +361,7 @@ def _restore(
         epoch=label.epoch,
         membership_generation=label.generation,
     )
-    with closing(readable(Store(data_dir, map_size_bytes=settings.limits.map_size_bytes))) as store:
+    with closing(require_readable(Store(data_dir, map_size_bytes=settings.limits.map_size_bytes))) as store:
         _install(store, backup)
         begin_epoch(
             store, epoch, id_floor=id_floor, now_us=now_us, age_us=cluster_age_us(settings, now_us), others=label.voters
@@ -414,7 +414,7 @@ def stand_alone(configured: Configured, identity: Identity) -> None:
 def set_aside_older(directory: Path, identity: Identity) -> list[str]:
     """Move the stores of older epochs aside, so that their peers can join the new epoch. Return a message for each."""
     moved = []
-    for configured in stored_peer.below(directory):
+    for configured in stored_peer.load_peers(directory):
         data_dir = configured.settings.data_dir
         if not configured.has_store or configured.settings.name == identity.peer or stored_peer.in_use(data_dir):
             continue

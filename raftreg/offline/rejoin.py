@@ -154,7 +154,7 @@ def _check_safe_to_replace(configured: Configured, answers: dict[str, Status | e
     """
     if any(not isinstance(answer, errors.RegistryError) and answer.get("leader") for answer in answers.values()):
         return
-    if stored_peer.is_sound(configured.settings):
+    if stored_peer.is_intact(configured.settings):
         raise InitError(
             f"the registry has no leader, and a new store of {configured.settings.name} could not help to elect one: "
             "the present one can, and may hold the only other copy of acknowledged writes. Start it and the other "

@@ -19,8 +19,8 @@ from raftreg.offline import init as cluster_init
 from raftreg.offline.init import InitError, Plan, PlannedPeer
 from raftreg.raft.journal import Journal
 from raftreg.raft.membership import Members, present_identity
-from raftreg.service.settings import stable
-from raftreg.storage.directories import filled, is_vacant
+from raftreg.service.settings import absolute_base
+from raftreg.storage.directories import fill_directory, is_vacant
 from raftreg.storage.durable import replace_file
 from raftreg.storage.identity import DATA, Identity, initialise, store_path
 from raftreg.storage.store import Store
@@ -113,7 +113,7 @@ def plan(directory: Path, peers: Sequence[PlannedPeer], origin: Origin | None) -
     StoreError, ConfigError.
     """
     cluster_init.check_plan(Plan(peers))
-    found = stored_peer.below(directory)
+    found = stored_peer.load_peers(directory)
     for configured in found:
         if stored_peer.in_use(configured.settings.data_dir):
             raise InitError(
@@ -265,12 +265,12 @@ def _check_stored(change: Change, peer: StoredPeer) -> None:
         )
 
 
-def refuse_answering(change: Change) -> None:
+def check_peers_stopped(change: Change) -> None:
     """Check that all peers are stopped: raise InitError if a program listens at an old or new address."""
     addresses = [address for peer in change.peers for address in (peer.raft, peer.api)]
     for settings in change.local:
         addresses += addresses_of(settings)
-    answering = asyncio.run(cluster_init.answering(dict.fromkeys(addresses)))
+    answering = asyncio.run(cluster_init.addresses_in_use(dict.fromkeys(addresses)))
     if answering:
         raise InitError(
             f"a program is listening at {', '.join(answering)}: stop all peers first, old and new ones. If that is "
@@ -328,7 +328,7 @@ def _make_added(change: Change) -> list[str]:
         return []
     authority = certificates.load_authority(change.directory)
     for peer in missing:
-        with filled(change.directory / peer.name, config.FILE_NAME) as unfinished:
+        with fill_directory(change.directory / peer.name, config.FILE_NAME) as unfinished:
             _make_store(change, cluster_init.make_directory(unfinished, peer, change.peers, authority))
     return [peer.name for peer in missing]
 
@@ -394,4 +394,4 @@ def rewrite(configured: Configured, peers: Sequence[PlannedPeer]) -> None:
         raft_peers={peer.name: peer.raft for peer in peers},
         api_peers={peer.name: f"{scheme}://{peer.api}" for peer in peers},
     )
-    replace_file(file, config.render(changed, stable(file.parent)))
+    replace_file(file, config.render(changed, absolute_base(file.parent)))

@@ -85,7 +85,7 @@ class Archiver:
             steps = []
             while after is not None and not writer.is_full:
                 self._require_leadership()
-                due, after = archiving.due(self._peer.reads.view(), after, until_us)
+                due, after = archiving.find_due(self._peer.reads.view(), after, until_us)
                 if due:
                     await asyncio.to_thread(writer.add, due)
                     steps.append(([image.number for image in due], [image.checksum for image in due]))

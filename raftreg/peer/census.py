@@ -15,7 +15,7 @@ from typing import Generic, TypeVar
 
 from raftreg.service import public_images
 from raftreg.state import distribution, queries
-from raftreg.state.listing import Reach
+from raftreg.state.listing import DataAvailability
 from raftreg.state.schema import DistributionReport, ServerSums, ZoneServers
 from raftreg.state.servers import backups
 from raftreg.state.servers.report import STATES, Report
@@ -27,7 +27,7 @@ STEP_ROWS = 100
 """The rows that one step of a count reads, in about a millisecond."""
 BUSY_PART = 0.02
 """The fraction of time that each count may use. A million images then take several minutes."""
-AWAY_NAMED_MAX = 100
+UNREACHABLE_NAMED_MAX = 100
 """The maximum number of zones with an expired lease (state `away`) that get their own time series."""
 SERVER_ZONES_MAX = 100
 """The maximum number of zones whose servers get their own time series, 17 per zone."""
@@ -43,7 +43,7 @@ Steps = Generator[None, None, Result]
 @dataclass
 class Zones:
     """The number of zones in each state. `away_since_us` holds the time since which a zone has had no lease, in
-    microseconds since 1970, for at most `AWAY_NAMED_MAX` zones.
+    microseconds since 1970, for at most `UNREACHABLE_NAMED_MAX` zones.
     """
 
     by_state: dict[str, int] = field(default_factory=lambda: {"live": 0, "away": 0, "retired": 0})
@@ -63,7 +63,7 @@ def count_zones(view: Callable[[], View]) -> Steps[Zones]:
             else:
                 state = "away"
             counts.by_state[state] += 1
-            if state == "away" and len(counts.away_since_us) < AWAY_NAMED_MAX:
+            if state == "away" and len(counts.away_since_us) < UNREACHABLE_NAMED_MAX:
                 counts.away_since_us[row["zone"]] = row["since"]
         if after is None:
             return counts
@@ -77,7 +77,7 @@ def count_lost(view: Callable[[], View]) -> Steps[dict[str, int]]:
     counts = {"zone_away": 0, "no_copy": 0}
     after = 0
     while True:
-        reach = Reach(view())
+        reach = DataAvailability(view())
         images, following = queries.state_chunk(view(), after, STEP_ROWS)
         for image in images:
             if not reach.has_data(image):

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from raftreg.config import Limits, Timing
-from raftreg.credentials.holder import Holder
+from raftreg.credentials.holder import CertificateHolder
 from raftreg.links.addresses import Addresses
 from raftreg.links.frames import FeatureLevels
 from raftreg.links.from_observer import VoterLinks
@@ -82,7 +82,7 @@ class Endpoint:
     listen: str
     raft: Mapping[str, str]
     api: Mapping[str, str]
-    holder: Holder
+    holder: CertificateHolder
     connections: Connections
 
 

@@ -27,7 +27,7 @@ logger = logging.getLogger(__name__)
 
 Transferred = TypedDict("Transferred", {"from": str, "to": str | None, "took_s": float})
 """The result of a leadership transfer: the old leader, the new leader and the duration."""
-NO_PATIENCE = -math.inf
+NO_WAIT = -math.inf
 """The deadline for a request that must not wait for a leader."""
 
 

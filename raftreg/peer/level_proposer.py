@@ -46,7 +46,7 @@ class LevelProposer:
             raises: list[Command] = [{"op": "raise_level", "actor": {}, "level": level} for level in levels]
             await propose(raises, deadline_s=deadline_s, patience=patience)
         elif head.is_first_release or (head.format == 1 and self._has_voter_of_first_release()):
-            commands = list(map(first_release.plain, commands))
+            commands = list(map(first_release.without_later_fields, commands))
         return await propose(commands, deadline_s=deadline_s, patience=patience) if commands else []
 
     def _head(self) -> tables.Head:

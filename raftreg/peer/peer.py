@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from raftreg.config import MIB, PeerConfig
-from raftreg.credentials.holder import Holder
+from raftreg.credentials.holder import CertificateHolder
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.links.frames import FeatureLevels
 from raftreg.listeners.connections import Connections
@@ -20,14 +20,14 @@ from raftreg.raft.clock import now
 from raftreg.raft.digests import StateChecks
 from raftreg.raft.node import Apply
 from raftreg.raft.snapshots import Fatal
-from raftreg.service.capacity.forecast import RoomForecast
+from raftreg.service.capacity.forecast import FreeSpaceForecast
 from raftreg.service.failed_start import closed_on_failure
 from raftreg.service.process_end import end_process
 from raftreg.state import tables
 from raftreg.state.schema import Command
 from raftreg.state.tables import View
 from raftreg.storage.errors import StoreError
-from raftreg.stored_peer import readable
+from raftreg.stored_peer import require_readable
 
 # Requests taken from one caller per loop iteration. A log entry costs the three peers as much as five writes in it, so
 # it should hold many.
@@ -64,12 +64,12 @@ class Peer(Host):
         admit: Callable[[View, Sequence[Command]], None] = lambda _view, _commands: None,
     ) -> None:
         limits = config.limits
-        holder = Holder(WithRenewal(config.tls, config.data_dir))
+        holder = CertificateHolder(WithRenewal(config.tls, config.data_dir))
         self.config = config
         self._tick_listeners: list[Callable[[float], None]] = []
         self._apply_listeners: list[Callable[[], None]] = []
         self._applied_before = 0
-        store = readable(
+        store = require_readable(
             runtime.store(
                 config.data_dir,
                 map_size_bytes=limits.map_size_bytes,
@@ -87,7 +87,7 @@ class Peer(Host):
         endpoint = Endpoint(config.raft_listen, config.raft_peers, config.api_peers, holder, connections)
         with closed_on_failure(store.close):
             super().__init__(store, machine, endpoint, limits, config.timing, fatal=fatal, runtime=runtime)
-        self.forecast = RoomForecast(self._free_space)
+        self.forecast = FreeSpaceForecast(self._free_space)
         self.time = RegistryTime(
             config.name,
             self.raft.clocks,

@@ -24,7 +24,7 @@ import msgpack
 
 from raftreg import errors
 from raftreg.config import Limits
-from raftreg.peer.leadership import NO_PATIENCE, Leadership
+from raftreg.peer.leadership import NO_WAIT, Leadership
 from raftreg.raft.node import RaftNode
 from raftreg.state.schema import Command, Result
 from raftreg.state.tables import pack
@@ -158,7 +158,7 @@ class Proposer:
             self._commands_waiting -= len(commands)
 
     async def _propose(self, commands: Sequence[Command], deadline: float, until: float) -> list[Result]:
-        latest = NO_PATIENCE if until == NO_PATIENCE else deadline
+        latest = NO_WAIT if until == NO_WAIT else deadline
         while True:
             if not self._raft.is_leader:
                 await self._until_leader(until, latest)

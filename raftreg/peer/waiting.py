@@ -7,13 +7,13 @@ from contextlib import AsyncExitStack
 
 from raftreg.links.founding import Founding
 from raftreg.listeners.monitoring import probe_routes, serve_monitoring
-from raftreg.raft.founding import Found, Join
+from raftreg.raft.founding import Bootstrap, Join
 from raftreg.service import service_manager
 
 
-async def decision_of(
+async def wait_for_bootstrap_decision(
     founding: Founding, listen: tuple[str, int], monitoring: tuple[str, int] | None, stop: asyncio.Event
-) -> Found | Join | None:
+) -> Bootstrap | Join | None:
     """Serve health probes until this voter has decided to bootstrap or join a cluster, and return the decision.
 
     Return None if `stop` is set first. Raises OSError if an address is in use.

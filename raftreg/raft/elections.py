@@ -125,7 +125,7 @@ class Elections:
         """Grant a pre-vote if this voter could vote for the requester and has not heard from a leader recently."""
         status = self._status
         if message["term"] <= status.term:
-            self.tell_term(peer)
+            self.send_term(peer)
             return
         heard = status.leader_silence_s < _LEADER_HEARD_FRACTION * self._pace.election_min_s
         if status.recovering or status.is_leader or heard or not self._voters.may_elect(message):
@@ -146,7 +146,7 @@ class Elections:
             self._may_stand = True
             status.core.set_election_deadline(0)
 
-    def tell_term(self, peer: str) -> None:
+    def send_term(self, peer: str) -> None:
         """Send the current term to a peer that is in a lower term."""
         self._mailbox.send_after_commit(peer, CurrentTerm(type="term", term=self._status.term))
 

@@ -65,7 +65,7 @@ Answer = Empty | Standing | str
 
 
 @dataclass(frozen=True)
-class Found:
+class Bootstrap:
     """The decision to bootstrap a new cluster by creating its first store."""
 
     identity: Identity
@@ -86,7 +86,7 @@ def standing_of(raft: RaftNode, asker: str) -> Standing:
     return Standing(raft.store.identity, members, raft.commit_index, raft.positions.remembered(asker) is not None)
 
 
-def may_found(name: str, own: Empty) -> bool:
+def may_bootstrap(name: str, own: Empty) -> bool:
     """Return whether this voter may be the one that bootstraps the cluster: it has initial data, or is first by
     name.
     """
@@ -95,7 +95,7 @@ def may_found(name: str, own: Empty) -> bool:
 
 def decide(
     name: str, own: Empty, answers: Mapping[str, Answer], program: Program, missing_permit: Path | None = None
-) -> Found | Join | str:
+) -> Bootstrap | Join | str:
     """Decide from the responses of all other voters whether this voter bootstraps or joins a cluster. If it must wait,
     return the reason as a string.
 
@@ -130,7 +130,7 @@ def decide(
             f"{program.whole}, create the file {missing_permit}"
         )
     disks = tuple(sorted(answer.disk for answer in empty.values()))
-    return Found(Identity(FORMAT, secrets.token_hex(8), 1, name, own.names, store_id="", first_disks=disks))
+    return Bootstrap(Identity(FORMAT, secrets.token_hex(8), 1, name, own.names, store_id="", first_disks=disks))
 
 
 def _describe_conflicting_data(with_data: list[str], running: list[str], program: Program) -> str:

@@ -229,7 +229,7 @@ def entry_of(membership: Membership, identity: Identity) -> bytes:
     return MEMBERS + encode(membership, identity)
 
 
-def differs_too_much(before: Membership, after: Membership) -> str | None:
+def why_invalid_change(before: Membership, after: Membership) -> str | None:
     """Return why a single membership change cannot lead from `before` to `after`, or None if it can."""
     if len(before.voters ^ after.voters) > 1:
         return "a change adds or removes one voter at a time"

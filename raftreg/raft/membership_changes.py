@@ -9,7 +9,7 @@ import logging
 from collections.abc import Callable
 
 from raftreg.raft.mailbox import Mailbox
-from raftreg.raft.membership import Membership, decode, differs_too_much, entry_of
+from raftreg.raft.membership import Membership, decode, entry_of, why_invalid_change
 from raftreg.raft.messages import CommittedMembers
 from raftreg.raft.positions import Positions
 from raftreg.raft.read_rounds import Completions
@@ -83,7 +83,7 @@ class MembershipChanges:
             return "the voters have changed meanwhile; try again"
         if name not in wanted.voters:
             return f"{name} leads and can't remove itself"
-        return differs_too_much(self._members.effect, wanted)
+        return why_invalid_change(self._members.effect, wanted)
 
     def none_pending(self) -> bool:
         """Return whether the membership in effect is committed and no further change is queued for the log."""

@@ -380,7 +380,7 @@ class RaftNode:
 
     def _keep_house(self) -> None:
         if self.is_leader and self.membership_changes.none_pending():
-            self.recovery.tell_goals(self.reads.echoed)
+            self.recovery.send_goals(self.reads.echoed)
         self._finish_recovery()
         self._share_positions_and_goals()
         self.clocks.tick()
@@ -535,7 +535,7 @@ class RaftNode:
             if MEMBERSHIP in message:
                 self.membership_changes.adopt_committed(message[MEMBERSHIP])
         else:
-            self.elections.tell_term(peer)
+            self.elections.send_term(peer)
 
     def _note_acknowledgement(self, peer: str, message: Acknowledgement) -> None:
         if not self.core.is_leader or message[TERM] != self.core.term:

@@ -39,7 +39,7 @@ class _End:
 class VoterRecovery:
     """Decides when a recovering voter may vote again, on both that voter and the leader.
 
-    The leader calls `set_goals` and `tell_goals` regularly, and each voter polls `caught_up_with`.
+    The leader calls `set_goals` and `send_goals` regularly, and each voter polls `caught_up_with`.
     """
 
     def __init__(self, status: Status, mailbox: Mailbox) -> None:
@@ -103,7 +103,7 @@ class VoterRecovery:
             if peer in self._status.recovering_peers:
                 self._goals.setdefault(peer, _Goal(number, index))
 
-    def tell_goals(self, echoed: Callable[[str], int]) -> None:
+    def send_goals(self, echoed: Callable[[str], int]) -> None:
         """Send a recovering voter its target index, once every other voter has confirmed this leader since the target
         was set.
 

@@ -123,7 +123,7 @@ class _RequestRecord(logging.LogRecord):
         self.msecs = self.created % 1 * 1000 // 1
 
 
-def request_ended(outcome: Outcome, message: str, fields: Mapping[str, object], *, is_error: bool = False) -> None:
+def log_request(outcome: Outcome, message: str, fields: Mapping[str, object], *, is_error: bool = False) -> None:
     """Log the end of a request, or of work that a request has started. Fields that are None are left out.
 
     These lines never count as repetitions. `FloodFilter` limits the rate of those that report failures.
@@ -197,7 +197,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--log-format", choices=get_args(Format), help="default: log.format of the configuration")
 
 
-def chosen(rules: LogRules, arguments: argparse.Namespace) -> LogRules:
+def with_options(rules: LogRules, arguments: argparse.Namespace) -> LogRules:
     """Return the table [log] with the options of `add_options` applied."""
     return LogRules(arguments.log_level or rules.level, arguments.log_format or rules.format)
 

@@ -42,11 +42,11 @@ def read_only(directory: Path, databases_max: int) -> Iterator[lmdb.Environment]
         max_dbs=databases_max,
         map_size=reader_map_bytes(directory),
     ) as environment:
-        complete(environment, directory)
+        pad_truncated(environment, directory)
         yield environment
 
 
-def complete(environment: lmdb.Environment, directory: Path) -> None:
+def pad_truncated(environment: lmdb.Environment, directory: Path) -> None:
     """Pad a truncated LMDB file with empty pages, so that LMDB reports corruption instead of crashing the process.
 
     Every process that opens the file can call this: `posix_fallocate` changes no byte that another one has written. A

@@ -34,7 +34,7 @@ class _Located(str):
     """A message that already starts with its file's name, so that an including file doesn't add its own name."""
 
 
-def at(file: Path | None, line: int | None, sentence: str) -> str:
+def with_location(file: Path | None, line: int | None, sentence: str) -> str:
     """Return the message prefixed with `FILE:LINE:`, as far as these are known and the message has no such prefix
     yet.
     """
@@ -91,7 +91,7 @@ def in_file(file: Path, lines: Callable[[], Mapping[str, int]]) -> Iterator[None
     def located(sentence: str) -> str:
         keys = [sentence[: end.start()] for end in re.finditer(r"[ :.\[]", sentence[:_KEY_CHARS_MAX])]
         line = next((known()[key] for key in reversed(keys) if key in known()), None)
-        return at(file, line, sentence)
+        return with_location(file, line, sentence)
 
     try:
         with collected(lambda sentence: warn(located(sentence))):

@@ -158,7 +158,7 @@ class CommandParser(argparse.ArgumentParser):
         return arguments, surplus
 
 
-def parsed(top: argparse.ArgumentParser, words: Sequence[str]) -> argparse.Namespace:
+def parse_command_line(top: argparse.ArgumentParser, words: Sequence[str]) -> argparse.Namespace:
     """Parse a command line, with a clear error if an option comes before the command.
 
     Users of `openstack` are used to that order, and argparse would report the option's value as an unknown command.

@@ -65,7 +65,7 @@ def problems(key: str, schema: dict[str, Any]) -> dict[str, str]:
     }
 
 
-def mend(key: str, schema: dict[str, Any]) -> None:
+def repair_schema(key: str, schema: dict[str, Any]) -> None:
     """Warn of the mistakes in a property's schema, and repair it in place.
 
     An invalid value is converted if its meaning is clear. Otherwise it is removed, except for the value of `type`.

@@ -28,7 +28,7 @@ from raftreg.service import typed_files
 from raftreg.service.causes import cause_of
 from raftreg.service.misplaced_keys import with_right_table
 from raftreg.service.mistakes import ConfigError as ConfigError
-from raftreg.service.mistakes import at, in_file, warn
+from raftreg.service.mistakes import in_file, warn, with_location
 
 T = TypeVar("T")
 _hints: Callable[[type], Mapping[str, Any]] = cache(partial(get_type_hints, include_extras=True))
@@ -71,7 +71,7 @@ def parsed_text(parse: Callable[[str], Any]) -> Parsed:
     return Parsed(parse_text)
 
 
-def stable(directory: Path) -> Path:
+def absolute_base(directory: Path) -> Path:
     """Return the absolute form of a base directory for relative paths.
 
     Symbolic links are kept, since they may be pointed to newer files later; only a path with `..` is resolved.
@@ -87,7 +87,7 @@ def base_of(file: Path) -> Path:
     """
     while file.is_symlink() and file.exists() and file.readlink().parts[0] != "..data":
         file = file.parent / file.readlink()
-    return stable(file.parent)
+    return absolute_base(file.parent)
 
 
 def stamp(file: Path) -> object:
@@ -199,8 +199,10 @@ def _text_of(file: Path) -> str:
     except OSError as error:
         raise ConfigError(f"the configuration can't be read: {cause_of(error)}") from None
     if len(content) > _FILE_BYTES_MAX:
-        raise ConfigError(at(file, None, f"this is not a configuration file: it has more than {_FILE_BYTES_MAX} bytes"))
-    return typed_files.decoded(content, file)
+        raise ConfigError(
+            with_location(file, None, f"this is not a configuration file: it has more than {_FILE_BYTES_MAX} bytes")
+        )
+    return typed_files.decode_text(content, file)
 
 
 def read(kind: type[T], table: Any, base: Path, key: str = "") -> T:
@@ -226,7 +228,7 @@ def read(kind: type[T], table: Any, base: Path, key: str = "") -> T:
             value = {}  # so that its keys are named
         if value is None:
             if field.name in required:
-                problems.append(f"{prefix}{name} is missing; it must be {described(hint)}")
+                problems.append(f"{prefix}{name} is missing; it must be {describe_type(hint)}")
             continue
         try:
             values[field.name] = _convert(hint, value, base, prefix + name)
@@ -258,7 +260,7 @@ def all_keys(kind: type) -> Iterator[str]:
         plain, extras = _unwrapped(hint)
         parser = next((extra for extra in extras if isinstance(extra, Parsed)), None)
         if parser is not None:
-            prefix = f"{key}[]" if described(hint) == "a list of tables" else key
+            prefix = f"{key}[]" if describe_type(hint) == "a list of tables" else key
             yield from (f"{prefix}.{inner}" for inner in parser.keys)
         elif table := table_type(hint):
             yield from (f"{key}.{inner}" for inner in all_keys(table))
@@ -403,7 +405,7 @@ def _convert(hint: Any, value: Any, base: Path, key: str) -> Any:
             raise ValueError
         return msgspec.convert(value, hint)
     except (msgspec.ValidationError, ValueError):
-        raise ConfigError(f"{key} must be {described(hint)}, not {value!r}") from None
+        raise ConfigError(f"{key} must be {describe_type(hint)}, not {value!r}") from None
 
 
 def _convert_list(hint: Any, items: list[Any], base: Path, key: str) -> tuple[Any, ...]:
@@ -453,7 +455,7 @@ def _not_none(hint: Any) -> list[Any]:
     return [kind for kind in get_args(hint) if kind is not types.NoneType]
 
 
-def described(hint: Any) -> str:
+def describe_type(hint: Any) -> str:
     """Describe the valid values of a type for messages, such as "a whole number above 0"."""
     plain, extras = _unwrapped(hint)
     for extra in extras:
@@ -462,7 +464,7 @@ def described(hint: Any) -> str:
     if get_origin(plain) is Literal:
         return f"one of {', '.join(map(literal, get_args(plain)))}"
     if get_origin(plain) is tuple:
-        return f"a list, each item {described(get_args(plain)[0])}"
+        return f"a list, each item {describe_type(get_args(plain)[0])}"
     if get_origin(plain) is dict:
-        return f"a table, each value {described(get_args(plain)[1])}"
+        return f"a table, each value {describe_type(get_args(plain)[1])}"
     return _DESCRIPTIONS.get(plain, "a table")

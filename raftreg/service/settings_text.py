@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, get_type_hints
 
-from raftreg.service.settings import default_of, described, find, has_tables, keys_of, literal, table_type, to_toml
+from raftreg.service.settings import default_of, describe_type, find, has_tables, keys_of, literal, table_type, to_toml
 
 _COMMENT_COLUMNS = 80
 # Tables with many keys that hardly anyone changes. Written files only name them.
@@ -67,7 +67,9 @@ def _sections(kind: type, key: str, meaning: str) -> tuple[Section, ...]:
         above, _, last = (prefix + name).rpartition(".")
         default = default_of(field)
         shown = literal(default) if isinstance(default, bool | int | float | str | tuple) and default != "" else ""
-        entry = Entry(last, described(hints[field.name]), default is dataclasses.MISSING, shown, meanings[field.name])
+        entry = Entry(
+            last, describe_type(hints[field.name]), default is dataclasses.MISSING, shown, meanings[field.name]
+        )
         own.setdefault(above, Section(above, "", [])).entries.append(entry)
     return (*own.values(), *inner)
 

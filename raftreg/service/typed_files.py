@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from raftreg.service.mistakes import ConfigError, at, warn
+from raftreg.service.mistakes import ConfigError, warn, with_location
 
 _SPACES = "\u00a0\u2000-\u200a\u202f\u205f\u3000"
 _INVISIBLE = "\u00ad\u200b\u200e\u200f\u2060\ufeff\x08\x1a"
@@ -24,7 +24,7 @@ _STRING = r'"(?:\\.|[^"\\\n])*+"'
 _STRING_OR_COMMENT = rf"""(?s:"{{3}}(?:\\.|[^\\])*?"{{3,5}}|'{{3}}.*?'{{3,5}})|{_STRING}|'[^'\n]*'|#[^\n]*"""
 
 
-def decoded(content: bytes, file: Path) -> str:
+def decode_text(content: bytes, file: Path) -> str:
     """Decode a file's UTF-8 or UTF-16 content, removing a byte-order mark and normalising line ends to "\\n".
 
     Invalid UTF-8 is read as Windows-1252, with a warning. Raises ConfigError if the content is not text.
@@ -34,10 +34,14 @@ def decoded(content: bytes, file: Path) -> str:
     else:
         text = content.decode("utf-8-sig", "surrogateescape")
     if "\x00" in text:
-        raise ConfigError(at(file, None, "this is not UTF-8 text: save it as plain text in UTF-8"))
+        raise ConfigError(with_location(file, None, "this is not UTF-8 text: save it as plain text in UTF-8"))
     text = re.sub("\r+\n|\r", "\n", text)
     if other := re.search("[\udc80-\udcff]", text):
-        warn(at(file, line_at(text, other.start()), "this is not UTF-8 and is read as Windows-1252: save it as UTF-8"))
+        warn(
+            with_location(
+                file, line_at(text, other.start()), "this is not UTF-8 and is read as Windows-1252: save it as UTF-8"
+            )
+        )
         text = text.translate({0xDC00 + n: bytes([n]).decode("cp1252", "replace") for n in range(0x80, 0x100)})
     return text
 
@@ -65,7 +69,7 @@ def with_plain_spaces(text: str, file: Path) -> str:
         if match[1] and match[1] not in seen:
             seen.add(match[1])
             remedy = "is read as a space: type a plain one" if plain(match[1]) else "is ignored: remove it"
-            warn(at(file, line_at(text, match.start()), f"{odd_character(match[1])} {remedy}"))
+            warn(with_location(file, line_at(text, match.start()), f"{odd_character(match[1])} {remedy}"))
         return plain(match[1]) if match[1] else match[0]
 
     return re.sub(f"{_STRING_OR_COMMENT}|([{_SPACES}{_INVISIBLE}])", replace, text) if _ODD.search(text) else text
@@ -97,7 +101,7 @@ def syntax_error(file: Path, text: str, line: int | None, problem: str, hint: st
         hint = f"the line has {odd}: type plain quotes and spaces"
     elif _line(text, line).startswith("```"):
         hint = "remove the lines with ```"
-    return ConfigError(at(file, line, f"{problem}; {hint}" if hint else problem))
+    return ConfigError(with_location(file, line, f"{problem}; {hint}" if hint else problem))
 
 
 def _line(text: str, line: int | None) -> str:
@@ -176,7 +180,7 @@ def parse_json(text: str, file: Path) -> Any:
     first: dict[str, int] = {}
     for key, line in _json_keys(text):
         if key in first:
-            warn(at(file, line, f"{key} replaces the one in line {first[key]}: remove one of them"))
+            warn(with_location(file, line, f"{key} replaces the one in line {first[key]}: remove one of them"))
         first[key] = line
     return document
 

@@ -65,7 +65,7 @@ class File(NamedTuple):
         return f"{self.serial:08d}-{self.digest.hex()}"
 
 
-class Remains(NamedTuple):
+class ArchivedImage(NamedTuple):
     """The identifiers that the state still has of an archived image.
 
     `uuid` and `revision` (the revision of the delete) are set only if the image was looked up by UUID.
@@ -113,7 +113,7 @@ def serial_of(view: View, number: int) -> int:
     return next((serial for serial, last_bytes in unpack(row) if number & 0xFF in last_bytes), 0)
 
 
-def by_uuid(view: View, uuid: str) -> Remains | None:
+def by_uuid(view: View, uuid: str) -> ArchivedImage | None:
     """Return the archived image with this UUID, or None."""
     if view.get(ARCHIVE_FILES) is None:  # every create calls this, and a lookup is faster than a cursor
         return None
@@ -123,20 +123,20 @@ def by_uuid(view: View, uuid: str) -> Remains | None:
         return None
     for entry in _entries(row):
         if entry.startswith(wanted):
-            return Remains(int.from_bytes(entry[16:23], "big"), uuid, int.from_bytes(entry[23:], "big"))
+            return ArchivedImage(int.from_bytes(entry[16:23], "big"), uuid, int.from_bytes(entry[23:], "big"))
     return None
 
 
-def find(view: View, ref: ImageRef) -> Remains | None:
+def find(view: View, ref: ImageRef) -> ArchivedImage | None:
     """Return the archived image that `ref` names, or None. If its number and UUID disagree, the number wins."""
     number = ref.get("number")
     with_uuid = by_uuid(view, ref["uuid"]) if "uuid" in ref else None
     if number is None or (with_uuid is not None and with_uuid.number == number):
         return with_uuid
-    return Remains(number) if serial_of(view, number) else None
+    return ArchivedImage(number) if serial_of(view, number) else None
 
 
-def remember(ctx: Context, serial: int, number: int, uuid: str, revision: int) -> None:
+def record_archived(ctx: Context, serial: int, number: int, uuid: str, revision: int) -> None:
     """Record the number and UUID of an image that was moved to archive file `serial`, so that neither is reused."""
     by_file = dict(ctx.row(_numbers_key(number)) or ())
     by_file[serial] = by_file.get(serial, b"") + bytes((number & 0xFF,))

@@ -35,14 +35,14 @@ _STEP_BYTES_MAX = 512 * 1024
 
 class Record(NamedTuple):
     """An image's entry in an archive file: its tombstone and its history. `acts` have the fields of
-    `history.Stored`.
+    `history.StoredAct`.
     """
 
     tombstone: Tombstone
     acts: list[Any]
 
 
-class Due(NamedTuple):
+class DueImage(NamedTuple):
     """An image that is ready to be archived, with its packed `Record` and the checksum of the record's source rows."""
 
     number: int
@@ -65,12 +65,12 @@ class _SettledTombstones:
     def __contains__(self, tombstone: Tombstone) -> bool:
         return (
             tombstone["revision"] < self._floor
-            and not queries.awaited(self._view, tombstone)
+            and not queries.unconfirmed_holders(self._view, tombstone)
             and not any(self._view.get(import_key(zone, tombstone["uuid"])) for zone in self._importing)
         )
 
 
-def due(view: View, after: int, until_us: int) -> tuple[list[Due], int | None]:
+def find_due(view: View, after: int, until_us: int) -> tuple[list[DueImage], int | None]:
     """Return the next images above number `after` that can be archived, and the next `after`, or None at the end.
 
     An image's deletion must have been confirmed by `until_us`. One call reads few rows, so it may find no image before
@@ -78,7 +78,7 @@ def due(view: View, after: int, until_us: int) -> tuple[list[Due], int | None]:
     """
     settled = _SettledTombstones(view, read_head(view).floor)
     size = 0
-    ready: list[Due] = []
+    ready: list[DueImage] = []
     for rows, (_, packed) in enumerate(view.scan(tombstone_key(after + 1), prefix_end(TOMBSTONES))):
         if rows == _STEP_ROWS_MAX or size >= _STEP_BYTES_MAX:
             return ready, after
@@ -89,7 +89,7 @@ def due(view: View, after: int, until_us: int) -> tuple[list[Due], int | None]:
             history = view.get(ended_history_key(tombstone["revision"])) or b""
             size += len(history)
             record = Record(tombstone, unpack(history)[2] if history else [])
-            ready.append(Due(after, pack(record), zlib.crc32(packed + history)))
+            ready.append(DueImage(after, pack(record), zlib.crc32(packed + history)))
     return ready, None
 
 
@@ -134,7 +134,7 @@ def archive_images(ctx: Context, command: ArchiveImages) -> ArchiveChanged:
         ctx.delete(tombstone_key(number))
         ctx.delete(ended_history_key(tombstone["revision"]))
         ctx.delete_derived(uuid_key(tombstone["uuid"]))
-        archived.remember(ctx, file.serial, number, tombstone["uuid"], tombstone["revision"])
+        archived.record_archived(ctx, file.serial, number, tombstone["uuid"], tombstone["revision"])
         count += 1
         ended_us = max(ended_us, unpack(history)[0] if history else ctx.age_us)
     ctx.head.tombstones -= count

@@ -2,7 +2,7 @@
 
 The API validates each command before it is proposed, and apply validates it again. The wording of refusals is part of
 the stored format, since sessions and idempotency rows store them. So it must not depend on the release of Python or of
-a library: values are quoted with `values.shown`, and the messages of their exceptions are never used.
+a library: values are quoted with `values.short_repr`, and the messages of their exceptions are never used.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ from raftreg.state.values import (
     octets,
     one_of,
     or_null,
-    shown,
+    short_repr,
     text,
     uuid,
 )
@@ -105,13 +105,13 @@ def validate(command: Any, level: int | None = None, *, in_session: bool = False
     `level` is a feature level; the default is the highest that this release supports. Raises Invalid.
     """
     if type(command) is not dict:
-        raise Invalid(f"a command must be a map, not {shown(command)}")
+        raise Invalid(f"a command must be a map, not {short_repr(command)}")
     op: Any = command.get("op")
     level = tables.FEATURE_LEVEL if level is None else level
     known = _checks(level, in_session)
     check = known.get(op) if type(op) is str else None
     if check is None:
-        raise Invalid(f"op {shown(op)} is not known; known are {', '.join(sorted(known))}")
+        raise Invalid(f"op {short_repr(op)} is not known; known are {', '.join(sorted(known))}")
     check(command, op)
     valid: Command = command  # type: ignore[assignment]  # checked
     if valid["op"] == "create_image":

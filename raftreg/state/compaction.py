@@ -12,7 +12,7 @@ def compact_changes(ctx: Context, command: CompactChanges) -> ChangesCompacted:
 
     The user actions in these records move to the histories of their images.
     """
-    keeper = history.Keeper(ctx)
+    keeper = history.HistoryWriter(ctx)
     wanted = min(command["floor"], ctx.head.revision + 1)
     floor = ctx.head.floor
     end = min(wanted, ctx.head.floor + COMPACT_ROWS_MAX)

@@ -437,7 +437,7 @@ def context(view: View) -> Context:
     return Context(view) if view.watch is None else WatchedContext(view, view.watch)
 
 
-def outcome(action: Callable[..., Ok], *arguments: Any) -> Result:
+def run_handler(action: Callable[..., Ok], *arguments: Any) -> Result:
     """Call a command's handler, and return its value or its refusal as a `Result`."""
     try:
         return {"ok": action(*arguments)}

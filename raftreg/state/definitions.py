@@ -20,7 +20,7 @@ from raftreg.state.values import (
     check_map,
     integer,
     one_of,
-    shown,
+    short_repr,
     text,
 )
 
@@ -53,7 +53,7 @@ def _check_json(value: Any, name: str, depth: int = 1) -> None:
     elif type(value) is int:
         integer(-NUMBER_MAX)(value, name)
     elif not (value is None or type(value) is bool or (type(value) is float and math.isfinite(value))):
-        raise Invalid(f"{name} has {shown(value)}, which JSON can't represent")
+        raise Invalid(f"{name} has {short_repr(value)}, which JSON can't represent")
 
 
 def _check_properties(value: Any, name: str) -> None:

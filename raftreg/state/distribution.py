@@ -42,7 +42,7 @@ class Query(NamedTuple):
     names: int = NAMES_SHOWN
 
 
-def judge(
+def lack_reasons(
     zone: Zone, row: holdings.Row | None, epoch: int, images: Iterable[BaseImage]
 ) -> Iterator[tuple[int, LackReason | None]]:
     """Yield the number of each image that the zone lists, with the reason why it lacks the data, or None if it has
@@ -120,7 +120,7 @@ class _Tally:
         faults = []
         if not zone["live"]:
             self._count(self._unreachable, name)
-        for number, reason in judge(zone, row, epoch, self._selection.images.values()):
+        for number, reason in lack_reasons(zone, row, epoch, self._selection.images.values()):
             image = self._images[number]
             image["zones"] += 1
             if not reason:

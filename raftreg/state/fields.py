@@ -38,7 +38,7 @@ from raftreg.state.values import (
     map_of,
     one_of,
     or_null,
-    shown,
+    short_repr,
     text,
     uuid,
 )
@@ -64,7 +64,7 @@ def _map_with_all(fields: Mapping[str, Check]) -> Check:
 def _matching(form: re.Pattern[str]) -> Check:
     def check(value: Any, what: str) -> None:
         if type(value) is not str or not form.fullmatch(value):
-            raise Invalid(f"{what} must match {form.pattern}, not {shown(value)}")
+            raise Invalid(f"{what} must match {form.pattern}, not {short_repr(value)}")
 
     return check
 
@@ -190,7 +190,7 @@ def check_capabilities(value: Any, name: str) -> None:
     for key, item in value.items():
         _short_string(key, f"a key of {name}")
         if type(item) not in (str, int, bool, type(None)):
-            raise Invalid(f"{name}: {shown(key)} must be a string, a whole number, true, false or null")
+            raise Invalid(f"{name}: {short_repr(key)} must be a string, a whole number, true, false or null")
         if type(item) is int:
             integer(-NUMBER_MAX)(item, key)
         if type(item) is str:

@@ -8,7 +8,7 @@ in the cluster, or rejoin it.
 
 The log shows which rules apply: later releases name the certificate in each command of the API, and 32406e3 never does.
 The head row records the rules for entries that give no such evidence. Releases 32406e3 and 922449c drop that record
-when they write the head, so `adopt` runs again after a downgrade.
+when they write the head, so `record_rules` runs again after a downgrade.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ _PLAN = index_definitions.IndexPlan.of([DATA_KEYS])
 _STEP_ROWS = 10_000
 
 
-def plain(command: Any) -> Any:
+def without_later_fields(command: Any) -> Any:
     """Return a copy of a command without the actor's fields that the first release, 32406e3, refuses."""
     changed = dict(command)
     if actor := command.get("actor"):
         changed["actor"] = {name: value for name, value in actor.items() if name not in _LATER_ACTOR_FIELDS}
     if "operations" in command:
-        changed["operations"] = list(map(plain, command["operations"]))
+        changed["operations"] = list(map(without_later_fields, command["operations"]))
     return changed
 
 
@@ -69,7 +69,7 @@ def rules_of(commands: Iterable[Any]) -> Rules:
     return rules
 
 
-def follow(view: View, head: Head, commands: list[Any]) -> None:
+def switch_rules(view: View, head: Head, commands: list[Any]) -> None:
     """Switch a state at feature level 1 to the rules of the release that proposed the next entry's `commands`.
 
     This is needed because a state without image data does not reveal which release wrote it.
@@ -84,7 +84,7 @@ def follow(view: View, head: Head, commands: list[Any]) -> None:
         head.rules = shown
 
 
-def adopt(view: View, logged: Rules = Rules.UNKNOWN, *, quickly: bool = False) -> None:
+def record_rules(view: View, logged: Rules = Rules.UNKNOWN, *, quickly: bool = False) -> None:
     """Record whether a state follows the first release's rules, and rebuild or remove its index of data keys to match.
 
     `logged` is what the last log entries reveal about the rules. With `quickly`, an index that has enough rows is

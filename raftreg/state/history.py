@@ -50,7 +50,7 @@ _PAGE_ACTS_MAX = 500
 _HEAD_BYTES = 160
 
 
-class Stored(NamedTuple):
+class StoredAct(NamedTuple):
     """One event of an image's history (an `Act`), as the tuple that is stored."""
 
     revision: int
@@ -66,7 +66,7 @@ class Stored(NamedTuple):
     until: int | None = None
 
 
-def acts_of(change: ImageChange) -> list[Stored]:
+def acts_of(change: ImageChange) -> list[StoredAct]:
     """Return the history events that a change record contains. An update that changed nothing has none."""
     actor = cast("Mapping[str, str | None]", change["actor"])
     actor_fields = [_truncate(actor.get(name)) for name in ("user", "project", "zone", "certificate", "request_id")]
@@ -74,7 +74,7 @@ def acts_of(change: ImageChange) -> list[Stored]:
     if not events and change["changed"]:
         events = [("changed", ", ".join(change["changed"]))]
     return [
-        Stored._make((change["revision"], change["time"], act, _truncate(text), *actor_fields, 0, None))
+        StoredAct._make((change["revision"], change["time"], act, _truncate(text), *actor_fields, 0, None))
         for act, text in events
     ]
 
@@ -121,22 +121,22 @@ class _History:
     """One image's history in memory, which enforces the size limits while compaction adds events."""
 
     def __init__(self, acts: kept_acts.Acts) -> None:
-        self.acts: list[Stored] = []
+        self.acts: list[StoredAct] = []
         # By user and kind: how many acts are kept, and where the last one is.
         self._kept: dict[tuple[str | None, str | None, ActKind], tuple[int, int]] = {}
         for fields in acts:
-            self._append(Stored._make(fields))
+            self._append(StoredAct._make(fields))
 
-    def _append(self, act: Stored) -> None:
+    def _append(self, act: StoredAct) -> None:
         key = act.user, act.certificate, act.act
         count, _ = self._kept.get(key, (0, 0))
         self._kept[key] = count + 1, len(self.acts)
         self.acts.append(act)
 
-    def add(self, act: Stored) -> None:
+    def add(self, act: StoredAct) -> None:
         is_new = (act.user, act.certificate, act.act) not in self._kept
         if is_new and len(self.acts) >= ACTS_WITH_USER_MAX and act.act != "deleted":
-            act = Stored(act.revision, act.time, act.act, None)
+            act = StoredAct(act.revision, act.time, act.act, None)
         count, last = self._kept.get((act.user, act.certificate, act.act), (0, 0))
         limit = MEMBERS_MAX if act.act in ("shared", "unshared") else ACTS_OF_USER_MAX
         if count < (limit if len(self.acts) < ACTS_MAX else 1):
@@ -145,7 +145,7 @@ class _History:
             self.acts[last] = self.acts[last]._replace(more=self.acts[last].more + 1, until=act.time)
 
 
-class Keeper:
+class HistoryWriter:
     """Saves the change records that one compaction command removes into the images' histories. Call `close` at the
     end.
     """
@@ -209,7 +209,7 @@ def page(view: View, image: Image | DeletedImage, after: int) -> tuple[list[Act]
     """
     ended = view.get(ended_history_key(image["revision"])) if "deleted" in image else None
     kept = unpack(ended)[2] if ended else kept_acts.read(view, image["number"])[0]
-    acts = [act for act in map(Stored._make, kept) if act.revision > after]
+    acts = [act for act in map(StoredAct._make, kept) if act.revision > after]
     packed_uuid = pack(image["uuid"])
     size = 0
     next_after = None

@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import Any
 
 from raftreg.state import first_release
-from raftreg.state.context import Context, Refused, outcome
+from raftreg.state.context import Context, Refused, run_handler
 from raftreg.state.limits import IDEMPOTENCY_PRUNE_MAX, IDEMPOTENCY_RETENTION_US, IDEMPOTENCY_ROWS_MAX
 from raftreg.state.schema import Actor, Command, IdempotencyRow, Ok, Result
 from raftreg.state.stored_results import with_current_images, without_images
@@ -23,7 +23,7 @@ _PER_ATTEMPT_OF_A_BATCH = frozenset(("actor", "uuid"))
 _NESTED = frozenset((dict, list))
 
 
-def once(ctx: Context, command: Command, action: Callable[[Context, Any], Ok]) -> Result:
+def run_once(ctx: Context, command: Command, action: Callable[[Context, Any], Ok]) -> Result:
     """Run a command at most once for its idempotency key, and return the first result, even if that is a refusal.
 
     The same key in the same scope with other arguments is refused.
@@ -41,7 +41,7 @@ def once(ctx: Context, command: Command, action: Callable[[Context, Any], Ok]) -
         _prune(ctx)
     if ctx.head.keys >= IDEMPOTENCY_ROWS_MAX:
         return Refused("too_many_keys", f"{ctx.head.keys} idempotency keys are remembered; try again later").result()
-    result = outcome(action, ctx, command)
+    result = run_handler(action, ctx, command)
     age_us = ctx.age_us
     ctx.insert(KEYS + name, pack((age_us, arguments, without_images(ctx, result))))  # an IdempotencyRow
     ctx.put_derived(KEYS_BY_AGE + u64(age_us) + name)

@@ -14,7 +14,7 @@ from typing import Any
 
 from raftreg.state.schema import Image
 from raftreg.state.tables import View, image_key, pack, unpack_row
-from raftreg.state.words import Short, short, short_digits, spelled, uuid_text
+from raftreg.state.words import Short, decode_string, encode_hex, encode_string, uuid_text
 
 LEVEL = 4
 """The feature level of compact rows. New images get them from the first step of the migration to this level on."""
@@ -59,8 +59,8 @@ _BLANK: Any = dict.fromkeys(
 _POSITIONAL = frozenset(_BLANK)
 _LOCATION_FIELDS = frozenset(("zone", "store", "key", "size", "md5", "sha512", "status"))
 _UPLOADED = ("status", "size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value", "locations")
-_OWNER_ID = short("owner_id")
-_USER_ID = short("user_id")
+_OWNER_ID = encode_string("owner_id")
+_USER_ID = encode_string("user_id")
 
 
 def is_compact(row: bytes) -> bool:
@@ -74,8 +74,8 @@ def compact_row(image: Image) -> bytes:
     size = image["size"]
     md5 = image["checksum"]
     hash_value = image["os_hash_value"]
-    names = [*map(short, properties)]
-    values = [*map(short, properties.values())]
+    names = [*map(encode_string, properties)]
+    values = [*map(encode_string, properties.values())]
     if properties.get("owner_id", 0) == image["owner"]:
         values[names.index(_OWNER_ID)] = None
     uploaded = versions.get("status", 0)
@@ -87,10 +87,16 @@ def compact_row(image: Image) -> bytes:
         uploaded = 0
     locations = []
     for copy in image["locations"]:
-        fields: list[object] = [copy["zone"], short(copy["store"]), short_digits(copy["key"])]
+        fields: list[object] = [copy["zone"], encode_string(copy["store"]), encode_hex(copy["key"])]
         rest = _extra_fields(copy, _LOCATION_FIELDS) if len(copy) > len(_LOCATION_FIELDS) else False
         if (copy["size"], copy["md5"], copy["sha512"], copy["status"]) != (size, md5, hash_value, "active"):
-            fields += rest, copy["size"], short(copy["md5"]), short(copy["sha512"]), short(copy["status"])
+            fields += (
+                rest,
+                copy["size"],
+                encode_string(copy["md5"]),
+                encode_string(copy["sha512"]),
+                encode_string(copy["status"]),
+            )
         elif rest:
             fields.append(rest)
         locations.append(fields)
@@ -102,19 +108,19 @@ def compact_row(image: Image) -> bytes:
             image["version"],
             image["revision"],
             image["home_zone"],
-            short(image["owner"]),
+            encode_string(image["owner"]),
             image["name"],
-            short(image["status"]),
-            short(image["visibility"]),
-            short(image["disk_format"]),
-            short(image["container_format"]),
+            encode_string(image["status"]),
+            encode_string(image["visibility"]),
+            encode_string(image["disk_format"]),
+            encode_string(image["container_format"]),
             image["min_disk"],
             image["min_ram"],
             size,
             image["virtual_size"],
-            md5 and short_digits(md5),
-            short(image["os_hash_algo"]),
-            hash_value and short_digits(hash_value),
+            md5 and encode_hex(md5),
+            encode_string(image["os_hash_algo"]),
+            hash_value and encode_hex(hash_value),
             image["protected"],
             image["os_hidden"],
             image["created_at"],
@@ -125,7 +131,7 @@ def compact_row(image: Image) -> bytes:
             locations,
             image["members"],
             uploaded,
-            {short(name): version for name, version in versions.items()} if versions else {},
+            {encode_string(name): version for name, version in versions.items()} if versions else {},
             _extra_fields(image, _POSITIONAL) if len(image) > len(_POSITIONAL) else False,
         )
     )
@@ -186,7 +192,7 @@ def unpack_image(row: bytes) -> Image:
             "sha512": hash_value,
             "status": "active",
             "zone": zone,
-            "store": spelled(store),
+            "store": decode_string(store),
             "key": key.hex() if type(key) is bytes else key,
         }
         if overrides:
@@ -194,16 +200,16 @@ def unpack_image(row: bytes) -> Image:
             if len(overrides) > 1:
                 location.update(
                     size=overrides[1],
-                    md5=spelled(overrides[2]),
-                    sha512=spelled(overrides[3]),
-                    status=spelled(overrides[4]),
+                    md5=decode_string(overrides[2]),
+                    sha512=decode_string(overrides[3]),
+                    status=decode_string(overrides[4]),
                 )
         locations.append(location)
-    properties = dict(zip(map(spelled, names), map(spelled, values)))  # noqa: B905  # `strict` is slow
+    properties = dict(zip(map(decode_string, names), map(decode_string, values)))  # noqa: B905  # `strict` is slow
     if properties.get("owner_id", 0) is None:
-        properties["owner_id"] = spelled(owner)
+        properties["owner_id"] = decode_string(owner)
     if versions:
-        versions = dict(zip(map(spelled, versions), versions.values(), strict=True))
+        versions = dict(zip(map(decode_string, versions), versions.values(), strict=True))
     if uploaded:
         versions = {**_uploaded_at(uploaded), **versions}
     image = _BLANK.copy()  # a dict literal of this size would be resized twice
@@ -212,18 +218,18 @@ def unpack_image(row: bytes) -> Image:
     image["version"] = version
     image["revision"] = revision
     image["home_zone"] = home_zone
-    image["owner"] = spelled(owner)
+    image["owner"] = decode_string(owner)
     image["name"] = name
-    image["status"] = spelled(status)
-    image["visibility"] = spelled(visibility)
-    image["disk_format"] = spelled(disk_format)
-    image["container_format"] = spelled(container_format)
+    image["status"] = decode_string(status)
+    image["visibility"] = decode_string(visibility)
+    image["disk_format"] = decode_string(disk_format)
+    image["container_format"] = decode_string(container_format)
     image["min_disk"] = min_disk
     image["min_ram"] = min_ram
     image["size"] = size
     image["virtual_size"] = virtual_size
     image["checksum"] = md5
-    image["os_hash_algo"] = spelled(algorithm)
+    image["os_hash_algo"] = decode_string(algorithm)
     image["os_hash_value"] = hash_value
     image["protected"] = protected
     image["os_hidden"] = hidden

@@ -22,7 +22,7 @@ from raftreg.state.values import (
     map_of,
     one_of,
     or_null,
-    shown,
+    short_repr,
     text,
     uuid,
 )
@@ -228,7 +228,7 @@ class ImageRules:
             if (check := self.attributes.get(attribute)) is not None:
                 check(item, attribute)
             elif type(attribute) is not str:
-                raise Invalid(f"{name}: the name of an attribute must be a string, not {shown(attribute)}")
+                raise Invalid(f"{name}: the name of an attribute must be a string, not {short_repr(attribute)}")
             elif attribute.startswith(PROPERTY_PREFIX):
                 self.label(attribute[len(PROPERTY_PREFIX) :], "the name of a property")
                 self.value(item, attribute)
@@ -238,7 +238,7 @@ class ImageRules:
                 check_listed_in(item, attribute)
             else:
                 raise Invalid(
-                    f"{name}: {shown(attribute)} cannot be changed; known are {', '.join(ATTRIBUTES)}, tags and "
+                    f"{name}: {short_repr(attribute)} cannot be changed; known are {', '.join(ATTRIBUTES)}, tags and "
                     f"{PROPERTY_PREFIX}NAME"
                 )
 
@@ -246,7 +246,7 @@ class ImageRules:
         check_list(value, name, self.items_max)
         for attribute in value:
             if type(attribute) is not str or not attribute.startswith(PROPERTY_PREFIX):
-                raise Invalid(f"{name}: only {PROPERTY_PREFIX}NAME can be removed, not {shown(attribute)}")
+                raise Invalid(f"{name}: only {PROPERTY_PREFIX}NAME can be removed, not {short_repr(attribute)}")
             self.label(attribute[len(PROPERTY_PREFIX) :], "the name of a property")
 
     def fields(self) -> Mapping[str, Mapping[str, Check]]:
@@ -302,7 +302,7 @@ def rules_at(level: int, *, in_session: bool = False) -> ImageRules:
     return _IN_SESSIONS if in_session else WIDE
 
 
-def canonical(spelling: str) -> str:
+def canonical_uuid(spelling: str) -> str:
     """Return a UUID in lower case."""
     return spelling.translate(_TO_LOWER_CASE)
 
@@ -310,7 +310,7 @@ def canonical(spelling: str) -> str:
 _TO_LOWER_CASE = str.maketrans("ABCDEF", "abcdef")
 _TIMES = dict.fromkeys(("created_at", "updated_at"), integer(0, TIME_US_MAX))
 _RECORD: Mapping[str, Check] = {
-    "uuid": lambda value, name: uuid(canonical(value) if type(value) is str else value, name),
+    "uuid": lambda value, name: uuid(canonical_uuid(value) if type(value) is str else value, name),
     **_IN_SESSIONS.attributes,
     "status": one_of(IMPORTED_STATUSES),
     **_TIMES,
@@ -346,7 +346,7 @@ def check_new_keys(value: Any, name: str) -> None:
     check_location_keys(list(value), name)
     for old, new in value.items():
         if not is_borrowed(old) or new != old.replace(".borrowed.", ".owned.", 1):
-            raise Invalid(f"{name} can only turn DIGITS.borrowed.NAME into DIGITS.owned.NAME, not {shown(old)}")
+            raise Invalid(f"{name} can only turn DIGITS.borrowed.NAME into DIGITS.owned.NAME, not {short_repr(old)}")
 
 
 def is_borrowed(key: str) -> bool:

@@ -11,8 +11,8 @@ from raftreg.state.image_rules import MEMBER_PREFIX, rules_at
 from raftreg.state.index_definitions import INDEXED, audience, index_keys, plan_of_changed
 from raftreg.state.indexes import PLAIN
 from raftreg.state.limits import ATTRIBUTE_VERSIONS_MAX
-from raftreg.state.numbers import claim
-from raftreg.state.projects import charges
+from raftreg.state.numbers import check_claim
+from raftreg.state.projects import updated_usage
 from raftreg.state.schema import IMPORT_OPS, Audience, Command, CreateImage, Image, ImportImage, OfferCopy, Session
 from raftreg.state.servers import backups
 from raftreg.state.servers import changes as servers
@@ -40,11 +40,11 @@ def save_new(
     and replicas, and the caller must have checked the number.
     """
     _set_derived_fields(ctx, command, like, image)
-    charged = charges(ctx, None, image, by_quota=command["op"] == "create_image")
+    charged = updated_usage(ctx, None, image, by_quota=command["op"] == "create_image")
     if number is not None and like is None:
-        claim(ctx, command, number, session)
+        check_claim(ctx, command, number, session)
     image["number"] = ctx.head.next_id if number is None else number
-    packed = packed_row(ctx, image)
+    packed = pack_next_revision(ctx, image)
     if number is None:
         number = ctx.issue_ids(1)
     ctx.next_revision()
@@ -60,9 +60,9 @@ def save_new(
     for project in charged:
         ctx.save_project(project)
     if "replication" in image:
-        replication.count(ctx, None, image)
+        replication.update_sums(ctx, None, image)
     if level >= backups.LEVEL:
-        servers.follow(ctx, None, image)
+        servers.update_backups(ctx, None, image)
     ctx.head.images += 1
     record_change(ctx, command, image, packed, [], None)
 
@@ -86,7 +86,7 @@ def save_changed(
     """
     _set_derived_fields(ctx, command, like or before, image)
     is_import = command["op"] in IMPORT_OPS or like is not None
-    charged = charges(ctx, before, image, by_quota=not is_import)
+    charged = updated_usage(ctx, before, image, by_quota=not is_import)
     if image["revision"] <= ctx.epoch()["revision"]:
         image["epoch_version"] = image["version"]
     image["version"] += 1
@@ -96,10 +96,10 @@ def save_changed(
         image["attribute_versions"].update(dict.fromkeys(changed, image["version"]))
     if len(image["attribute_versions"]) > ATTRIBUTE_VERSIONS_MAX:
         _merge_attribute_versions(image, kept=ATTRIBUTE_VERSIONS_MAX // 2)
-    new = packed_row(ctx, image, before)
+    new = pack_next_revision(ctx, image, before)
     ctx.next_revision()
     if is_compact(packed):  # only the migration converts a row
-        row = kept_acts.carried_over(ctx, image["number"], packed, compact_row(image))
+        row = kept_acts.carry_over(ctx, image["number"], packed, compact_row(image))
         ctx.replace(image_key(image["number"]), packed, row)
         ctx.reindex(image["number"], before, image)
     else:
@@ -107,9 +107,9 @@ def save_changed(
     for project in charged:
         ctx.save_project(project)
     if "replication" in image or "replication" in before:
-        replication.count(ctx, before, image)
+        replication.update_sums(ctx, before, image)
     if ctx.head.format >= backups.LEVEL:
-        servers.follow(ctx, before, image)
+        servers.update_backups(ctx, before, image)
     if ctx.layout is PLAIN:
         _reindex_plain(ctx, before, image, changed)
     seen_by = audience(before, ctx.head.level)
@@ -119,9 +119,9 @@ def save_changed(
 
 def remove(ctx: Context, image: Image) -> None:
     """Remove an image's row, its rows in the listing indexes, and its share of the totals of projects and rules."""
-    for project in charges(ctx, image, None):
+    for project in updated_usage(ctx, image, None):
         ctx.save_project(project)
-    replication.count(ctx, image, None)
+    replication.update_sums(ctx, image, None)
     row = ctx.get(image_key(image["number"]))
     assert row is not None
     ctx.delete(image_key(image["number"]))
@@ -134,7 +134,7 @@ def remove(ctx: Context, image: Image) -> None:
     ctx.head.images -= 1
 
 
-def packed_row(ctx: Context, image: Image, before: Image | None = None) -> bytes:
+def pack_next_revision(ctx: Context, image: Image, before: Image | None = None) -> bytes:
     """Give the image the next revision, and return it packed for its change record. Raises Refused if it is too large.
 
     To make the image fit, old entries of `attribute_versions` are merged first. A change that adds no content is never
@@ -185,7 +185,7 @@ def _set_derived_fields(ctx: Context, command: Command, before: Image | None, im
     undeleted = command.get("undeleted") if command["op"] == "update_image" else None
     replication.plan(ctx, before, image, undeleted)
     if ctx.head.format >= backups.LEVEL:
-        backups.stamp(ctx, before, image, command.get("actor") or {})
+        backups.set_backup_of(ctx, before, image, command.get("actor") or {})
 
 
 def _content_bytes(image: Mapping[str, object]) -> int:

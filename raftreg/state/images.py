@@ -82,7 +82,7 @@ def create_image(ctx: Context, command: CreateImage, session: Session | None = N
             raise Refused("forbidden", f"a gateway of zone {sender} can't create an image with home zone {home_zone}")
     image = _new_image(ctx, command, home_zone)
     if given := command.get("locations"):
-        image["locations"] = locations.added(ctx, image, given, command.get("actor"))
+        image["locations"] = locations.with_added(ctx, image, given, command.get("actor"))
         if not ctx.head.is_first_release:
             locations.check_data(None, image)
     if "listed_in" in command:
@@ -158,7 +158,7 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
     own_changes = predecessors.require_applied(ctx, command, session)
     packed, image = find_image(ctx, command["image"], session)
     if command.get("late_hashes"):
-        hashed, names = late_hashes.filled(image, command)
+        hashed, names = late_hashes.with_late_hashes(image, command)
         save_changed(ctx, command, packed, image, hashed, names, keeps_date=True)
         return _written(hashed)
     check_home_zone(ctx, command, image)
@@ -294,8 +294,10 @@ def _change_locations(ctx: Context, image: Image, command: UpdateImage) -> list[
     gone = command.get("remove_locations") or ()
     before = image["locations"]
     if gone:
-        image["locations"] = locations.removed(image, gone, None if ctx.head.is_first_release else command.get("actor"))
-    image["locations"] = locations.added(ctx, image, new, command.get("actor"))
+        image["locations"] = locations.with_removed(
+            image, gone, None if ctx.head.is_first_release else command.get("actor")
+        )
+    image["locations"] = locations.with_added(ctx, image, new, command.get("actor"))
     return ["locations"] if image["locations"] != before else []
 
 
@@ -379,7 +381,7 @@ def delete_image(ctx: Context, command: DeleteImage, session: Session | None = N
     remove(ctx, image)
     is_rotated = False
     if ctx.head.format >= backups.LEVEL:
-        is_rotated = servers.deleted(ctx, command, image)
+        is_rotated = servers.record_deletion(ctx, command, image)
     image["version"] += 1
     image["revision"] = ctx.next_revision()
     ctx.insert(tombstone_key(number), pack(_tombstone(ctx, image)))

@@ -25,11 +25,11 @@ from raftreg.state.image_rules import (
     LOCATIONS_MAX,
     MEMBER_PREFIX,
     PROPERTY_PREFIX,
-    canonical,
+    canonical_uuid,
     is_borrowed,
 )
 from raftreg.state.index_definitions import audience
-from raftreg.state.projects import charges
+from raftreg.state.projects import updated_usage
 from raftreg.state.queries import is_retired
 from raftreg.state.schema import (
     Audience,
@@ -98,8 +98,8 @@ def try_import(view: View, command: ImportImage) -> ImportStep:
     """Do a dry run of `import_image`: return its result or raise Refused, without changing the state."""
     ctx = Context(view)
     outcome, before, image, differs = _plan(ctx, command)
-    charges(ctx, before, image, by_quota=False)
-    image_writes.packed_row(ctx, image, before)
+    updated_usage(ctx, before, image, by_quota=False)
+    image_writes.pack_next_revision(ctx, image, before)
     return _step_result(ctx, image["uuid"], image["number"] or None, outcome, differs)
 
 
@@ -208,7 +208,7 @@ def _image_of(ctx: Context, command: ImportImage) -> Image:
         "tags": [],
         "properties": {},
         **given,
-        "uuid": canonical(given["uuid"]),
+        "uuid": canonical_uuid(given["uuid"]),
         "locations": [],
         "members": members,
         "attribute_versions": {},
@@ -321,10 +321,10 @@ def _add_copies(ctx: Context, before: Image | None, image: Image, given: list[Ne
     known = {"size": image["size"], "md5": image["checksum"], "sha512": locations.sha512_of(image)}
     new = [
         cast(NewLocation, known | {name: value for name, value in location.items() if value is not None})
-        for location in places.without_twins(ctx.view, given, image["locations"])
+        for location in places.without_duplicates(ctx.view, given, image["locations"])
         if not (had_data and location["key"] in present)
     ]
-    image["locations"] = locations.added(ctx, image, new, None)
+    image["locations"] = locations.with_added(ctx, image, new, None)
     if len(image["locations"]) > LOCATIONS_MAX:
         raise Refused("invalid", f"the image would have more than {LOCATIONS_MAX} locations")
     locations.check_data(before, image)
@@ -435,7 +435,7 @@ def withdraw_import(ctx: Context, command: WithdrawImport) -> ImportStep:
     else:
         image_writes.remove(ctx, image)
         if ctx.head.format >= backups.LEVEL:
-            servers.follow(ctx, image, None)
+            servers.update_backups(ctx, image, None)
         _forget(ctx, command, image, audience(image, ctx.head.level))
     ctx.delete(import_key(zone, uuid))
     return _step_result(ctx, uuid, number, "withdrawn")

@@ -30,7 +30,7 @@ from raftreg.state.image_rows import LEVEL, read_image
 from raftreg.state.index_definitions import INDEXES, MANY_VALUED, SORTS, Index, text_sort_value
 from raftreg.state.schema import Image, Tombstone
 from raftreg.state.tables import IMAGES, MIGRATION, Head, View, pack, unpack
-from raftreg.state.words import short, spelled
+from raftreg.state.words import decode_string, encode_string
 
 PREFIXES = b"abcdefghijklmnop"
 """The first bytes of all keys of the compact layout."""
@@ -98,12 +98,12 @@ def _data_key_prefix(key: str) -> bytes:
 
 @lru_cache(maxsize=1024)
 def _kind_prefix(*kind: str | None) -> bytes:
-    return b"d" + pack([*map(short, kind)])[1:]
+    return b"d" + pack([*map(encode_string, kind)])[1:]
 
 
 @lru_cache(maxsize=1024)
 def _kind_of(prefix: bytes) -> Mapping[str, str | None]:
-    return dict(zip(_KIND, map(spelled, unpack(b"\x94" + prefix[1:])), strict=True))  # 0x94: a list of four
+    return dict(zip(_KIND, map(decode_string, unpack(b"\x94" + prefix[1:])), strict=True))  # 0x94: a list of four
 
 
 def compact_keys(image: Image) -> list[bytes]:

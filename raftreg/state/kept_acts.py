@@ -12,10 +12,10 @@ from typing import Any
 from raftreg.state.context import Context
 from raftreg.state.image_rows import HISTORY_BYTES_MAX, history_in, is_compact, origin_in, with_history
 from raftreg.state.tables import View, history_key, image_key, pack, unpack
-from raftreg.state.words import short, spelled
+from raftreg.state.words import decode_string, encode_string
 
 Acts = Sequence[Sequence[Any]]
-"""The stored events of an image's history, each a sequence with the fields of `history.Stored`."""
+"""The stored events of an image's history, each a sequence with the fields of `history.StoredAct`."""
 
 
 def read(view: View, number: int) -> tuple[Acts, int]:
@@ -48,7 +48,7 @@ def move_out(ctx: Context, number: int, row: bytes) -> None:
         ctx.insert(history_key(number), pack(acts))
 
 
-def carried_over(ctx: Context, number: int, old: bytes, new: bytes) -> bytes:
+def carry_over(ctx: Context, number: int, old: bytes, new: bytes) -> bytes:
     """Return an image's `new` row with the history of its `old` row. A history that no longer fits gets its own row."""
     if not (history := history_in(old)):
         return new
@@ -74,11 +74,17 @@ def _packed_for(row: bytes, acts: Acts) -> bytes:
     encoded = []
     last_revision, last_time, last = _delta_base(row)
     for revision, time, act, detail, user, project, zone, certificate, request, more, until in acts:
-        trailing = (short(user), short(project), zone, certificate, more, until)
+        trailing = (encode_string(user), encode_string(project), zone, certificate, more, until)
         count = 0 if trailing == last else len(trailing)
         while count and trailing[count - 1] == last[count - 1]:
             count -= 1
-        leading = (revision - last_revision, time - last_time, short(act), short(detail), short(request))
+        leading = (
+            revision - last_revision,
+            time - last_time,
+            encode_string(act),
+            encode_string(detail),
+            encode_string(request),
+        )
         encoded.append(leading + trailing[:count])
         last_revision = revision
         last_time = time
@@ -98,6 +104,6 @@ def in_row(row: bytes) -> Acts:
         time += passed
         last = (*rest, *last[len(rest) :])
         user, project, zone, certificate, more, until = last
-        actor_fields = (spelled(user), spelled(project), zone, certificate, spelled(request))
-        acts.append([revision, time, spelled(act), spelled(detail), *actor_fields, more, until])
+        actor_fields = (decode_string(user), decode_string(project), zone, certificate, decode_string(request))
+        acts.append([revision, time, decode_string(act), decode_string(detail), *actor_fields, more, until])
     return acts

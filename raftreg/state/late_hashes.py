@@ -13,7 +13,7 @@ _ATTRIBUTES = ("checksum", "os_hash_algo", "os_hash_value")
 _OTHER_CHANGES = ("unset", "remove_locations", "set_members", "remove_members")
 
 
-def filled(before: Image, command: UpdateImage) -> tuple[Image, list[str]]:
+def with_late_hashes(before: Image, command: UpdateImage) -> tuple[Image, list[str]]:
     """Return a copy of the image completed with the command's hashes, and the names of the changed attributes.
 
     Raises Refused, for example if the hashes contradict those that the image has.
@@ -22,7 +22,7 @@ def filled(before: Image, command: UpdateImage) -> tuple[Image, list[str]]:
     old = next((location for location in before["locations"] if location["key"] == key), None)
     if old is None or before["status"] not in ("active", "deactivated"):
         raise Refused("invalid", f"the image has no data under key {key}")
-    locations.check_right((command.get("actor") or {}).get("zone"), old, "changed")
+    locations.check_permission((command.get("actor") or {}).get("zone"), old, "changed")
     known = locations.sha512_of(before)
     if known:
         is_same = known == sha512

@@ -66,7 +66,7 @@ def raise_level(ctx: Context, command: RaiseLevel) -> LevelRaised:
     if wanted == backups.LEVEL and replication.rules_of(ctx.view):
         replication.begin_pass(ctx)
     if wanted == recovery_points.LEVEL:
-        changes.judge_all_again(ctx)
+        changes.reevaluate_all(ctx)
     revision = ctx.next_revision()
     ctx.record("level", command, {"level": wanted})
     return {"level": wanted, "more": False, "revision": revision}

@@ -290,7 +290,7 @@ def _bounds(layout: Layout, wanted: _Filters, sort: str) -> tuple[bytes, bytes]:
 
 def _parse_filters(view: View, filters: dict[str, Any]) -> _Filters:
     given = dict(filters)
-    reach = Reach(view) if given.pop("lost", False) else None
+    reach = DataAvailability(view) if given.pop("lost", False) else None
     tags = list(given.pop("tags", ()))
     properties = dict(given.pop("properties", {}))
     between = {name: (given.pop(f"{name}_min", None), given.pop(f"{name}_max", None)) for name in BETWEEN}
@@ -317,7 +317,7 @@ def _parse_filters(view: View, filters: dict[str, Any]) -> _Filters:
     return _Filters(tuple(equal), between, matches)
 
 
-class Reach:
+class DataAvailability:
     """Checks whether the data of images are in a live zone, and caches the liveness of each zone."""
 
     def __init__(self, view: View) -> None:

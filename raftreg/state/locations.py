@@ -20,7 +20,7 @@ from raftreg.state.zones import refuse_retired
 _WITH_DATA = ("active", "deactivated")
 
 
-def added(ctx: Context, image: Image, new: Iterable[NewLocation], actor: Actor | None) -> list[Location]:
+def with_added(ctx: Context, image: Image, new: Iterable[NewLocation], actor: Actor | None) -> list[Location]:
     """Return the image's locations plus the `new` ones, which replace any with the same keys. Raises Refused."""
     zone = (actor or {}).get("zone")
     by_key = {location["key"]: location for location in image["locations"]}
@@ -32,10 +32,10 @@ def added(ctx: Context, image: Image, new: Iterable[NewLocation], actor: Actor |
             refuse_retired(ctx, given["zone"])
         old = by_key.get(key)
         if old is not None:
-            check_right(zone, old, "changed")
+            check_permission(zone, old, "changed")
         elif ctx.layout.number_with_data(ctx.view, key) not in (None, image["number"]):
             raise Refused("data_key_taken", f"the data under key {key} belong to another image", key=key)
-        elif twin := places.twin_of(
+        elif twin := places.find_duplicate(
             ctx.view, given, (copy for copy in by_key.values() if copy["zone"] != given["zone"])
         ):
             message = f"zone {twin['zone']} has this very object already, in its store {twin['store']}"
@@ -44,12 +44,12 @@ def added(ctx: Context, image: Image, new: Iterable[NewLocation], actor: Actor |
     return list(by_key.values())
 
 
-def removed(image: Image, keys: Sequence[str], actor: Actor | None) -> list[Location]:
+def with_removed(image: Image, keys: Sequence[str], actor: Actor | None) -> list[Location]:
     """Return the image's locations except those with `keys`. Raises Refused if the actor may not remove one."""
     zone = (actor or {}).get("zone")
     for location in image["locations"]:
         if location["key"] in keys:
-            check_right(zone, location, "removed")
+            check_permission(zone, location, "removed")
     return [location for location in image["locations"] if location["key"] not in keys]
 
 
@@ -64,7 +64,7 @@ def _location(given: NewLocation, zone: str | None, old: Location | None) -> Loc
     return location
 
 
-def check_right(zone: str | None, location: Location, verb: str) -> None:
+def check_permission(zone: str | None, location: Location, verb: str) -> None:
     """Refuse the change or removal of a location by a gateway whose zone neither has the copy nor has placed it.
 
     `zone` is the zone of the sending gateway, or None for an operator, who may change any location.

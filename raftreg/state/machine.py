@@ -18,8 +18,8 @@ import lmdb
 
 from raftreg.state import first_release
 from raftreg.state.commands import COMMANDS, validate
-from raftreg.state.context import Context, Refused, command_failed, context, outcome
-from raftreg.state.idempotency import once
+from raftreg.state.context import Context, Refused, command_failed, context, run_handler
+from raftreg.state.idempotency import run_once
 from raftreg.state.schema import Ok, Result
 from raftreg.state.tables import DamagedHead, DamagedRecord, UnknownLevel, View, read_shared_head, unpack
 from raftreg.state.validation import digest, recompute_digest, validate_state
@@ -36,7 +36,7 @@ class UnknownEntry(Exception):
     """This release can't read a committed entry. The peer stops: skipping the entry would make its state differ."""
 
 
-_OF_THIS_PEER = (lmdb.Error, OSError, MemoryError, DamagedHead, DamagedRecord, UnknownEntry, UnknownLevel)
+_LOCAL_ERRORS = (lmdb.Error, OSError, MemoryError, DamagedHead, DamagedRecord, UnknownEntry, UnknownLevel)
 """Exceptions that stop this peer, because other peers may apply the same entry without them."""
 
 
@@ -58,7 +58,7 @@ def apply(
     try:
         return _apply(view, index, now_us, commands, run)
     except Exception as error:
-        if _stops(error):
+        if _stops_peer(error):
             raise
     return [_apply_alone(view, index, now_us, command, failed) for command in commands]
 
@@ -70,7 +70,7 @@ def _apply(
     with view.nested() as nested:
         ctx = context(nested)
         if commands:
-            first_release.follow(nested, ctx.head, commands)
+            first_release.switch_rules(nested, ctx.head, commands)
             ctx.advance_time(now_us)
         results = [run(ctx, command) for command in commands]
         ctx.close(index)
@@ -86,16 +86,18 @@ def _apply_alone(view: View, index: int, now_us: int, command: Any, failed: Call
         try:
             return _apply(view, index, now_us, [command], attempt)[0]
         except Exception as error:
-            if _stops(error) or attempt is _refuse_outright:
+            if _stops_peer(error) or attempt is _refuse_outright:
                 raise
             if attempt is run:
-                sentence = f"{_described(command)} failed at log index {index} and was refused: {type(error).__name__}"
+                sentence = (
+                    f"{_describe_command(command)} failed at log index {index} and was refused: {type(error).__name__}"
+                )
                 logger.exception("%s; this is a defect of this release, please report it", sentence)
                 failed(sentence)
     raise AssertionError("unreachable")
 
 
-def _described(command: Any) -> str:
+def _describe_command(command: Any) -> str:
     """Describe a command by its op and caller, for the log. The command need not be valid."""
     fields = command if type(command) is dict else {}
     op = fields.get("op")
@@ -105,9 +107,9 @@ def _described(command: Any) -> str:
     return f"{op if type(op) is str else 'a command':.60} of {', '.join(caller) or 'an unnamed caller'}"
 
 
-def _stops(error: Exception) -> bool:
+def _stops_peer(error: Exception) -> bool:
     # A key that LMDB does not take is the command's fault.
-    return isinstance(error, _OF_THIS_PEER) and not isinstance(error, lmdb.BadValsizeError)
+    return isinstance(error, _LOCAL_ERRORS) and not isinstance(error, lmdb.BadValsizeError)
 
 
 def _decode(payload: bytes) -> tuple[int, list[Any]]:
@@ -144,8 +146,8 @@ def run(ctx: Context, command: Any) -> Result:
     if ctx.refusing and command["op"] != "session_operation":  # a session refuses what the operation holds
         action = _fail
     if command.get("key") is not None:
-        return once(ctx, command, action)
-    return outcome(action, ctx, command)
+        return run_once(ctx, command, action)
+    return run_handler(action, ctx, command)
 
 
 def _refuse(ctx: Context, command: Any) -> Result:

@@ -170,7 +170,7 @@ def live_session(ctx: Context, session: str, gateway: str) -> Session:
     return row
 
 
-def claim(ctx: Context, command: Command, number: int, session: Session | None) -> None:
+def check_claim(ctx: Context, command: Command, number: int, session: Session | None) -> None:
     """Check that the caller may use `number` for a new image.
 
     It must be unused, and in a live block of the caller. A gateway session may also use one that an epoch skipped.

@@ -12,7 +12,7 @@ from typing import Any, cast
 
 from raftreg.state import archived, image_writes, images, locations, numbers, replication
 from raftreg.state.context import Context, Refused
-from raftreg.state.image_rules import DEFAULTS, LOCATIONS_MAX, canonical
+from raftreg.state.image_rules import DEFAULTS, LOCATIONS_MAX, canonical_uuid
 from raftreg.state.queries import get_zone, is_retired
 from raftreg.state.schema import CopyOffered, CopyRef, Image, OfferCopy, Replica, Tombstone
 from raftreg.state.servers import changes, standing, verdicts
@@ -64,7 +64,7 @@ def _image_of(command: OfferCopy) -> Image:
         "tags": [],
         "properties": {},
         **given,
-        "uuid": canonical(given["uuid"]),
+        "uuid": canonical_uuid(given["uuid"]),
         "attribute_versions": {},
         "locations": [{**known, **copy, "status": "active"} for copy in given.get("locations", ())],
         "members": {project: {"can_share": False, **member} for project, member in given.get("members", {}).items()},
@@ -96,7 +96,9 @@ def _check_home(ctx: Context, command: OfferCopy, present_home: str | None) -> N
     home = command["home"]
     if ctx.epoch()["epoch"] == 1:
         raise Refused("forbidden", "the registry was never restored, so it has lost no image")
-    has_ended = home and is_retired(ctx.view, home) and present_home in (home, replication.heir(ctx.view, home))
+    has_ended = (
+        home and is_retired(ctx.view, home) and present_home in (home, replication.successor_zone(ctx.view, home))
+    )
     if present_home not in (None, zone) and not has_ended:
         raise Refused(
             "forbidden", f"zone {present_home} must send the image again; if it is lost, run `raftreg zone retire`"
@@ -110,7 +112,7 @@ def _register(ctx: Context, command: OfferCopy, offered: Image) -> int:
         raise Refused("uuid_taken", f"another image has got UUID {uuid} since", uuid=uuid)
     _check_home(ctx, command, command["home"])
     image: Image = {**offered, "number": 0, "home_zone": zone, "locations": []}
-    image["locations"] = locations.added(ctx, image, command["image"]["locations"], {"zone": zone})
+    image["locations"] = locations.with_added(ctx, image, command["image"]["locations"], {"zone": zone})
     image["created_at"] = min(image["created_at"], ctx.time_us)
     locations.check_data(None, image)
     if listed_in := command.get("listed_in"):
@@ -144,7 +146,7 @@ def _add_to(ctx: Context, command: OfferCopy, before: Image, offered: Image) -> 
         replica = offered["replication"]["zones"][zone]
         longer = max(old["zones"].get(zone, replica), replica, key=lambda candidate: candidate.get("keep_s", 0))
         like["replication"] = {**old, "zones": old["zones"] | {zone: longer}}
-    image["locations"] = locations.added(ctx, image, command["image"]["locations"], {"zone": zone})
+    image["locations"] = locations.with_added(ctx, image, command["image"]["locations"], {"zone": zone})
     if len(image["locations"]) > LOCATIONS_MAX:
         raise Refused("invalid", f"the image would have more than {LOCATIONS_MAX} locations")
     locations.check_data(before, image)
@@ -156,13 +158,13 @@ def _add_to(ctx: Context, command: OfferCopy, before: Image, offered: Image) -> 
 
 
 def _retain(ctx: Context, zone: str, copy: Image, tombstone: Tombstone | None) -> None:
-    if not verdicts.keepers(copy):
+    if not verdicts.protected_holders(copy):
         raise Refused("image_deleted", f"image {copy['uuid']} is deleted, and no rule retains this copy")
     if tombstone is not None and tombstone["status"] in _WITH_DATA:
         digests = {location["sha512"] for location in (*tombstone["locations"], *copy["locations"])} - {None}
         if tombstone["size"] != copy["size"] or len(digests) > 1:
             raise Refused("data_already_there", f"the deleted image {copy['uuid']} had other data than this copy")
     copy["created_at"] = tombstone["created_at"] if tombstone else min(copy["created_at"], ctx.time_us)
-    changes.retained(ctx, zone, copy)
+    changes.record_retained_copy(ctx, zone, copy)
     if tombstone is not None and zone not in tombstone["holders"]:
         ctx.put(tombstone_key(copy["number"]), pack(tombstone | {"holders": sorted([*tombstone["holders"], zone])}))

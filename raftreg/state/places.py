@@ -32,13 +32,13 @@ def places_of(view: View, zone: str | None) -> Places:
     return {} if row is None else unpack(row)
 
 
-def unless_retired(view: View, zone: str) -> Places:
+def places_unless_retired(view: View, zone: str) -> Places:
     """Return the storage IDs of each data store of a zone. A retired zone can't be lost again, and has none."""
     places = places_of(view, zone)
     return places if places and not is_retired(view, zone) else {}
 
 
-def updated(old: Places, reported: dict[str, list[str] | None], stores_max: int) -> Places:
+def merge_reported(old: Places, reported: dict[str, list[str] | None], stores_max: int) -> Places:
     """Merge the storage IDs that a zone has reported into its `old` ones, and return the result.
 
     In `reported`, None stands for a data store that does not respond. Stores that the zone no longer uses are kept up
@@ -95,7 +95,7 @@ def is_same_object(view: View, first: _Copy, second: _Copy) -> bool:
     return _have_same_name(first, second) and _is_same_place(_place(view, first), _place(view, second))
 
 
-def twin_of(view: View, new: _Copy, present: Iterable[_Copy]) -> _Copy | None:
+def find_duplicate(view: View, new: _Copy, present: Iterable[_Copy]) -> _Copy | None:
     """Return the location in `present` that refers to the same stored object as `new`, or None.
 
     Only locations in another data store, which is still in use, are considered.
@@ -104,18 +104,18 @@ def twin_of(view: View, new: _Copy, present: Iterable[_Copy]) -> _Copy | None:
     return next((copy for copy in others if is_same_object(view, copy, new) and _place(view, copy)["is_used"]), None)
 
 
-def without_twins(view: View, new: Iterable[NewLocation], present: list[Location]) -> list[NewLocation]:
+def without_duplicates(view: View, new: Iterable[NewLocation], present: list[Location]) -> list[NewLocation]:
     """Return the `new` locations, except duplicates: objects that another data store in `present` or `new` already
     has.
     """
     kept: list[NewLocation] = []
     for location in new:
-        if not twin_of(view, location, (*present, *kept)):
+        if not find_duplicate(view, location, (*present, *kept)):
             kept.append(location)
     return kept
 
 
-def separate(view: View, image: Image, home: str | None) -> list[Location]:
+def independent_copies(view: View, image: Image, home: str | None) -> list[Location]:
     """Return the image's active locations that count as independent copies.
 
     Where zones share storage, only one zone's locations count, preferably those of `home`. Imported objects with the
@@ -132,14 +132,16 @@ def separate(view: View, image: Image, home: str | None) -> list[Location]:
     return independent
 
 
-def outside(view: View, image: Image, home: str | None) -> Iterator[Location]:
+def independent_remote_copies(view: View, image: Image, home: str | None) -> Iterator[Location]:
     """Yield the image's copies in other zones that are independent of those in `home`.
 
-    Unlike in `separate`, these copies may share storage with each other.
+    Unlike in `independent_copies`, these copies may share storage with each other.
     """
     at_home = [location for location in image["locations"] if location["zone"] == home]
     for location in image["locations"]:
-        if location not in at_home and location in separate(view, image | {"locations": [*at_home, location]}, home):
+        if location not in at_home and location in independent_copies(
+            view, image | {"locations": [*at_home, location]}, home
+        ):
             yield location
 
 
@@ -149,7 +151,7 @@ def _may_share_storage(view: View, first: Location, second: Location) -> bool:
     return _is_same_place(place, other) or ("" in (*place["ids"], *other["ids"]) and _have_same_name(first, second))
 
 
-def is_beyond(view: View, image: Image, zone: str | None) -> bool:
+def has_data_outside(view: View, image: Image, zone: str | None) -> bool:
     """Return whether the image has a location that is not known to be in storage which `zone` uses."""
     own = [] if zone is None or is_retired(view, zone) else places_of(view, zone).values()
     for location in image["locations"]:

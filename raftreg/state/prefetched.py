@@ -50,7 +50,7 @@ def _checked_location(ctx: Context, image: Image, zone: str, given: NewLocation)
         raise Refused("invalid", f"image {image['uuid']} has no data, so it can't have a prefetched copy")
     if same_key and "prefetched" not in same_key:
         return None
-    new = next(copy for copy in locations.added(ctx, image, [given], None) if copy["key"] == given["key"])
+    new = next(copy for copy in locations.with_added(ctx, image, [given], None) if copy["key"] == given["key"])
     locations.check_data(image, image | {"locations": [*image["locations"], new]})
     return new | {"prefetched": True}
 

@@ -15,7 +15,7 @@ SUM_MAX = 2**63 - 1
 """The upper limit of a project's image count and bytes: the largest value that can be stored and written as JSON."""
 
 
-def charges(ctx: Context, before: Image | None, after: Image | None, *, by_quota: bool = True) -> list[Project]:
+def updated_usage(ctx: Context, before: Image | None, after: Image | None, *, by_quota: bool = True) -> list[Project]:
     """Return the project rows with their usage updated for an image's change from `before` to `after`.
 
     None means that the image does not exist. Pass each row to `Context.save_project`. Raises Refused with

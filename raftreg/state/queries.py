@@ -87,7 +87,7 @@ def get_image(view: View, ref: ImageRef) -> Image | DeletedImage | None:
     tombstone = _tombstone(view, number)
     if tombstone is None:
         return None
-    holders = awaited(view, tombstone)
+    holders = unconfirmed_holders(view, tombstone)
     return {
         "deleted": True,
         "number": tombstone["number"],
@@ -99,7 +99,7 @@ def get_image(view: View, ref: ImageRef) -> Image | DeletedImage | None:
     }
 
 
-def awaited(view: View, tombstone: Tombstone) -> list[str]:
+def unconfirmed_holders(view: View, tombstone: Tombstone) -> list[str]:
     """Return the registered, unretired zones that have yet to confirm that they removed a deleted image's data."""
     names = []
     for name in tombstone["holders"]:
@@ -255,7 +255,7 @@ def get_session(view: View, session: str) -> Session | None:
     return None if value is None else unpack(value)
 
 
-def is_passed(view: View, session: str, sequence: int) -> bool:
+def has_applied(view: View, session: str, sequence: int) -> bool:
     """Return whether a live session has already applied the operation with this sequence number.
 
     The API uses this to recognise a delayed duplicate of a request. Apply could mistake the duplicate for an operation

@@ -165,7 +165,7 @@ def _place_replicas(
     """
     view = ctx.view
     home = image["home_zone"]
-    counted = places.separate(view, image, home) if ctx.head.level >= places.LEVEL else image["locations"]
+    counted = places.independent_copies(view, image, home) if ctx.head.level >= places.LEVEL else image["locations"]
     holders: dict[str, bool] = {}  # by zone: whether its copy is readable, and in independent storage
     for copy in image["locations"]:
         if copy["zone"] is not None and copy["status"] != "deleted" and not is_retired(view, copy["zone"]):
@@ -202,7 +202,7 @@ def _candidates(view: View, rule: Rule, image: Image, holders: dict[str, bool], 
     home = image["home_zone"]
     named = []
     for zone in rule.get("to_zones", ()):
-        successor = heir(view, zone)
+        successor = successor_zone(view, zone)
         if successor == zone or successor != home:
             named += [successor]
     if "copies" not in rule:
@@ -225,7 +225,7 @@ def _unique(zones: Iterable[str]) -> Iterator[str]:
             yield zone
 
 
-def heir(view: View, name: str) -> str:
+def successor_zone(view: View, name: str) -> str:
     """Return `name`, or if that zone is retired, the unretired zone that has taken over its images.
 
     A new home was not retired when it was chosen, so the chain of new homes has no cycle.
@@ -281,7 +281,7 @@ def adds_replica(command: UpdateImage, image: Image) -> bool:
 # -- sums and index -----------------------------------------------------------------------------------------------
 
 
-def count(ctx: Context, before: Image | None, after: Image | None) -> None:
+def update_sums(ctx: Context, before: Image | None, after: Image | None) -> None:
     """Update each rule's totals and its index of under-replicated images, when `after` has replaced `before`."""
     old = _contributions(before)
     new = _contributions(after)

@@ -88,7 +88,7 @@ def _begin(ctx: Context, command: RetireZone, zone: Zone) -> None:
 
 
 def _continue(ctx: Context, command: RetireZone, zone: Zone, number: int) -> None:
-    rows, next_number = part_of_images(ctx.view, number)
+    rows, next_number = read_image_batch(ctx.view, number)
     for packed in rows:
         before = unpack_image(packed)
         image, changed = _without_zone(ctx.view, before, zone["zone"], command["new_home"])
@@ -101,7 +101,7 @@ def _continue(ctx: Context, command: RetireZone, zone: Zone, number: int) -> Non
         ctx.put(zone_key(zone["zone"]), pack(zone))
 
 
-def part_of_images(view: View, number: int) -> tuple[list[bytes], int | None]:
+def read_image_batch(view: View, number: int) -> tuple[list[bytes], int | None]:
     """Return a bounded batch of packed images from `number` on, and the number of the next image, or None at the
     end.
     """
@@ -150,7 +150,7 @@ def report(view: View, name: str, new_home: str, number: int) -> RetirementRepor
     does.
     """
     zone = check(view, name, new_home)
-    rows, next_number = part_of_images(view, number)
+    rows, next_number = read_image_batch(view, number)
     rehomed = copies_removed = 0
     lost: list[LostImage] = []
     for packed in rows:

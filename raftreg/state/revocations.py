@@ -14,7 +14,7 @@ from raftreg.state.tables import REVOCATIONS, View, pack, unpack
 from raftreg.state.zones import gateway_row, save_zone, zone_row
 
 
-def listed(view: View) -> list[Revocation]:
+def list_revocations(view: View) -> list[Revocation]:
     """Return the latest revocation of each role and name."""
     row = view.get(REVOCATIONS)
     return [] if row is None else unpack(row)
@@ -24,7 +24,7 @@ def revoke_certificates(ctx: Context, command: RevokeCertificates) -> Certificat
     """Record a revocation. A gateway loses its session, its blocks and its endpoint. Repeating it changes nothing."""
     role = command["role"]
     name = command["name"]
-    known = {(row["role"], row["name"]): row for row in listed(ctx.view)}
+    known = {(row["role"], row["name"]): row for row in list_revocations(ctx.view)}
     if (role, name) not in known and len(known) >= REVOCATIONS_MAX:
         raise Refused("too_many_revocations", f"certificates of {REVOCATIONS_MAX} names are revoked, which is the most")
     revocation: Revocation = {

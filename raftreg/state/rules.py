@@ -11,7 +11,7 @@ from raftreg.state.image_rows import unpack_image
 from raftreg.state.image_writes import save_changed
 from raftreg.state.queries import get_zone
 from raftreg.state.replication import PASS, RULES, begin_pass, plan, rules_of
-from raftreg.state.retirement import part_of_images
+from raftreg.state.retirement import read_image_batch
 from raftreg.state.rule_format import RULES_MAX
 from raftreg.state.schema import ApplyRules, Image, RulesApplied, RuleSet, SetRule
 from raftreg.state.servers import changes as servers
@@ -50,7 +50,7 @@ def apply_rules(ctx: Context, command: ApplyRules) -> RulesApplied:
     """
     number = ctx.row(PASS)
     began_at = ctx.head.revision
-    rows, next_number = ([], None) if number is None else part_of_images(ctx.view, number)
+    rows, next_number = ([], None) if number is None else read_image_batch(ctx.view, number)
     for packed in rows:
         before = unpack_image(packed)
         image: Image = {**before, "attribute_versions": dict(before["attribute_versions"])}
@@ -61,6 +61,6 @@ def apply_rules(ctx: Context, command: ApplyRules) -> RulesApplied:
         ctx.delete(PASS)
     else:
         ctx.put(PASS, pack(next_number))
-    servers.work(ctx)
+    servers.run_work_step(ctx)
     more = next_number is not None or servers.has_work(ctx.view)
     return {"images": ctx.head.revision - began_at, "more": more, "revision": ctx.head.revision}

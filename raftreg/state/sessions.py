@@ -21,7 +21,7 @@ from typing import Any, Literal, Protocol
 
 from raftreg.model import feature_levels
 from raftreg.state import first_release
-from raftreg.state.context import Context, Refused, command_failed, outcome
+from raftreg.state.context import Context, Refused, command_failed, run_handler
 from raftreg.state.images import create_image, delete_image, update_image
 from raftreg.state.limits import PAYLOAD_DEPTH_MAX, SESSION_WINDOW, SESSION_WINDOW_AHEAD, SESSIONS_PER_GATEWAY_MAX
 from raftreg.state.numbers import check_floor, live_session, raise_floor, seal_all, transfer_blocks
@@ -377,7 +377,7 @@ def _perform(ctx: Context, command: SessionOperation, session: Session, validate
             raise Invalid(f"op {inner['op']} cannot come in a session; {', '.join(sorted(SESSION_OPS))} can")
     except Invalid as invalid:
         return Refused("invalid", _UNREADABLE if _is_too_deep(inner) else str(invalid)).result()
-    return outcome(_run_inner, ctx, inner, session, (command.get("actor") or {}).get("peer"))
+    return run_handler(_run_inner, ctx, inner, session, (command.get("actor") or {}).get("peer"))
 
 
 def _is_too_deep(value: Any) -> bool:

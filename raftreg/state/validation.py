@@ -227,7 +227,7 @@ def _check_histories(view: View, head: Head, images: list[Image], tombstones: li
         histories.append((number, acts))
     assert head.level >= history.LEVEL or not histories, "there are histories before their feature level"
     for number, acts in histories:
-        revisions = [history.Stored._make(act).revision for act in acts]
+        revisions = [history.StoredAct._make(act).revision for act in acts]
         assert 0 < len(acts) <= history.ACTS_WITH_USER_MAX + len(get_args(ActKind)), (
             f"the history of image {number} is empty or too long"
         )

@@ -26,7 +26,7 @@ _IDENTIFIER = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{IDENTIFIER_CHARS_MAX -
 SHOWN_CHARS_MAX = 60
 
 
-def shown(value: Any) -> str:
+def short_repr(value: Any) -> str:
     """Return a truncated `repr` of the value for an error message. The result is the same on all peers.
 
     All characters beyond ASCII are escaped: which of them `repr` escapes depends on the Unicode tables of the release
@@ -49,7 +49,7 @@ def _beginning(value: Any, chars: int) -> Any:
 def text(chars_max: int, *, empty: bool = True, nul: bool = False) -> Check:
     def check(value: Any, name: str) -> None:
         if type(value) is not str:
-            raise Invalid(f"{name} must be a string, not {shown(value)}")
+            raise Invalid(f"{name} must be a string, not {short_repr(value)}")
         if len(value) > chars_max or not (value or empty):
             raise Invalid(f"{name} has {len(value)} characters; {0 if empty else 1} to {chars_max} are allowed")
         if not value.isascii():
@@ -70,7 +70,7 @@ def check_unicode(value: str, name: str) -> None:
 def integer(least: int, most: int = NUMBER_MAX) -> Check:
     def check(value: Any, name: str) -> None:
         if type(value) is not int:
-            raise Invalid(f"{name} must be a whole number, not {shown(value)}")
+            raise Invalid(f"{name} must be a whole number, not {short_repr(value)}")
         if not least <= value <= most:
             raise Invalid(f"{name} must be {least} to {most}, not {value}")
 
@@ -79,13 +79,13 @@ def integer(least: int, most: int = NUMBER_MAX) -> Check:
 
 def boolean(value: Any, name: str) -> None:
     if type(value) is not bool:
-        raise Invalid(f"{name} must be true or false, not {shown(value)}")
+        raise Invalid(f"{name} must be true or false, not {short_repr(value)}")
 
 
 def one_of(values: frozenset[str] | tuple[str, ...]) -> Check:
     def check(value: Any, name: str) -> None:
         if type(value) is not str or value not in values:
-            raise Invalid(f"{name} must be one of {', '.join(sorted(values))}, not {shown(value)}")
+            raise Invalid(f"{name} must be one of {', '.join(sorted(values))}, not {short_repr(value)}")
 
     return check
 
@@ -100,21 +100,21 @@ def or_null(check: Check) -> Check:
 
 def uuid(value: Any, name: str) -> None:
     if type(value) is not str or not _UUID(value):
-        raise Invalid(f"{name} must be a UUID in lower case with hyphens, not {shown(value)}")
+        raise Invalid(f"{name} must be a UUID in lower case with hyphens, not {short_repr(value)}")
 
 
 def identifier(value: Any, name: str) -> None:
     if type(value) is not str or not _IDENTIFIER(value):
         raise Invalid(
             f"{name} must be 1 to {IDENTIFIER_CHARS_MAX} of A-Z a-z 0-9 . _ - and start with a letter or digit, "
-            f"not {shown(value)}"
+            f"not {short_repr(value)}"
         )
 
 
 def octets(least: int, most: int) -> Check:
     def check(value: Any, name: str) -> None:
         if type(value) is not bytes:
-            raise Invalid(f"{name} must be bytes, not {shown(value)}")
+            raise Invalid(f"{name} must be bytes, not {short_repr(value)}")
         if not least <= len(value) <= most:
             raise Invalid(f"{name} has {len(value)} bytes; {least} to {most} are allowed")
 
@@ -126,19 +126,19 @@ def hexadecimal(digits: int) -> Check:
 
     def check(value: Any, name: str) -> None:
         if type(value) is not str or not matches(value):
-            raise Invalid(f"{name} must be {digits} hexadecimal digits in lower case, not {shown(value)}")
+            raise Invalid(f"{name} must be {digits} hexadecimal digits in lower case, not {short_repr(value)}")
 
     return check
 
 
 def check_map(value: Any, name: str) -> None:
     if type(value) is not dict:
-        raise Invalid(f"{name} must be a map, not {shown(value)}")
+        raise Invalid(f"{name} must be a map, not {short_repr(value)}")
 
 
 def check_list(value: Any, name: str, items_max: int) -> None:
     if type(value) is not list:
-        raise Invalid(f"{name} must be a list, not {shown(value)}")
+        raise Invalid(f"{name} must be a list, not {short_repr(value)}")
     if len(value) > items_max:
         raise Invalid(f"{name} has {len(value)} items; at most {items_max} are allowed")
 
@@ -167,7 +167,7 @@ def map_of(
             if last is item or (last == item and type(item) is str):
                 continue
             if field not in checks:
-                raise Invalid(f"{name} has the unknown {noun} {shown(field)}; known are {', '.join(checks)}")
+                raise Invalid(f"{name} has the unknown {noun} {short_repr(field)}; known are {', '.join(checks)}")
             if item is not None or not nulls:
                 checks[field](item, field)
             if type(item) in _PLAIN:

@@ -44,7 +44,7 @@ _REMEMBERED_MAX = 4096
 _REMEMBERED_CHARS_MAX = 128
 
 
-def short_digits(text: str | None) -> Short:
+def encode_hex(text: str | None) -> Short:
     """Convert a string of lower-case hexadecimal digits to bytes. Return any other value unchanged."""
     if not text:
         return text
@@ -74,7 +74,7 @@ class _ShortForms(dict[str | None, Short]):
         if text in _NUMBERS:
             form = _NUMBERS[text]
         elif chars in (32, 64, 128):
-            form = short_digits(text)
+            form = encode_hex(text)
         elif text and chars in (36, 40) and _is_uuid(text):
             form = bytes.fromhex(text[-36:].replace("-", "")) + (b"\0" if chars == 36 else b"\0\0")
         if len(self) >= _REMEMBERED_MAX:
@@ -103,7 +103,7 @@ class _Strings(dict[Short, str | None]):
         return text
 
 
-short: Callable[[str | None], Short] = _ShortForms().__getitem__
+encode_string: Callable[[str | None], Short] = _ShortForms().__getitem__
 """Encode a string for a compact row: a common word as a number, a hash or UUID as bytes, anything else unchanged."""
-spelled: Callable[[Short], Any] = _Strings().__getitem__
-"""Decode a string of a compact row; the inverse of `short`."""
+decode_string: Callable[[Short], Any] = _Strings().__getitem__
+"""Decode a string of a compact row; the inverse of `encode_string`."""

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from raftreg.storage.durable import built, sync_directory
+from raftreg.storage.durable import build_atomically, sync_directory
 
 CLAIM_FILE = ".join"
 """The file with the secret that binds a join token to this directory; see `raftreg.credentials.invitations`."""
@@ -23,8 +23,8 @@ _STORE = "store"  # it may be a disk of its own
 
 
 def is_vacant(path: Path, last: str) -> bool:
-    """Return whether `filled` may use a directory: it is missing, has no content, or `filled` was interrupted there
-    before the file `last` appeared.
+    """Return whether `fill_directory` may use a directory: it is missing, has no content, or `fill_directory` was
+    interrupted there before the file `last` appeared.
     """
     if not path.is_dir():
         return not path.exists()
@@ -35,7 +35,7 @@ def is_vacant(path: Path, last: str) -> bool:
 
 
 @contextmanager
-def filled(path: Path, last: str) -> Iterator[Path]:
+def fill_directory(path: Path, last: str) -> Iterator[Path]:
     """Yield a temporary directory, and move its content durably to `path` when the block ends. `path` must pass
     `is_vacant`.
 
@@ -44,14 +44,14 @@ def filled(path: Path, last: str) -> Iterator[Path]:
     path = path.resolve()
     if not path.exists():
         path.parent.mkdir(parents=True, exist_ok=True)
-        with built(path) as unfinished:
+        with build_atomically(path) as unfinished:
             yield unfinished
         return
     complete = path / _UNFINISHED / "complete"
     complete.parent.mkdir(mode=0o700, exist_ok=True)
     sync_directory(path)
     shutil.rmtree(complete, ignore_errors=True)
-    with built(complete) as unfinished:
+    with build_atomically(complete) as unfinished:
         yield unfinished
     move_into_place(complete, path, last)
     complete.parent.rmdir()
@@ -73,7 +73,7 @@ def move_into_place(source: Path, target: Path, last: str) -> None:
             if error.errno != errno.EXDEV:
                 raise
     if not source.is_dir():
-        with built(target, source.name) as unfinished:
+        with build_atomically(target, source.name) as unfinished:
             shutil.copy(source, unfinished)
         source.unlink()
         return

@@ -28,7 +28,7 @@ def replace_file(file: Path, text: str) -> None:
 
 
 @contextmanager
-def built(path: Path, part: str = "") -> Iterator[Path]:
+def build_atomically(path: Path, part: str = "") -> Iterator[Path]:
     """Yield a temporary directory beside `path`. When the block ends, rename it, or its entry `part`, to `path`.
 
     `path` appears by one rename, with everything in it on disk. A process that is killed before leaves a hidden

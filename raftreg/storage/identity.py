@@ -13,7 +13,7 @@ import lmdb
 import msgpack
 
 from raftreg.service import mapped_file
-from raftreg.storage.durable import built, sync_directory
+from raftreg.storage.durable import build_atomically, sync_directory
 from raftreg.storage.errors import DAMAGE, StoreError, damaged
 from raftreg.storage.program import REGISTRY, Program
 from raftreg.storage.records import seal, unseal
@@ -131,7 +131,7 @@ def new_store(data_dir: Path) -> Iterator[Path]:
     path.chmod(0o700)
     (path / "lock.mdb").touch()  # create it as the store's owner; otherwise the first reader would own it
     # Only the file moves, not its directory, which may be a mount point.
-    with built(path / DATA, f"{store_path(Path())}/{DATA}") as unfinished:
+    with build_atomically(path / DATA, f"{store_path(Path())}/{DATA}") as unfinished:
         yield unfinished
     for directory in (path.parent, path.parent.parent):
         sync_directory(directory)
@@ -167,7 +167,7 @@ def read_identity(data_dir: Path) -> Identity:
             create=False,
             map_size=mapped_file.reader_map_bytes(path),
         ) as env:
-            mapped_file.complete(env, path)
+            mapped_file.pad_truncated(env, path)
             meta = env.open_db(b"meta", create=False)
             with env.begin() as txn:
                 row = txn.get(IDENTITY, db=meta)

@@ -156,7 +156,7 @@ class Store:
             sync=sync,
             readonly=self._read_only,
         )
-        mapped_file.complete(self.env, self.path)
+        mapped_file.pad_truncated(self.env, self.path)
         self.txn: lmdb.Transaction = self.env.begin(write=not self._read_only)
 
     def _open(self, peer: str | None, peers: Iterable[str] | None, cluster_id: str | None) -> None:

@@ -31,12 +31,12 @@ def reads_without_read_index() -> None:
 def keys_forgotten() -> None:
     """A repeated request is executed again."""
     from raftreg.state import machine
-    from raftreg.state.context import outcome
+    from raftreg.state.context import run_handler
 
     def once(ctx: Any, command: Any, action: Callable[..., Any]) -> Any:
-        return outcome(action, ctx, command)
+        return run_handler(action, ctx, command)
 
-    machine.once = once  # type: ignore[attr-defined]
+    machine.run_once = once  # type: ignore[attr-defined]
 
 
 def feed_skips() -> None:

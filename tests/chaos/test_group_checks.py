@@ -9,7 +9,7 @@ import pytest
 from chaos.checker.checks import Evidence, check_run
 from chaos.checker.results import FAIL, PASS
 from chaos.checker.validators.groups import GroupEvidence
-from chaos.workloads.images_api import Answer
+from chaos.workloads.images_api import ApiResponse
 from tests.chaos.history_builder import HistoryBuilder
 
 HASH, PEERS = "5" * 128, ("a", "b", "c")
@@ -83,6 +83,6 @@ def test_a_write_of_another_zone_is_a_reason_to_park() -> None:
 
 
 def test_only_a_gateway_can_say_that_a_503_had_no_effect() -> None:
-    assert Answer(503, {}, b"").is_indefinite
-    assert not Answer(503, {"X-Zonegw-State": "online"}, b"").is_indefinite
-    assert Answer(504, {"X-Zonegw-State": "online"}, b"").is_indefinite
+    assert ApiResponse(503, {}, b"").is_indefinite
+    assert not ApiResponse(503, {"X-Zonegw-State": "online"}, b"").is_indefinite
+    assert ApiResponse(504, {"X-Zonegw-State": "online"}, b"").is_indefinite

@@ -22,7 +22,7 @@ from chaos.faults import schedule
 from chaos.faults.fault import Aim, Fault
 from chaos.faults.known import faults
 from chaos.scenarios import Plan, run
-from chaos.workloads.workload import Site, Workload
+from chaos.workloads.workload import RunContext, Workload
 
 
 class FakeLink:
@@ -147,7 +147,7 @@ def test_a_failed_healing_ends_the_run_at_once_with_its_reason(
     class Blocked(Workload):
         name = "blocked"
 
-        def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
+        def clients(self, site: RunContext) -> Sequence[Coroutine[Any, Any, None]]:
             return [self._wait_for_ever()]
 
         async def _wait_for_ever(self) -> None:

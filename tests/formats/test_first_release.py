@@ -50,7 +50,7 @@ def marked(release, directory, reason, *, without=DATA_KEYS.prefix):
 def test_random_entries_lead_to_the_digests_that_the_release_reached(tmp_path):
     for number, history in enumerate(msgpack.unpackb(lzma.decompress((FIRST / "histories.msgpack.xz").read_bytes()))):
         with a_state(tmp_path, str(number)) as view:
-            first_release.adopt(view, Rules.FIRST)
+            first_release.record_rules(view, Rules.FIRST)
             for index, (entry, digest) in enumerate(history, 1):
                 machine.apply(view, index, entry)
                 assert machine.digest(view).startswith(digest), msgpack.unpackb(entry)

@@ -132,7 +132,7 @@ def test_the_log_is_replayed_to_the_digest_that_was_written_down(release: Path, 
     store.close()
     with a_state(tmp_path) as view:
         if not release.name.startswith("0.1.0"):  # as a new peer does; those are from between the two releases
-            first_release.adopt(view)
+            first_release.record_rules(view)
         for index, (payload, _) in enumerate(entries, 2):
             if index <= wanted["applied"]:
                 machine.apply(view, index, payload)

@@ -78,7 +78,7 @@ class Group:
         chosen = self.configure(name)
         if "registry" not in self._options and not chosen.data_dir.exists():
             seed(chosen, lambda txn: IdPool(chosen.limits).add(txn, 1, 1000, 1))
-        await asyncio.to_thread(offline.found, chosen, name, *self._addresses[name])
+        await asyncio.to_thread(offline.bootstrap_group, chosen, name, *self._addresses[name])
         await self.start(name)
         await self.leader()
 

@@ -9,14 +9,14 @@ from uuid import uuid4
 
 from tests.harness.gateway import FORMATS, Zone, running, until
 from tests.harness.registry import Registry
-from zonegw.cli.connection import ask
+from zonegw.cli.connection import call_gateway
 from zonegw.errors import RegistryAway
 
 
 async def operator(zone: Zone, method: str, path: str, **body: Any) -> Any:
     """The result of a command at the gateway's operator socket."""
     settings = zone.gateway.config.data_dir.parent / "zonegw.toml"
-    return await asyncio.to_thread(ask, argparse.Namespace(config=settings), method, path, **body)
+    return await asyncio.to_thread(call_gateway, argparse.Namespace(config=settings), method, path, **body)
 
 
 async def retry(zone: Zone, position: int, **body: Any) -> Any:

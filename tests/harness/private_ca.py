@@ -13,7 +13,9 @@ KINDS = ("authority", "self-signed", "intermediate")
 def certified(directory: Path) -> tuple[ssl.SSLContext, Path]:
     """A server's context, made of server.pem and server.key in `directory`, and the file that its clients trust."""
     authority = certificates.create_authority("tests")
-    made = certificates.make(authority, certificates.Subject("server", "peer"), ["127.0.0.1", "localhost"])
+    made = certificates.create_credentials(
+        authority, certificates.Subject("server", "peer"), ["127.0.0.1", "localhost"]
+    )
     (directory / "authority.pem").write_bytes(certificates.certificate_pem(authority.certificate))
     (directory / "server.pem").write_bytes(made.pem)
     (directory / "server.key").write_bytes(certificates.key_pem(made.key))

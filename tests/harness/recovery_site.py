@@ -23,7 +23,7 @@ from zonegw.cli import main as zonegw_command
 from zonegw.config import gateway as config
 from zonegw.errors import DataUnavailable, NotFound
 from zonegw.main import Gateway
-from zonegw.stores.opening import opened
+from zonegw.stores.opening import open_data_store
 
 QUICK = {
     "heartbeat_interval_s": 0.1, "retry_delay_min_s": 0.02, "retry_delay_max_s": 0.2, "retired_look_s": 0.2,
@@ -120,7 +120,7 @@ class SingleZone:
     async def _bucket(self):
         chosen = config.load(self.home / "zonegw.toml")
         async with contextlib.aclosing(
-            SimpleNamespace(aclose=(bucket := opened(chosen.stores[0], chosen.limits)).close)
+            SimpleNamespace(aclose=(bucket := open_data_store(chosen.stores[0], chosen.limits)).close)
         ):
             yield bucket
 

@@ -49,7 +49,7 @@ class Restorable:
     async def start_from(self, file: Path, *, epoch: int | None = None) -> None:
         """Replace the state of the stopped registry by a backup, in a new epoch, and start it."""
         shutil.rmtree(self.cluster.directory / "a" / "store")
-        configured = stored_peer.below(self.cluster.directory / "a")[0]
+        configured = stored_peer.load_peers(self.cluster.directory / "a")[0]
         recovery.from_backup(configured, file, epoch=epoch, id_floor=None, now_us=now_us())
         await self.cluster.start("a")
 

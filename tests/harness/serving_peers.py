@@ -24,7 +24,7 @@ POLL_S = 0.2
 
 def client(directory: Path, **options: Any) -> Client:
     """An operator's client of the cluster in `directory`, which may also be the directory of one peer."""
-    settings = stored_peer.below(directory)[0].settings
+    settings = stored_peer.load_peers(directory)[0].settings
     files = operator_files(directory) or operator_files(directory.parent) or settings.tls
     learnt = directory / "registry-endpoints.json"  # as the commands do
     return Client(list(settings.api_peers.values()), ssl=api_client_context(files), learnt=learnt, **options)

@@ -15,7 +15,7 @@ from ops.ansible.plugins.plugin_utils.errors import Refused
 from ops.ansible.plugins.plugin_utils.membership import Member, Voters, plan_registry
 from ops.ansible.plugins.plugin_utils.registry import Registry
 from ops.ansible.plugins.plugin_utils.rendering import as_toml
-from raftreg.raft.founding import Empty, Found, decide
+from raftreg.raft.founding import Bootstrap, Empty, decide
 from raftreg.storage.program import REGISTRY
 from tests.harness.seeds import SEED
 
@@ -65,7 +65,7 @@ class Cluster:
             return
         answers = {name: Empty(name, other.listed, name) if other.runs else "silent" for name, other in others.items()}
         missing = Path("bootstrap") if needs_permit and not service.has_permit else None
-        if isinstance(decide(host, Empty(host, service.listed, host), answers, REGISTRY, missing), Found):
+        if isinstance(decide(host, Empty(host, service.listed, host), answers, REGISTRY, missing), Bootstrap):
             self.bootstraps += 1
             service.cluster, self.voters = self.bootstraps, set(service.listed)
 

@@ -41,7 +41,7 @@ def fail() -> None:
 
 
 def stop_at_any_exception() -> None:
-    machine._stops = lambda error: error is not None
+    machine._stops_peer = lambda error: error is not None
 
 
 def break_entries() -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.processes import wait_until
-from chaos.faults.stores import rot
+from chaos.faults.stores import corrupt_row
 from chaos.workloads.registry_load import RegistryLoad
 from raftreg.errors import RegistryError
 from tests.raftreg.cli.test_main import raftreg
@@ -66,7 +66,7 @@ async def test_a_peer_with_a_corrupt_row_stops_and_rejoins_while_writes_continue
         await load.progress(100)
         await asyncio.to_thread(cluster.stop_process, peer)
         await asyncio.to_thread(raftreg, "verify", "--offline", directory)
-        rot(cluster, peer)
+        corrupt_row(cluster, peer)
         await asyncio.to_thread(raftreg, "verify", "--offline", directory, status=1)
         cluster.start_process(peer)
         if leads:

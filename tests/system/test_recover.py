@@ -156,11 +156,11 @@ def test_possible_losses_are_listed_before_anything_changes(survivor: Path) -> N
 def test_a_person_confirms_with_the_cluster_s_id(
     survivor: Path, monkeypatch: pytest.MonkeyPatch, typed: str, epoch: int
 ) -> None:
-    cluster_id = stored_peer.read(stored_peer.below(survivor)[0]).identity.cluster_id
+    cluster_id = stored_peer.read(stored_peer.load_peers(survivor)[0]).identity.cluster_id
     monkeypatch.setattr("sys.stdin.isatty", lambda: True, raising=False)
     monkeypatch.setattr("builtins.input", lambda _question: cluster_id if typed == "the right one" else typed)
     assert main(["recover", "--from-survivor", str(survivor)]) == (0 if epoch == 3 else 1)
-    assert stored_peer.read(stored_peer.below(survivor)[0]).identity.epoch == epoch
+    assert stored_peer.read(stored_peer.load_peers(survivor)[0]).identity.epoch == epoch
 
 
 @pytest.mark.slow
@@ -211,7 +211,7 @@ def test_a_survivor_enters_the_new_epoch_in_one_transaction(survivor: Path) -> N
     store = Store(survivor, map_size_bytes=1 << 30)
     begin_epoch(store, 3, id_floor=None, now_us=1)
     store.close()
-    found = stored_peer.read(stored_peer.below(survivor)[0])
+    found = stored_peer.read(stored_peer.load_peers(survivor)[0])
     assert (found.identity.epoch, found.last, found.term) == (1, (3, 3), 3)
 
 
@@ -227,10 +227,10 @@ def test_a_recovery_for_several_voters_can_be_repeated_for_one(survivor: Path) -
     peers = arguments_of(survivor.parent, "abc")
     for _ in range(2):
         raftreg("recover", "--from-survivor", survivor, "--yes", *peers)
-        identity = stored_peer.read(stored_peer.below(survivor)[0]).identity
+        identity = stored_peer.read(stored_peer.load_peers(survivor)[0]).identity
         assert (identity.epoch, identity.peers) == (3, ("a", "b", "c"))
     raftreg("recover", "--from-survivor", survivor, "--yes")
-    identity = stored_peer.read(stored_peer.below(survivor)[0]).identity
+    identity = stored_peer.read(stored_peer.load_peers(survivor)[0]).identity
     assert (identity.epoch, identity.peers) == (5, ("a",))
 
 

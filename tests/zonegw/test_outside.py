@@ -8,7 +8,7 @@ from yarl import URL
 from tests.harness.closing_server import closing_server
 from tests.harness.private_ca import KINDS, by_openssl
 from zonegw.config.keystone import KeystoneAuth
-from zonegw.http_client.outside import proxy_for, trusting
+from zonegw.http_client.outside import create_tls_context, proxy_for
 from zonegw.identity.keystone import Keystone, KeystoneAway
 
 
@@ -44,7 +44,7 @@ def test_a_variable_that_names_no_http_proxy_is_named_without_its_value(monkeypa
 async def test_keystone_with_a_private_certificate_needs_its_file_and_nothing_else(tmp_path, kind):
     tls, trusted = by_openssl(tmp_path, kind)
     (password := tmp_path / "password").write_text("x")
-    assert trusting(trusted).verify_mode == ssl.CERT_REQUIRED
+    assert create_tls_context(trusted).verify_mode == ssl.CERT_REQUIRED
     with closing_server(lambda _: b"HTTP/1.1 418 X\r\nContent-Length: 0\r\n\r\n", tls) as url:
         for ca_file, reason in ((trusted, "responded to a login with 418"), (None, "is refused .*ca_file")):
             config = KeystoneAuth(

@@ -52,5 +52,5 @@ def test_a_database_that_was_cut_off_is_extended_and_keeps_its_bytes(tmp_path):
             txn.put(b"key", b"x" * 300_000)
         whole = file.read_bytes()
         os.truncate(file, 100_000)
-        mapped_file.complete(environment, tmp_path)
+        mapped_file.pad_truncated(environment, tmp_path)
     assert file.read_bytes()[: len(whole)] == whole[:100_000].ljust(len(whole), b"\0")

@@ -1,7 +1,7 @@
 """A gateway's limits follow its disk, and its status says when one will be reached."""
 
 from raftreg.service.capacity import defaults
-from raftreg.service.capacity.forecast import RoomForecast
+from raftreg.service.capacity.forecast import FreeSpaceForecast
 from tests.harness.gateway import running
 from zonegw.blobs import subsystem
 from zonegw.config import gateway
@@ -22,7 +22,7 @@ async def test_a_store_that_got_a_quarter_of_its_limit_in_a_day_is_full_in_three
     monkeypatch.setattr(subsystem, "free_bytes", lambda _directory: GIB)  # other programs write to this disk
     async with running(tmp_path, data_store_max_bytes=4 << 20) as zone:
         blobs, days = zone.gateway.blobs, iter((0, 86_400))
-        blobs.forecast = RoomForecast(blobs.free_space, lambda: next(days))
+        blobs.forecast = FreeSpaceForecast(blobs.free_space, lambda: next(days))
         blobs.forecast.sample()
         await zone.upload(await zone.create(disk_format="raw", container_format="bare"), b"x" * (1 << 20))
         blobs.forecast.sample()

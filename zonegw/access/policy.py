@@ -80,7 +80,7 @@ class Policy:
     def allows(self, action: str, who: Identity, image: Access | None = None) -> bool:
         """Return whether `who` may perform `action`. `image` is the action's target, if it has one."""
         fields = self._rules.fields(action)
-        if image is None or not fields <= policy_values.OF_ACCESS:
+        if image is None or not fields <= policy_values.ACCESS_FIELDS:
             return self._decide(action, who, policy_values.target(fields, action, who, image))
         return self._decide_by_access(action, who, image["owner"], image["visibility"], who.project in image["members"])
 

@@ -15,7 +15,7 @@ from oslo_policy import policy as oslo
 
 from raftreg.service import typed_files
 from raftreg.service.causes import cause_of
-from raftreg.service.mistakes import ConfigError, advice, at, warn
+from raftreg.service.mistakes import ConfigError, advice, warn, with_location
 from zonegw.access.policy_defaults import DEFAULTS, ONLY_IN_GLANCE
 
 WORD = "<word>"
@@ -30,7 +30,7 @@ _WITHOUT_SPACE = re.compile(r"""^(["']?\w+["']?)(?::(?=\S)| *= *)(.*)""", re.MUL
 
 
 @dataclass(frozen=True, slots=True)
-class Written:
+class WrittenRule:
     """A policy rule that the operator has written, with its file and line. `file` is None for a rule in the table
     [policy].
 
@@ -46,14 +46,16 @@ class Written:
 
     def format_problem(self, problem: str) -> str:
         """Prefix `problem` with the rule's location and name."""
-        return at(self.file, self.line, f"{'' if self.file else 'policy.'}{self.name}: {problem}")
+        return with_location(self.file, self.line, f"{'' if self.file else 'policy.'}{self.name}: {problem}")
 
 
 def directories_beside(file: Path | None) -> list[Path]:
     return [file.parent / "policy.d"] if file is not None and os.path.isdir(file.parent / "policy.d") else []
 
 
-def written_rules(file: Path | None, directories: Sequence[Path], overrides: Mapping[str, Any]) -> dict[str, Written]:
+def written_rules(
+    file: Path | None, directories: Sequence[Path], overrides: Mapping[str, Any]
+) -> dict[str, WrittenRule]:
     """Read the operator's rules from `file`, `directories` and `overrides`, and return them by name. A later definition
     replaces an earlier one. Raises ConfigError.
     """
@@ -72,10 +74,10 @@ def written_rules(file: Path | None, directories: Sequence[Path], overrides: Map
     known = {*DEFAULTS, *ONLY_IN_GLANCE, *rules, "file", "dirs", "enforce_new_defaults"}
     if unknown := [name for name in overrides if name not in known]:
         raise ConfigError(*(f"policy.{name} is an unknown action; {advice(name, known)}" for name in unknown))
-    return rules | {name: Written(name, rule) for name, rule in overrides.items()}
+    return rules | {name: WrittenRule(name, rule) for name, rule in overrides.items()}
 
 
-def _extra_rules(file: Path, known: set[str]) -> dict[str, Written]:
+def _extra_rules(file: Path, known: set[str]) -> dict[str, WrittenRule]:
     """Read the rules of a file in a policy directory. If it can't be parsed, warn, and make the `known` rules that it
     names allow nothing.
     """
@@ -90,21 +92,21 @@ def _extra_rules(file: Path, known: set[str]) -> dict[str, Written]:
     without_comments = re.sub("#.*", "", text)
     named = sorted(known.intersection(re.findall(r"(?m)(?:^|[{,])\W*?(\w+)\W? *[:=]", without_comments)))
     if named:
-        warn(at(file, None, f"until this file is corrected, these rules allow nothing: {', '.join(named)}"))
-    return {name: Written(name, UNREADABLE, file, is_extra=True) for name in named}
+        warn(with_location(file, None, f"until this file is corrected, these rules allow nothing: {', '.join(named)}"))
+    return {name: WrittenRule(name, UNREADABLE, file, is_extra=True) for name in named}
 
 
 def _read_text(file: Path) -> str:
-    text = typed_files.with_plain_spaces(typed_files.decoded(file.read_bytes(), file), file)
+    text = typed_files.with_plain_spaces(typed_files.decode_text(file.read_bytes(), file), file)
     return text.replace("\t", " ")  # JSON may be indented with tabs, which YAML refuses
 
 
-def _parse_rules(text: str, file: Path) -> dict[str, Written]:
+def _parse_rules(text: str, file: Path) -> dict[str, WrittenRule]:
     if not text:
-        warn(at(file, None, "this file is empty; if it is meant to change no rule, write {} into it"))
+        warn(with_location(file, None, "this file is empty; if it is meant to change no rule, write {} into it"))
     try:
         rules = {
-            str(name): Written(str(name), rule, file) for name, rule in dict(oslo.parse_file_contents(text)).items()
+            str(name): WrittenRule(str(name), rule, file) for name, rule in dict(oslo.parse_file_contents(text)).items()
         }
     except (ValueError, TypeError, RecursionError) as error:
         raise _syntax_error(text, file, error) from None

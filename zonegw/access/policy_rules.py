@@ -18,7 +18,7 @@ from oslo_policy import policy as oslo
 from raftreg.service.mistakes import ConfigError, advice, nearest, warn
 from raftreg.service.typed_files import odd_character, plain
 from zonegw.access.policy_defaults import DEFAULTS, ONLY_IN_GLANCE, defaults
-from zonegw.access.policy_files import UNREADABLE, WORD, Written
+from zonegw.access.policy_files import UNREADABLE, WORD, WrittenRule
 from zonegw.access.policy_values import ATTRIBUTES, CREDENTIALS, fields_of
 
 Check = Any
@@ -42,7 +42,7 @@ class Rules:
     The constructor raises ConfigError for fatal mistakes, and warns of the others.
     """
 
-    def __init__(self, written: Mapping[str, Written], *, enforce_new_defaults: bool = True) -> None:
+    def __init__(self, written: Mapping[str, WrittenRule], *, enforce_new_defaults: bool = True) -> None:
         self._checks = {name: _parsed(rule) for name, rule in defaults(enforce_new=enforce_new_defaults).items()}
         self._errors: list[str] = []
         # Broken terms can never match. Suspect terms are valid, but probably don't match what their author intended.
@@ -94,13 +94,13 @@ class Rules:
 
     # Mistakes.
 
-    def _report(self, written: Written, problem: str, *, is_error: bool) -> None:
+    def _report(self, written: WrittenRule, problem: str, *, is_error: bool) -> None:
         if is_error and not written.is_extra:
             self._errors.append(written.format_problem(problem))
         else:
             warn(written.format_problem(f"{problem} (as written, it grants nothing)"))
 
-    def _read(self, written: Written) -> Check:
+    def _read(self, written: WrittenRule) -> Check:
         rule = written.rule
         if written.file and _is_list_of_terms(rule):
             return oslo.RuleDefault(written.name, rule).check
@@ -115,7 +115,7 @@ class Rules:
         self._report(written, problem, is_error=True)
         return _parsed(UNREADABLE)
 
-    def _check_terms(self, written: Written) -> None:
+    def _check_terms(self, written: WrittenRule) -> None:
         only = fields_of(written.name) if written.name in DEFAULTS else None
         for term in _terms(self._checks[written.name]):
             if term.kind == "rule":
@@ -142,7 +142,7 @@ class Rules:
                     )
                 )
 
-    def _check_reference(self, written: Written, term: Check) -> None:
+    def _check_reference(self, written: WrittenRule, term: Check) -> None:
         """Report a `rule:NAME` term that is undefined or circular.
 
         For an undefined rule, oslo.policy would use the rule `default`, which allows every client. Under `not`, these
@@ -171,7 +171,7 @@ class Rules:
             waiting += new
         return referenced
 
-    def _check_names(self, written: Mapping[str, Written]) -> None:
+    def _check_names(self, written: Mapping[str, WrittenRule]) -> None:
         """Warn of rules that name no action and that no other rule refers to.
 
         If such a name looks like a misspelt action that still has its default rule, the action requires both rules. So

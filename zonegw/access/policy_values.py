@@ -14,10 +14,10 @@ Target = tuple[tuple[str, str], ...]
 matches nothing.
 """
 
-OF_ACCESS = frozenset({"project_id", "tenant", "owner", "visibility", "member_id", "member"})
+ACCESS_FIELDS = frozenset({"project_id", "tenant", "owner", "visibility", "member_id", "member"})
 """The target fields that derive from an image's owner, visibility and members. Most policies use no other fields."""
 _RENAMED = {"id": "uuid", "image_id": "uuid", "project_id": "owner", "tenant": "owner"}
-ATTRIBUTES = OF_ACCESS | {
+ATTRIBUTES = ACCESS_FIELDS | {
     "id",
     "image_id",
     "name",

@@ -8,17 +8,17 @@ from aiohttp.typedefs import Handler
 
 from raftreg.console import page
 from raftreg.listeners.admission import Admission, Route
-from raftreg.listeners.answers import Answers
+from raftreg.listeners.answers import ResponseSender
 from raftreg.listeners.monitoring import PROBE_PATHS
 from raftreg.listeners.request_log import CURRENT_ID, given_id, notes_of, request_id
 from raftreg.listeners.shares import Shares
 from raftreg.listeners.turns import Turns
 from zonegw.api.context import IDENTITY, IS_STALE, LEADER_CURSOR, WAIT_S, Links
 from zonegw.api.cors import Cors, is_preflight
-from zonegw.api.data_transfer import exhaust
+from zonegw.api.data_transfer import discard_refused_body
 from zonegw.api.discovery import CURRENT, SUPPORTED
 from zonegw.api.monitoring import OPERATORS_ROUTES, Monitored, is_from_this_machine
-from zonegw.api.refusals import answer_to
+from zonegw.api.refusals import error_response
 from zonegw.api.retired import is_still_served
 from zonegw.config.gateway import Config
 from zonegw.config.limits import Limits
@@ -76,7 +76,12 @@ class ImagesAdmission(Admission):
     """
 
     def __init__(
-        self, config: Config, status: Status, metrics: GatewayMetrics, authenticator: Authenticator, answers: Answers
+        self,
+        config: Config,
+        status: Status,
+        metrics: GatewayMetrics,
+        authenticator: Authenticator,
+        answers: ResponseSender,
     ) -> None:
         super().__init__("images", answers, metrics.requests)
         self._config = config
@@ -112,7 +117,7 @@ class ImagesAdmission(Admission):
     async def respond(self, request: web.Request, handler: Handler, route: Route) -> web.StreamResponse:
         path = route.path
         try:
-            begin(request, self._config.limits)
+            prepare_request(request, self._config.limits)
             if request.method == "OPTIONS" and is_preflight(request):
                 await self._connections.wait_for_turn(request.protocol)
                 return self._cors.permit(request)
@@ -127,9 +132,9 @@ class ImagesAdmission(Admission):
         except ConnectionResetError:
             raise
         except Exception as error:
-            refusal = answer_to(request, error)
+            refusal = error_response(request, error)
         if refusal.status in _RETRIED_STATUSES and route.name in TRANSFERS and request.method in _WRITES:
-            await exhaust(request, self._config.limits)
+            await discard_refused_body(request, self._config.limits)
         return refusal
 
     def respond_over_budget(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
@@ -137,7 +142,7 @@ class ImagesAdmission(Admission):
             "too many responses are waiting for clients to read them (limits.answers_max_bytes); try again later",
             retry_after_s=1,
         )
-        return answer_to(request, error)
+        return error_response(request, error)
 
     def stamp(self, request: web.Request, response: web.StreamResponse) -> None:
         status = self._status
@@ -255,7 +260,7 @@ class ImagesAdmission(Admission):
             self._admitted.release(caller)
 
 
-def begin(request: web.Request, limits: Limits) -> None:
+def prepare_request(request: web.Request, limits: Limits) -> None:
     """Prepare a request for its handler: set the request ID for logging, validate the host headers, and parse
     `?wait=registry`. Raises BadRequest.
 

@@ -3,10 +3,10 @@
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from raftreg.listeners.answers import Answers
+from raftreg.listeners.answers import ResponseSender
 from raftreg.listeners.decoding import Decoding
 from zonegw.api import v1
-from zonegw.api.admission import ImagesAdmission, Status, begin
+from zonegw.api.admission import ImagesAdmission, Status, prepare_request
 from zonegw.api.cached_pages import CachedPages
 from zonegw.api.console import Console
 from zonegw.api.context import DECODING, Links
@@ -14,7 +14,7 @@ from zonegw.api.data_transfer import Downloads
 from zonegw.api.discovery import Discovery
 from zonegw.api.metadefs import MetadefsV2
 from zonegw.api.monitoring import Monitoring
-from zonegw.api.refusals import answer_to
+from zonegw.api.refusals import error_response
 from zonegw.api.schema import schemas_for
 from zonegw.api.v1 import ImagesV1
 from zonegw.api.v2 import ImagesV2
@@ -76,7 +76,7 @@ def build_images_app(
     routes: list[web.RouteDef],
     *,
     authenticator: Authenticator,
-    answers: Answers,
+    answers: ResponseSender,
 ) -> web.Application:
     """Build a gateway's Images API application from `routes` (see `images_routes`), and add the routes for the console,
     discovery and monitoring.
@@ -102,12 +102,12 @@ def build_forwarded_images_app(routes: list[web.RouteDef], limits: Limits) -> we
     @web.middleware
     async def answer(request: web.Request, handler: Handler) -> web.StreamResponse:
         try:
-            begin(request, limits)
+            prepare_request(request, limits)
             return await handler(request)
         except ConnectionResetError:
             raise
         except Exception as error:
-            return answer_to(request, error)
+            return error_response(request, error)
 
     app = web.Application(middlewares=[answer])
     app[DECODING] = Decoding()

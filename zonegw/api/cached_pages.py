@@ -21,7 +21,7 @@ PAGE_MAX_BYTES = 256 << 10
 # The estimated overhead of a cache entry: the identity and the Python objects around the page.
 _ENTRY_BYTES = 2048
 
-Made = tuple[list[bytes], bool]
+RenderedPage = tuple[list[bytes], bool]
 """A rendered page: the pieces of its JSON, and whether it may be cached."""
 
 
@@ -37,7 +37,7 @@ class CachedPages:
         self._size_bytes = 0
 
     async def respond_with_list(
-        self, request: web.Request, render: Callable[[web.Request], Awaitable[Made]], *, variant: bool = False
+        self, request: web.Request, render: Callable[[web.Request], Awaitable[RenderedPage]], *, variant: bool = False
     ) -> web.StreamResponse:
         """Respond to a list request from the cache, calling `render` to render the page on a miss.
 
@@ -58,7 +58,7 @@ class CachedPages:
         return _response(pieces)
 
     def respond_with_image(
-        self, request: web.Request, render: Callable[[web.Request], Made], *, variant: bool
+        self, request: web.Request, render: Callable[[web.Request], RenderedPage], *, variant: bool
     ) -> web.Response:
         """Respond to a request for one image from the cache, calling `render` on a miss. `render` must return the JSON
         in one piece.

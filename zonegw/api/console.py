@@ -16,7 +16,7 @@ from zonegw.api.context import identity, json_body, json_response
 from zonegw.config.gateway import Config
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest
-from zonegw.images.query import whole
+from zonegw.images.query import parse_whole_number
 from zonegw.records import ParkedRow
 
 OVERVIEW_PATH = "/zonegw/v1/overview"
@@ -101,8 +101,8 @@ class ParkedApi:
 
     async def list(self, request: web.Request) -> web.Response:
         self.policy.require(_RULE, identity(request))
-        after = whole("after", request.query.get("after", "0"))
-        requested = whole("limit", request.query.get("limit", str(PARKED_ROWS_MAX)))
+        after = parse_whole_number("after", request.query.get("after", "0"))
+        requested = parse_whole_number("limit", request.query.get("limit", str(PARKED_ROWS_MAX)))
         limit = max(1, min(requested, PARKED_ROWS_MAX))
         rows = self.parked.list_after(after, limit + 1)
         following = rows[limit - 1]["write"]["position"] if len(rows) > limit else None
@@ -142,7 +142,7 @@ class ParkedApi:
         the body. Raises Forbidden, BadRequest.
         """
         self.policy.require(_RULE, identity(request))
-        position = whole("position", request.match_info["position"])
+        position = parse_whole_number("position", request.match_info["position"])
         body = await json_body(request, self.limits)
         if not isinstance(body, dict) or body.keys() - {option} or not isinstance(body.get(option, False), bool):
             raise BadRequest(f'the body must be {{}} or {{"{option}": true}}')

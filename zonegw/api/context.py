@@ -14,7 +14,7 @@ from urllib.parse import quote
 import orjson
 from aiohttp import web
 
-from raftreg.listeners.decoding import Decoding, arrived
+from raftreg.listeners.decoding import Decoding, read_if_complete
 from raftreg.listeners.request_log import request_id
 from zonegw.access.identity import Identity
 from zonegw.config.imports import Network
@@ -103,7 +103,7 @@ class _ImageList:
         return [*self._pieces, b"".join([*self._current_piece, end])]
 
 
-async def images_text(
+async def encode_image_list(
     request: web.Request,
     turns: Turns,
     encode: Callable[[Image], bytes],
@@ -121,7 +121,7 @@ async def images_text(
 
 async def whole_body(request: web.Request, limits: Limits) -> bytes:
     """Read and return the request's whole body, which is cached for later calls. Raises TimeoutError."""
-    if (body := arrived(request)) is not None:
+    if (body := read_if_complete(request)) is not None:
         return body
     async with asyncio.timeout(limits.json_body_max_s):
         return await request.read()

@@ -73,14 +73,14 @@ class Downloads:
 async def has_data(request: web.Request, limits: Limits) -> bool:
     """Return whether the request's body is non-empty; glanceclient sends an empty body if it has no data.
 
-    The piece that this reads is kept for `received`. Raises BadRequest if the client sends too slowly.
+    The piece that this reads is kept for `receive_upload`. Raises BadRequest if the client sends too slowly.
     """
     if _FIRST_PIECE not in request:
-        request[_FIRST_PIECE] = await anext(received(request, limits), b"") if request.body_exists else b""
+        request[_FIRST_PIECE] = await anext(receive_upload(request, limits), b"") if request.body_exists else b""
     return bool(request[_FIRST_PIECE])
 
 
-async def received(request: web.Request, limits: Limits) -> AsyncIterator[bytes]:
+async def receive_upload(request: web.Request, limits: Limits) -> AsyncIterator[bytes]:
     """Yield an upload's body in pieces. Raises BadRequest if the client sends too slowly."""
     idle_s = limits.upload_idle_max_s
     rate = limits.transfer_bytes_per_s_min
@@ -97,14 +97,14 @@ async def received(request: web.Request, limits: Limits) -> AsyncIterator[bytes]
         ) from None
 
 
-def admission_of(request: web.Request) -> Callable[[], None]:
+def admitted_callback(request: web.Request) -> Callable[[], None]:
     """Return the `on_admitted` callback for `ImageData.upload`. It notes in the request that the zone has recorded this
-    upload attempt, so that `exhaust` skips it.
+    upload attempt, so that `discard_refused_body` skips it.
     """
     return partial(request.__setitem__, _IS_ADMITTED, True)
 
 
-async def exhaust(request: web.Request, limits: Limits) -> None:
+async def discard_refused_body(request: web.Request, limits: Limits) -> None:
     """Read and discard the body of a refused upload, so that an automatic retry can't store a truncated image.
 
     Nova retries without rewinding its file. After an early response, it could upload only the remainder. After the
@@ -137,7 +137,7 @@ async def _next_piece(request: web.Request) -> bytes:
     return piece
 
 
-def upload_of(request: web.Request, *, store: str | None = None, is_staged: bool = False) -> Upload:
+def parse_upload(request: web.Request, *, store: str | None = None, is_staged: bool = False) -> Upload:
     """Build the `Upload` for a PUT of image data in the Images API v2. Raises BadRequest for invalid headers."""
     uuid = request.match_info["id"].lower()
     size = announced_size(request)

@@ -16,7 +16,7 @@ FAILURE_CHARS_MAX = 255
 _USAGE = 'the body must be {"backup": "UUID", "failure": null}, with the reason in "failure" if the drill failed'
 
 
-class Registry(Protocol):
+class DrillRecorder(Protocol):
     """The part of the registry link that records the results of restore drills."""
 
     @property
@@ -31,7 +31,7 @@ class Drills:
     queues nor stores it.
     """
 
-    registry: Registry
+    registry: DrillRecorder
     policy: Policy
     limits: Limits
 

@@ -16,7 +16,7 @@ from aiohttp import web
 
 from raftreg.listeners import transports
 from raftreg.listeners.pace import outgoing
-from raftreg.listeners.request_log import broken
+from raftreg.listeners.request_log import note_incomplete
 from raftreg.listeners.turns import Turns
 from raftreg.service.backoff import Backoff
 from zonegw.config.limits import Limits
@@ -64,7 +64,9 @@ def requested_range(request: web.Request, size: int) -> tuple[int, int] | None:
     return start, end
 
 
-def begin(request: web.Request, size: int, headers: dict[str, str]) -> tuple[web.StreamResponse, int, int]:
+def create_range_response(
+    request: web.Request, size: int, headers: dict[str, str]
+) -> tuple[web.StreamResponse, int, int]:
     """Create the response, still unsent, for a download of data of `size` bytes. Return it with the start and end of
     the byte range to send.
     """
@@ -86,7 +88,7 @@ async def send_file(request: web.Request, source: File, headers: dict[str, str],
         except OSError as error:
             cause = f"{source.path}: {error.strerror}"
             raise DataUnavailable("the image data can't be read now; try again", cause=cause, retry_after_s=1) from None
-        response, start, end = begin(request, size, headers)
+        response, start, end = create_range_response(request, size, headers)
         transport = request.transport
         plain = transport is not None and transport.get_extra_info("sslcontext") is None
         writer = await response.prepare(request)
@@ -109,7 +111,7 @@ async def send_stream(
     The headers are sent only after the first piece has arrived, so that a source without the data still causes an error
     response.
     """
-    response, start, end = begin(request, size, headers)
+    response, start, end = create_range_response(request, size, headers)
     return await send_pieces(request, response, _read_with_resume(read, start, end, limits), limits)
 
 
@@ -177,9 +179,9 @@ def _abort_on_error(request: web.Request) -> Iterator[None]:
         yield
     except Exception as error:
         if isinstance(error, TimeoutError):
-            broken(request, "the client reads its download too slowly: its connection is closed")
+            note_incomplete(request, "the client reads its download too slowly: its connection is closed")
         elif not isinstance(error, ConnectionError):
-            broken(request, f"the download was aborted: {str(error) or type(error).__name__}")
+            note_incomplete(request, f"the download was aborted: {str(error) or type(error).__name__}")
         if request.transport is not None:
             transports.abort(request.transport)
         raise ConnectionResetError(f"the body could not be completed: {error}") from error

@@ -14,7 +14,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from raftreg.listeners.admission import Admission
-from raftreg.listeners.answers import Answers
+from raftreg.listeners.answers import ResponseSender
 from raftreg.listeners.pace import incoming, read_body
 from raftreg.listeners.request_log import given_id, note
 from raftreg.listeners.shares import Shares
@@ -51,7 +51,7 @@ CALLER = web.RequestKey("caller", str)
 
 
 def build_interzone_app(
-    routes: list[web.RouteDef], answers: Answers, zone: str, zone_rows: Callable[[], Txn]
+    routes: list[web.RouteDef], answers: ResponseSender, zone: str, zone_rows: Callable[[], Txn]
 ) -> web.Application:
     """Build the application that serves `routes` to other zones. It admits only gateway certificates, and refuses
     requests from or to a retired zone.
@@ -187,7 +187,9 @@ class InterzoneHandlers:
         start = int(request.match_info["start"])
         ranges.check([(start, data.size)], data.size)
         with self._stream_slot(request):
-            return await self._send_frames(request, chunk_lists.listed(data, start, self._limits.data_chunk_bytes), 200)
+            return await self._send_frames(
+                request, chunk_lists.encode_list(data, start, self._limits.data_chunk_bytes), 200
+            )
 
     async def read_summary(self, request: web.Request) -> web.Response:
         manifest = (await self._data(request)).chunked

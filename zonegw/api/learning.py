@@ -42,7 +42,7 @@ class Projects(Protocol):
     async def require_owned(self, project: str) -> None: ...
 
 
-class Waiting:
+class CatalogueWaits:
     """Wraps the Images API's handlers, so that a request first waits until a partial catalogue has the images that it
     needs.
     """

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from zonegw.api.schema import many, read_only
+from zonegw.api.schema import list_schema, read_only
 
 
 def _string(description: str, length: int | None = 80) -> dict[str, Any]:
@@ -91,16 +91,16 @@ _NAMESPACE = {
 
 METADEF_SCHEMAS: dict[str, dict[str, Any]] = {
     "metadefs/namespace": _NAMESPACE,
-    "metadefs/namespaces": many("namespaces", _NAMESPACE),
+    "metadefs/namespaces": list_schema("namespaces", _NAMESPACE),
     "metadefs/resource_type": _RESOURCE_TYPE,
-    "metadefs/resource_types": many("resource_type_associations", _RESOURCE_TYPE),
+    "metadefs/resource_types": list_schema("resource_type_associations", _RESOURCE_TYPE),
     "metadefs/object": _OBJECT,
-    "metadefs/objects": many("objects", _OBJECT),
+    "metadefs/objects": list_schema("objects", _OBJECT),
     "metadefs/property": _PROPERTY,
     "metadefs/properties": {
         "name": "properties",
         "properties": {"properties": {"type": "object", "additionalProperties": _PROPERTY}},
     },
     "metadefs/tag": _TAG,
-    "metadefs/tags": many("tags", _TAG),
+    "metadefs/tags": list_schema("tags", _TAG),
 }

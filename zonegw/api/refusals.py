@@ -14,7 +14,7 @@ from zonegw.errors import BadRequest, BodyTooLarge, GatewayError, RangeUnsatisfi
 logger = logging.getLogger("zonegw.api.app")  # the name by which operators filter these lines
 
 
-def answer_to(request: web.Request, error: Exception) -> web.Response:
+def error_response(request: web.Request, error: Exception) -> web.Response:
     """Return the HTTP response for an error that a request's admission or handler has raised. An unexpected error is
     logged and becomes a 500.
     """
@@ -60,7 +60,7 @@ def _from_aiohttp(request: web.Request, error: web.HTTPException) -> web.Respons
     return _text_response(request, error.status, error.text or error.reason, headers)
 
 
-def message_in(body: bytes) -> str:
+def extract_error_message(body: bytes) -> str:
     """Extract the message from the HTML or JSON body of a gateway's error response. Any other body is returned whole,
     as text.
     """

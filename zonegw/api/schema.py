@@ -107,7 +107,7 @@ MEMBER_PROPERTIES: dict[str, dict[str, Any]] = {
 }
 
 
-def many(name: str, item_schema: dict[str, Any]) -> dict[str, Any]:
+def list_schema(name: str, item_schema: dict[str, Any]) -> dict[str, Any]:
     """Return the schema of a paginated list called `name`, whose items have the schema `item_schema`."""
     return {
         "name": name,
@@ -159,11 +159,11 @@ _TASK = {
 _MEMBER = {"name": "member", "properties": MEMBER_PROPERTIES}
 SCHEMAS: dict[str, dict[str, Any]] = {
     "image": _IMAGE,
-    "images": many("images", _IMAGE),
+    "images": list_schema("images", _IMAGE),
     "member": _MEMBER,
-    "members": {"name": "members", "properties": many("members", _MEMBER)["properties"]},
+    "members": {"name": "members", "properties": list_schema("members", _MEMBER)["properties"]},
     "task": _TASK,
-    "tasks": many("tasks", _TASK),
+    "tasks": list_schema("tasks", _TASK),
 }
 
 
@@ -176,7 +176,7 @@ def schemas_for(disk_formats: tuple[str, ...], container_formats: tuple[str, ...
     for name, formats in (("disk_format", disk_formats), ("container_format", container_formats)):
         properties[name] = properties[name] | {"enum": [*dict.fromkeys([*properties[name]["enum"], *formats])]}
     image = _IMAGE | {"properties": properties}
-    return SCHEMAS | {"image": image, "images": many("images", image)}
+    return SCHEMAS | {"image": image, "images": list_schema("images", image)}
 
 
 def timestamp(microseconds: int) -> str:

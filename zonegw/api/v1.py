@@ -14,18 +14,18 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from zonegw.api import v1_headers, v1_query
-from zonegw.api.cached_pages import CachedPages, Made
+from zonegw.api.cached_pages import CachedPages, RenderedPage
 from zonegw.api.context import (
     OCTETS,
     caller,
     client_tokens,
     content_type,
+    encode_image_list,
     identity,
-    images_text,
     json_body,
     json_response,
 )
-from zonegw.api.data_transfer import REPEATED_HEADER, Downloads, admission_of, has_data, received
+from zonegw.api.data_transfer import REPEATED_HEADER, Downloads, admitted_callback, has_data, receive_upload
 from zonegw.api.v1_headers import Meta
 from zonegw.blobs.steps import Body, in_steps
 from zonegw.config.limits import Limits
@@ -95,11 +95,11 @@ class ImagesV1:
     async def detail(self, request: web.Request) -> web.StreamResponse:
         return await self.pages.respond_with_list(request, partial(self._page, v1_headers.document))
 
-    async def _page(self, render: Callable[[Image], dict[str, Any]], request: web.Request) -> Made:
+    async def _page(self, render: Callable[[Image], dict[str, Any]], request: web.Request) -> RenderedPage:
         query = v1_query.parse(self.images.catalogue_query(request.query.items()), identity(request), self.limits)
         page = await read_full_page(self.images, identity(request), query)
         images = [*map(self.images.with_local_ids, page)]
-        pieces = await images_text(request, self.images.turns, lambda image: orjson.dumps(render(image)), images)
+        pieces = await encode_image_list(request, self.images.turns, lambda image: orjson.dumps(render(image)), images)
         return pieces, True
 
     # One image.
@@ -146,7 +146,7 @@ class ImagesV1:
         upload = Upload(caller(request), image["uuid"], size, meta.checksum, meta.store, changes)
         upload.is_measured = meta.size is not None
         upload.is_repeated = REPEATED_HEADER in request.headers
-        return self._image_response(await self._upload(request, upload, body, admission_of(request)))
+        return self._image_response(await self._upload(request, upload, body, admitted_callback(request)))
 
     async def _upload(
         self, request: web.Request, upload: Upload, body: AsyncIterator[bytes], on_admitted: Callable[[], None]
@@ -193,7 +193,7 @@ class ImagesV1:
             return None
         if content_type(request) != OCTETS:
             raise BadRequest(f"send image data as {OCTETS}, not {content_type(request)}")
-        return received(request, self.limits)
+        return receive_upload(request, self.limits)
 
     # Members.
 

@@ -15,7 +15,7 @@ from urllib.parse import quote, unquote
 
 from zonegw.api.schema import IMAGE_STATUSES, RESERVED_PREFIX
 from zonegw.errors import BadRequest, Forbidden
-from zonegw.images.query import whole
+from zonegw.images.query import parse_whole_number
 from zonegw.images.writes import Changes
 from zonegw.records import Image
 
@@ -116,7 +116,7 @@ def _set_owner(meta: Meta, name: str, value: str) -> None:
 
 
 def _set_minimum(meta: Meta, name: str, value: str) -> None:
-    meta.attributes[name] = whole(name, value or "0")
+    meta.attributes[name] = parse_whole_number(name, value or "0")
 
 
 def _set_boolean(meta: Meta, name: str, value: str) -> None:
@@ -128,11 +128,11 @@ def _set_is_public(meta: Meta, name: str, value: str) -> None:
 
 
 def _set_number(meta: Meta, name: str, value: str) -> None:
-    meta.number = whole(name, value) if value else None
+    meta.number = parse_whole_number(name, value) if value else None
 
 
 def _set_size(meta: Meta, name: str, value: str) -> None:
-    meta.size = whole(name, value) if value else None
+    meta.size = parse_whole_number(name, value) if value else None
 
 
 def _set_checksum(meta: Meta, name: str, value: str) -> None:
@@ -199,7 +199,7 @@ def changes(meta: Meta, image: Image, *, purge: bool) -> Changes:
     wanted |= _amazon_formats(image | wanted)
     present = cast("Mapping[str, Any]", image)
     values = {name: value for name, value in wanted.items() if present[name] != value}
-    names = named(image["properties"])
+    names = stored_property_names(image["properties"])
     for key, value in meta.properties.items():
         name = names.get(key, key)
         if image["properties"].get(name) != value:
@@ -233,7 +233,7 @@ def _amazon_formats(attributes: Mapping[str, Any]) -> dict[str, str]:
 # Rendering images.
 
 
-def named(properties: Mapping[str, str]) -> dict[str, str]:
+def stored_property_names(properties: Mapping[str, str]) -> dict[str, str]:
     """Map normalized names (see `plain`) to stored names, for the properties that v1 headers can show, change and
     purge.
 
@@ -282,7 +282,7 @@ def to_headers(image: Image) -> dict[str, str]:
     shown = document(image)
     del shown["properties"]
     headers = {META + name: _header_value(value) for name, value in shown.items()}
-    for name in named(image["properties"]).values():
+    for name in stored_property_names(image["properties"]).values():
         headers[PROPERTY + encode_name(name)] = encode_value(image["properties"][name])
     return headers | {PROPERTY + UUID_PROPERTY: image["uuid"]}
 

@@ -9,7 +9,7 @@ from zonegw.access.identity import Identity
 from zonegw.api.v1_headers import TRUE_WORDS
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest
-from zonegw.images.query import ListQuery, parse_query, whole
+from zonegw.images.query import ListQuery, parse_query, parse_whole_number
 from zonegw.records import Image
 
 # Parameters with the same meaning in v2.
@@ -75,7 +75,7 @@ def _filter(query: ListQuery, name: str, value: str) -> None:
         since = _parse_time_us(value)
         query.predicates.append(lambda image: image["updated_at"] >= since)
     elif name == "marker":
-        query.marker_number = whole(name, value)
+        query.marker_number = parse_whole_number(name, value)
 
 
 def _equal(name: str, value: str) -> Callable[[Image], bool]:

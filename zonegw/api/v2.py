@@ -10,25 +10,25 @@ import orjson
 from aiohttp import web
 
 from zonegw.access.identity import Identity
-from zonegw.api.cached_pages import CachedPages, Made
+from zonegw.api.cached_pages import CachedPages, RenderedPage
 from zonegw.api.context import (
     OCTETS,
     Links,
     caller,
     client_tokens,
     content_type,
+    encode_image_list,
     encoded_response,
     identity,
-    images_text,
     json_body,
     json_response,
 )
 from zonegw.api.data_transfer import (
     STORE_HEADER,
     Downloads,
-    admission_of,
-    received,
-    upload_of,
+    admitted_callback,
+    parse_upload,
+    receive_upload,
 )
 from zonegw.api.schema import IMPORT_STATE, present
 from zonegw.api.v2_import import snapshot_in_patch
@@ -37,7 +37,7 @@ from zonegw.blobs.steps import Body, in_steps
 from zonegw.config.limits import Limits
 from zonegw.data.image_data import ImageData
 from zonegw.data.store_names import StoreNames
-from zonegw.database.decoded import text_of
+from zonegw.database.decoded import encode_cached
 from zonegw.errors import NotFound, UnsupportedMediaType
 from zonegw.images.images import Images
 from zonegw.images.pages import read_page
@@ -86,7 +86,7 @@ class ImagesV2:
             request, self._page, variant=request.headers.get(ATTRIBUTES_HEADER) == "all"
         )
 
-    async def _page(self, request: web.Request) -> Made:
+    async def _page(self, request: web.Request) -> RenderedPage:
         who = identity(request)
         query = parse_query(self.images.catalogue_query(request.query.items()), self.limits)
         pairs = [(name, value) for name, value in request.query.items() if name != "marker"]
@@ -94,7 +94,7 @@ class ImagesV2:
         page = await read_page(self.images, who, query)
         if page.next_marker is not None:
             others["next"] = f"{others['first']}{'&' if pairs else '?'}marker={page.next_marker}"
-        pieces = await images_text(request, self.images.turns, self._encoder(request), page.images, **others)
+        pieces = await encode_image_list(request, self.images.turns, self._encoder(request), page.images, **others)
         return pieces, self._may_cache(who, page.images)
 
     def _may_cache(self, who: Identity, images: Sequence[Image]) -> bool:
@@ -118,7 +118,7 @@ class ImagesV2:
             request, self._render_image, variant=request.headers.get(ATTRIBUTES_HEADER) == "all"
         )
 
-    def _render_image(self, request: web.Request) -> Made:
+    def _render_image(self, request: web.Request) -> RenderedPage:
         who = identity(request)
         image = self.images.show(who, request.match_info["id"])
         return [self._encoder(request, with_aliases=True)(image)], self._may_cache(who, [image])
@@ -152,7 +152,7 @@ class ImagesV2:
             is_located = may_see_locations and image["locations"]
             locations = self._shown_locations(who, image) if is_located else ()
             if not (locations or (is_located and with_aliases)):
-                return text_of(self.images.with_local_ids(image), _without_locations, plain_in)
+                return encode_cached(self.images.with_local_ids(image), _without_locations, plain_in)
             shown = present(self.images.with_local_ids(image), plain_in)
             if locations:
                 shown |= {"locations": locations, "direct_url": locations[0]["url"]}
@@ -195,8 +195,10 @@ class ImagesV2:
     async def upload(self, request: web.Request) -> web.Response:
         if content_type(request) != OCTETS:
             raise UnsupportedMediaType(f"send image data as {OCTETS}, not {content_type(request)}")
-        upload = upload_of(request, store=request.headers.get(STORE_HEADER))
-        await self.data.upload(upload, received(request, self.limits), admission_of(request), client_tokens(request))
+        upload = parse_upload(request, store=request.headers.get(STORE_HEADER))
+        await self.data.upload(
+            upload, receive_upload(request, self.limits), admitted_callback(request), client_tokens(request)
+        )
         return web.Response(status=204)
 
     async def download(self, request: web.Request) -> web.StreamResponse:

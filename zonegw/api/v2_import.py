@@ -7,7 +7,7 @@ from typing import Any
 from aiohttp import web
 
 from zonegw.api.context import OCTETS, caller, client_tokens, content_type, identity, json_body, json_response
-from zonegw.api.data_transfer import STORE_HEADER, admission_of, received, upload_of
+from zonegw.api.data_transfer import STORE_HEADER, admitted_callback, parse_upload, receive_upload
 from zonegw.blobs.steps import Body, in_steps
 from zonegw.config.imports import GLANCE_DIRECT, LOCATION, WEB_DOWNLOAD
 from zonegw.config.limits import Limits
@@ -15,7 +15,7 @@ from zonegw.data.image_data import ImageData
 from zonegw.data.store_names import StoreNames
 from zonegw.errors import BadRequest, NotFound, UnsupportedMediaType
 from zonegw.images.images import Images
-from zonegw.imports.imports import Imports, Wanted
+from zonegw.imports.imports import ImportRequest, Imports
 
 SHA512 = re.compile(r"[0-9a-fA-F]{128}")
 RBD = "rbd://"
@@ -58,8 +58,8 @@ class ImportV2:
             raise NotFound(f"'{GLANCE_DIRECT}' method is not available at this site.")
         if content_type(request) != OCTETS:
             raise UnsupportedMediaType(f"send image data as {OCTETS}, not {content_type(request)}")
-        upload = upload_of(request, is_staged=True)
-        await self.data.upload(upload, received(request, self.limits), admission_of(request))
+        upload = parse_upload(request, is_staged=True)
+        await self.data.upload(upload, receive_upload(request, self.limits), admitted_callback(request))
         return web.Response(status=204)
 
     @in_steps(Body.JSON)
@@ -118,7 +118,7 @@ class ImportV2:
         return web.Response(status=204)
 
 
-def parse_import(body: Any, store: str | None) -> Wanted:
+def parse_import(body: Any, store: str | None) -> ImportRequest:
     """Parse the body of an import request. `store` is the value of the store header, which applies if the body chooses
     no stores. Raises BadRequest.
     """
@@ -130,7 +130,7 @@ def parse_import(body: Any, store: str | None) -> Wanted:
     if not isinstance(uri, str | None) or (uri is not None) != (name == WEB_DOWNLOAD):
         raise BadRequest(f"The method {WEB_DOWNLOAD} requires a 'uri'; other methods don't accept one")
     stores = _stores(body, store)
-    return Wanted(
+    return ImportRequest(
         name,
         uri,
         stores,
@@ -139,7 +139,7 @@ def parse_import(body: Any, store: str | None) -> Wanted:
     )
 
 
-def parse_location(body: Any) -> Wanted:
+def parse_location(body: Any) -> ImportRequest:
     """Parse the body of a request that adds a location to an image. Raises BadRequest."""
     url = body.get("url") if isinstance(body, dict) else None
     if not isinstance(url, str) or not isinstance(body, dict):
@@ -147,17 +147,17 @@ def parse_location(body: Any) -> Wanted:
     validation = body.get("validation_data") or {}
     digest = validation.get("os_hash_value") if isinstance(validation, dict) else None
     if not validation or (isinstance(validation, dict) and not any(validation.values())):
-        return Wanted(LOCATION, url)
+        return ImportRequest(LOCATION, url)
     if (
         not isinstance(digest, str)
         or not SHA512.fullmatch(digest)
         or validation.get("os_hash_algo", "sha512") != "sha512"
     ):
         raise BadRequest('validation_data must be {"os_hash_algo": "sha512", "os_hash_value": DIGEST in hexadecimal}')
-    return Wanted(LOCATION, url, sha512=digest.lower())
+    return ImportRequest(LOCATION, url, sha512=digest.lower())
 
 
-def snapshot_in_patch(body: Any) -> Wanted | None:
+def snapshot_in_patch(body: Any) -> ImportRequest | None:
     """Return the Ceph location that a PATCH body adds, which is how older Nova releases register a snapshot.
 
     Returns None for any other PATCH. Raises BadRequest.

@@ -13,7 +13,7 @@ from zonegw.config.imports import WEB_DOWNLOAD
 from zonegw.errors import BadRequest, GatewayError, NotFound
 from zonegw.images.images import Images
 from zonegw.images.import_jobs import HOUR_US, Job
-from zonegw.imports.imports import Imports, Wanted
+from zonegw.imports.imports import ImportRequest, Imports
 
 TYPE = "api_image_import"
 SORTS: dict[str, Callable[[Job], Any]] = {
@@ -61,7 +61,7 @@ class TasksV2:
         uuid, attributes, properties, tags = parse_create(described, self.images.limits)
         attributes = self.images.projects.to_catalogue(attributes)
         properties = self.images.certificate_ids.to_catalogue(properties)
-        wanted = Wanted(WEB_DOWNLOAD, uri)
+        wanted = ImportRequest(WEB_DOWNLOAD, uri)
         checked = self.images.check_create(identity(request), attributes, properties, tags)
         self.imports.check_new(caller(request), checked, wanted)
         image = await self.images.create(caller(request), uuid, attributes, properties, tags)

@@ -54,7 +54,7 @@ def _address(entry: StoreConfig) -> Address:
     raise AssertionError(f"{type(entry).__name__} is not a known type of data store")
 
 
-def in_words(address: Address) -> str:
+def format_address(address: Address) -> str:
     kind, name, *more = filter(None, address)
     return f"{kind} {name} ({', '.join(more)})" if more else f"{kind} {name}"
 

@@ -19,7 +19,7 @@ from zonegw.blobs import keys
 from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.blobs.data import Data
 from zonegw.blobs.ledger import owners
-from zonegw.blobs.steps import Ask, Handlers, Step
+from zonegw.blobs.steps import Handlers, SendStep, Step
 from zonegw.blobs.stores import OwnStores
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store
@@ -76,7 +76,7 @@ class Checks:
     """Verifies copies of image data against their sha512 at this gateway, and takes corrupt ones out of service."""
 
     def __init__(
-        self, store: Store, catalogue: Catalogue, own: OwnStores, cache: DataCache, findings: Findings, ask: Ask
+        self, store: Store, catalogue: Catalogue, own: OwnStores, cache: DataCache, findings: Findings, ask: SendStep
     ) -> None:
         self._store = store
         self._catalogue = catalogue

@@ -17,7 +17,7 @@ from uuid import UUID
 
 from raftreg.service.logs import STATE_CHANGE
 from zonegw.blobs import retention
-from zonegw.blobs.deletions import Deletions, Registry
+from zonegw.blobs.deletions import DeletionLink, Deletions
 from zonegw.blobs.keys import is_adopted, is_borrowed, is_valid
 from zonegw.blobs.ledger import manifests
 from zonegw.blobs.ledger.garbage import Garbage
@@ -58,7 +58,7 @@ class Collector:
         garbage: Garbage,
         own: OwnStores,
         others: InterzoneClient,
-        registry: Registry,
+        registry: DeletionLink,
         deletions: Deletions,
         places: Places,
         users: OtherUsers,

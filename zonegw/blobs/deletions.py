@@ -19,7 +19,7 @@ from zonegw.blobs.ledger import Ledger, fates, manifests, owners, trash
 from zonegw.blobs.retention import GROUNDS, Evidence, Reason
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import prefetched, replicas
-from zonegw.database.quarantine import concerns_record
+from zonegw.database.quarantine import is_caused_by_record
 from zonegw.database.store import Txn, uuid_text
 from zonegw.database.subsystem import Database
 from zonegw.errors import RegistryAway, RegistryRefused
@@ -28,7 +28,7 @@ from zonegw.records import CopyRef, CopyStanding, DataOwner, GarbageRow, Image, 
 logger = logging.getLogger(__name__)
 
 
-class Registry(evidence.Registry, Protocol):
+class DeletionLink(evidence.CopyStatusLink, Protocol):
     """The methods of the registry link that the removal of image data uses."""
 
     async def images_with_data(self, keys: list[str]) -> dict[str, DataOwner]: ...
@@ -36,7 +36,7 @@ class Registry(evidence.Registry, Protocol):
     async def confirm_deletions(self, numbers: list[int]) -> None: ...
 
 
-async def each_row(
+async def process_rows(
     keys: list[bytes],
     work: Callable[[list[bytes]], Awaitable[None]],
     guard: Callable[[bytes], AbstractContextManager[None]],
@@ -45,7 +45,7 @@ async def each_row(
     try:
         return await work(keys)
     except Exception as error:
-        if not concerns_record(error):
+        if not is_caused_by_record(error):
             raise
     for key in keys:
         with guard(key):
@@ -58,7 +58,7 @@ class Deletions:
     registry. Pending confirmations are in the table `confirmations`, by image number.
     """
 
-    def __init__(self, db: Database, ledger: Ledger, own: OwnStores, registry: Registry) -> None:
+    def __init__(self, db: Database, ledger: Ledger, own: OwnStores, registry: DeletionLink) -> None:
         self._db = db
         self._store = db.store
         self._catalogue = db.catalogue
@@ -154,7 +154,7 @@ class Deletions:
         another call.
         """
         if number is not None:
-            fates.owe_confirmation(txn, number, revocable)
+            fates.queue_confirmation(txn, number, revocable)
             txn.after_commit(self._wake.set)
 
     # Background.
@@ -196,7 +196,7 @@ class Deletions:
         if not self._is_confirmed():
             return
         if expired := self._trash.expired(self._store.read(), batch_max):
-            await each_row(expired, self._review_due, partial(self._db.quarantine.guard_row, "graves_due"))
+            await process_rows(expired, self._review_due, partial(self._db.quarantine.guard_row, "graves_due"))
             await self._store.pause()
             self._wake.set()  # there may be more
 
@@ -267,7 +267,7 @@ class Deletions:
     async def _confirm_all(self) -> None:
         batch_max = self._limits.deletions_batch_max
         while self._registry.up and (keys := list(islice(self._due_confirmations(), batch_max))):
-            await each_row(keys, self._confirm, partial(self._db.quarantine.guard_row, "confirmations"))
+            await process_rows(keys, self._confirm, partial(self._db.quarantine.guard_row, "confirmations"))
 
     def _due_confirmations(self) -> Iterator[bytes]:
         read = self._store.read()
@@ -289,7 +289,7 @@ class Deletions:
             if last:
                 self._trash.revoke_removal(txn)
             for key in keys:
-                fates.confirmed(txn, key)
+                fates.forget_confirmation(txn, key)
 
 
 def _copy(trashed: TrashRow) -> Image:

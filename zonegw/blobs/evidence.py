@@ -34,7 +34,7 @@ _AT_ONCE = 16
 Found = TypeVar("Found")
 
 
-class Registry(Protocol):
+class CopyStatusLink(Protocol):
     """The methods of the registry link that query the status of copies and register lost copies again."""
 
     @property
@@ -49,7 +49,7 @@ class Registry(Protocol):
     async def offer_copy(self, image: Image, *, is_deleted: bool) -> None: ...
 
 
-async def fault_of(own: OwnStores, read: Txn, location: Location, failed_stores: dict[str, str]) -> str | None:
+async def find_read_error(own: OwnStores, read: Txn, location: Location, failed_stores: dict[str, str]) -> str | None:
     """Probe the data at a location with a few requests. Return why they can't be read, or None if they seem readable.
 
     `failed_stores` maps the stores that have failed to their error. They are not probed again, and a new failure is
@@ -72,7 +72,7 @@ async def fault_of(own: OwnStores, read: Txn, location: Location, failed_stores:
         return failed_stores.setdefault(store, str(error) or f"it has not responded for {_PROBE_MAX_S:g} s")
 
 
-def on_news(db: Database, own: OwnStores, registry: Registry, listener: Callable[[], None]) -> None:
+def on_evidence_change(db: Database, own: OwnStores, registry: CopyStatusLink, listener: Callable[[], None]) -> None:
     """Register `listener` for events that may change a copy's retention although no image has changed.
 
     These are changes of the registry link, the session, the feature level or the retired zones, and reports of missing
@@ -100,7 +100,7 @@ class Inquiry:
     The images passed to it must have only this zone's own locations. Methods raise RegistryAway and RegistryRefused.
     """
 
-    def __init__(self, db: Database, own: OwnStores, registry: Registry) -> None:
+    def __init__(self, db: Database, own: OwnStores, registry: CopyStatusLink) -> None:
         self._store = db.store
         self._own = own
         self._registry = registry
@@ -136,7 +136,7 @@ class Inquiry:
         is_recorded = all(location["key"] in response["keys"] for location in image["locations"]) and not response.get(
             "is_missing"
         )
-        is_needed = standing in ("unknown", "live", "last") or replicas.keep_s(image, self._own.zone)
+        is_needed = standing in ("unknown", "live", "last") or replicas.retention_s(image, self._own.zone)
         is_lacking = standing == "unrecorded" or (is_needed and not is_recorded)
         if is_lacking and self.may_offer(image, is_known=response["number"] is not None):
             image = await self.probe_locations(image)
@@ -156,7 +156,7 @@ class Inquiry:
 
     async def _has_any(self, locations: Iterable[Location]) -> bool:
         for location in locations:
-            if await fault_of(self._own, self._store.committed(), location, self._failed_stores) is None:
+            if await find_read_error(self._own, self._store.committed(), location, self._failed_stores) is None:
                 return True
         return False
 
@@ -168,7 +168,7 @@ class Inquiry:
         """
         locations: list[Location] = []
         for location in image["locations"]:
-            fault = await fault_of(self._own, self._store.committed(), location, self._failed_stores)
+            fault = await find_read_error(self._own, self._store.committed(), location, self._failed_stores)
             if fault is None:
                 locations.append(location | {"status": "active"})
             elif fault == MISSING:

@@ -21,11 +21,11 @@ from zonegw.blobs.dedup import writer
 from zonegw.blobs.dedup.known import Relatives
 from zonegw.blobs.dedup.steps import BeginManifest, FinishManifest, NoteCheckpoint, add_parent
 from zonegw.blobs.dedup.trust import Trust
-from zonegw.blobs.dedup.writer import Listed, NotAsListed
+from zonegw.blobs.dedup.writer import ChunkListSource, NotAsListed
 from zonegw.blobs.ledger.arrivals import Ticket, gateway_of
 from zonegw.blobs.ledger.attempts import Attempt
 from zonegw.blobs.remote.client import InterzoneClient
-from zonegw.blobs.steps import Ask, Result, Step
+from zonegw.blobs.steps import Result, SendStep, Step
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, GatewayError, LeaseLost, QuotaExceeded
@@ -97,7 +97,7 @@ class RunningTransfers:
 class Arrival:
     """One transfer of image data into a data store under a new key. Call `begin`, `write` and `finish` in order."""
 
-    def __init__(self, key: str, transfers: RunningTransfers, ask: Ask, trust: Callable[[str], Trust]) -> None:
+    def __init__(self, key: str, transfers: RunningTransfers, ask: SendStep, trust: Callable[[str], Trust]) -> None:
         self.ticket = Ticket(key, transfers.name)
         self._transfers = transfers
         self._ask = ask
@@ -111,12 +111,12 @@ class Arrival:
         return self.grant
 
     async def write(
-        self, body: AsyncIterator[bytes] | Listed, caller: str, size: int | None = None, md5: str | None = None
+        self, body: AsyncIterator[bytes] | ChunkListSource, caller: str, size: int | None = None, md5: str | None = None
     ) -> StoredLocation:
         """Write `body` durably to the granted store, and return its location.
 
         `size` and `md5` are what the client announced. Buffers count towards the share of `caller`. `body` may be
-        `Listed` only for a copy into a deduplicating store of this zone. Raises BadRequest, BodyTooLarge,
+        `ChunkListSource` only for a copy into a deduplicating store of this zone. Raises BadRequest, BodyTooLarge,
         QuotaExceeded, LeaseLost, and errors of the store and of `body`.
         """
         assert self.grant is not None
@@ -124,9 +124,9 @@ class Arrival:
         key = self.ticket.key
         zone, store = self.grant.target
         check_size(size or 0, transfers.limits)
-        if not isinstance(body, Listed):
+        if not isinstance(body, ChunkListSource):
             body = self._enforce_limits(body, self.grant.allowance)
-        if zone == transfers.own.zone or isinstance(body, Listed):
+        if zone == transfers.own.zone or isinstance(body, ChunkListSource):
             stored = await self._write_here(store or transfers.own.default, body, size, caller)
         else:
             pieces = gather(body, transfers.limits.data_chunk_bytes)
@@ -135,14 +135,14 @@ class Arrival:
         return location(zone, stored)
 
     async def _write_here(
-        self, store: str, body: AsyncIterator[bytes] | Listed, size: int | None, caller: str
+        self, store: str, body: AsyncIterator[bytes] | ChunkListSource, size: int | None, caller: str
     ) -> Stored:
         own = self._transfers.own
         ticket = self.ticket
         ask = self._ask
         plan = await ask(BeginManifest(ticket, store)) if own.deduplicates(store) else None
         if plan is None:
-            if isinstance(body, Listed):
+            if isinstance(body, ChunkListSource):
                 raise NotAsListed(f"store {store} can't deduplicate this copy, so the whole image is needed")
             return await own.write(own.get(store), ticket.key, body, size, caller)
 
@@ -168,7 +168,7 @@ class Arrival:
             samples=done.samples,
             uploads=uploads,
             verified_us=trust.verified_us,
-            is_listed=isinstance(body, Listed),
+            is_listed=isinstance(body, ChunkListSource),
         )
         await ask(finish)
         return Stored(ticket.key, done.size, done.md5, done.sha512, store)
@@ -201,7 +201,7 @@ class Ingest:
     """
 
     def __init__(
-        self, transfers: RunningTransfers, ask: Ask, holders: Callable[[], set[str]], trust: Callable[[str], Trust]
+        self, transfers: RunningTransfers, ask: SendStep, holders: Callable[[], set[str]], trust: Callable[[str], Trust]
     ) -> None:
         self.transfers = transfers
         self.ask = ask

@@ -14,12 +14,12 @@ from itertools import islice
 from typing import NamedTuple, Protocol
 
 from raftreg.service import recovery_points
-from zonegw.blobs.deletions import Deletions, each_row
-from zonegw.blobs.deletions import Registry as DeletionsRegistry
+from zonegw.blobs.deletions import DeletionLink as DeletionsRegistry
+from zonegw.blobs.deletions import Deletions, process_rows
 from zonegw.blobs.ledger import owners, trash
 from zonegw.database import level, replicas
 from zonegw.database.catalogue import key_of
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn, u64
 from zonegw.database.subsystem import Database
 from zonegw.errors import RegistryAway, RegistryRefused
@@ -41,7 +41,7 @@ class LastCopy(NamedTuple):
 _BySeries = dict[tuple[str | None, str | None], list[LastCopy]]
 
 
-class Registry(DeletionsRegistry, Protocol):
+class RetainedCopiesLink(DeletionsRegistry, Protocol):
     def retained_copies(self) -> AsyncIterator[list[Image]]: ...
 
 
@@ -57,7 +57,7 @@ class LastCopies:
         db: Database,
         kept: trash.Trash,
         deletions: Deletions,
-        registry: Registry,
+        registry: RetainedCopiesLink,
         reaches: Callable[[str], Awaitable[bool]],
     ) -> None:
         self._db = db
@@ -153,7 +153,7 @@ class LastCopies:
         async def review(batch: list[bytes]) -> None:
             await self._deletions.review([row for key in batch if (row := self._store.read().row("graves", key))])
 
-        await each_row(keys, review, lambda _key: skipped("a copy in the trash"))
+        await process_rows(keys, review, lambda _key: skip_bad_record("a copy in the trash"))
 
     async def watch_homes(self) -> None:
         """Periodically record which home zones of last copies are unreachable, which makes those copies readable.
@@ -195,7 +195,7 @@ class LastCopies:
             return False
         async for images in self._registry.retained_copies():
             for image in images:
-                with skipped("a retained copy"), self._store.transaction() as txn:
+                with skip_bad_record("a retained copy"), self._store.transaction() as txn:
                     self._restore_trash_row(txn, image)
             await self._store.pause()
         after = b""

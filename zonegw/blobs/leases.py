@@ -11,7 +11,7 @@ from collections import Counter
 from typing import ClassVar, Protocol
 
 from zonegw.blobs.ledger.arrivals import Arrivals, Ticket, gateway_of
-from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
+from zonegw.blobs.steps import FINISH_TIMEOUT_S, Handlers, Step
 from zonegw.database.store import Store, Txn
 from zonegw.stores.interface import Target
 
@@ -24,7 +24,7 @@ LEASE_RENEWALS = 120
 CONTESTED_RENEWALS = 3
 # How often per renewal interval a retried upload polls for the end of the earlier upload.
 _POLLS = 10
-_RECEIPTS_KEEP_S = 2 * FINISH_PATIENCE_S
+_RECEIPTS_KEEP_S = 2 * FINISH_TIMEOUT_S
 _RECEIPTS_AT_ONCE = 256
 
 

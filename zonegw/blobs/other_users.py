@@ -13,7 +13,7 @@ from typing import NamedTuple, Protocol
 from zonegw.blobs import keys
 from zonegw.blobs.places import Places
 from zonegw.database.catalogue import key_of
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn, uuid_text
 from zonegw.database.subsystem import Database
 from zonegw.records import Image
@@ -23,7 +23,7 @@ _NAMES = re.compile(rf"\.(?:owned|borrowed)\.({NAME_PATTERN})".encode())
 _is_uuid = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}").fullmatch
 
 
-class Registry(Protocol):
+class ImageLookupLink(Protocol):
     @property
     def up(self) -> bool: ...
 
@@ -49,7 +49,7 @@ class OtherUsers:
     are found by one scan of the catalogue, and then indexed as they arrive.
     """
 
-    def __init__(self, db: Database, places: Places, registry: Registry) -> None:
+    def __init__(self, db: Database, places: Places, registry: ImageLookupLink) -> None:
         self._store = db.store
         self._catalogue = db.catalogue
         self._places = places
@@ -115,7 +115,7 @@ class OtherUsers:
         images: dict[str, Image | None] = {}
         for name in names:
             for uuid in (*self._by_name.get(name, ()), *filter(_is_uuid, [name.lower()])):
-                with skipped(f"image {uuid}"):
+                with skip_bad_record(f"image {uuid}"):
                     images[uuid] = self._catalogue.registered(self._store.read(), uuid)
         return images
 

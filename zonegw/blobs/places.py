@@ -34,7 +34,7 @@ _UNKNOWN = ""
 _SHARED = b"places.shared"
 
 
-class Registry(Protocol):
+class PlacesLink(Protocol):
     level: int
 
     @property
@@ -61,7 +61,7 @@ class Places:
     `run` reports the IDs to the registry, and keeps the IDs of other zones up to date.
     """
 
-    def __init__(self, config: Config, store: Store, own: OwnStores, registry: Registry) -> None:
+    def __init__(self, config: Config, store: Store, own: OwnStores, registry: PlacesLink) -> None:
         self._store = store
         self._own = own
         self._registry = registry

@@ -17,7 +17,7 @@ from zonegw.blobs.stores import OwnStores
 from zonegw.database import former_names, listing, replicas, withdrawals
 from zonegw.database.former_names import FormerName
 from zonegw.database.origin import holds_public
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.records import Image
@@ -97,12 +97,12 @@ class Predecessors:
         """Decide for each recently replaced build of a public image whether it is served in place of its successor."""
         groups = defaultdict[object, list[Former]](list)
         for row in sorted(former_names.rows(txn), key=lambda row: -row["revision"]):
-            with skipped("a former name"):
+            with skip_bad_record("a former name"):
                 image = self._last_state(txn, row)
                 groups[row["owner"], row["name"], image and architecture(image)].append(self._former(txn, row, image))
         rollouts = []
         for formers in groups.values():
-            with skipped("a rollout"):
+            with skip_bad_record("a rollout"):
                 rollouts.append(self._rollout(txn, formers))
         return rollouts
 

@@ -23,9 +23,9 @@ from zonegw.blobs.dedup.trust import Trust
 from zonegw.blobs.ledger import manifests, owners, users
 from zonegw.blobs.mounts import Mounts
 from zonegw.blobs.remote.expected import Expected
-from zonegw.blobs.steps import Ask, Handlers, Step
+from zonegw.blobs.steps import Handlers, SendStep, Step
 from zonegw.blobs.stores import OwnStores
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Store
 from zonegw.database.subsystem import Database
 from zonegw.errors import DataUnavailable, GatewayError, NotFound
@@ -34,13 +34,13 @@ from zonegw.stores.interface import is_container
 
 logger = logging.getLogger(__name__)
 
-LOOK_S = 1.0
+POLL_S = 1.0
 # A gateway that has just started, or changed its role, has more urgent work than a pass that is due.
 _SETTLE_S = 600.0
 _SAVE_US = 60_000_000
 _HOUR_US = 3_600_000_000
 # The cost of looking up one key, in bytes of the rate limit.
-LOOK_BYTES = 64 << 10
+LOOKUP_BYTES = 64 << 10
 # The prefix of a saved position that names a family of manifests. It sorts after all keys and packs.
 _LISTED = "~~"
 # A pass waits this long for a failing store, or this fraction of a short period. Then it leaves the store unverified.
@@ -110,7 +110,9 @@ class Scrub:
     database.
     """
 
-    def __init__(self, db: Database, local: Store, own: OwnStores, mounts: Mounts, checks: Checks, ask: Ask) -> None:
+    def __init__(
+        self, db: Database, local: Store, own: OwnStores, mounts: Mounts, checks: Checks, ask: SendStep
+    ) -> None:
         self._db = db
         self._local = local
         self._mounts = mounts
@@ -140,7 +142,7 @@ class Scrub:
         self._shared.is_wanted = True
         for store in manifests.usage(self._store.read()):
             with self._store.transaction() as txn:  # a full pass finds missing packs
-                manifests.want_pass(txn, store)
+                manifests.request_full_pass(txn, store)
 
     async def begin(self) -> None:
         """Request a scrub pass, which starts now or after the running one."""
@@ -234,7 +236,7 @@ class Scrub:
         clock = asyncio.get_running_loop().time
         began = clock()
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             position = scan.position()
             is_due = not 0 <= self._now_us() - position["began_us"] < self._period_us
             if position["after"] is not None:
@@ -262,7 +264,7 @@ class Scrub:
         gapless = position.get("gapless", {})
         position["gapless"] = {name: gapless[name] for name in scan.stores if gapless.get(name) == position["began_us"]}
         while (key := owners.next_key(self._store.committed(), after)) is not None:
-            await self._pace(position, LOOK_BYTES)
+            await self._pace(position, LOOKUP_BYTES)
             if keys.is_valid(key):
                 for store in scan.stores:
                     check = partial(self._check_whole, Copy(store, key), position)
@@ -300,7 +302,7 @@ class Scrub:
         After a timeout, or once a new pass is requested, give up: this pass then doesn't count as verifying `store`.
         """
         left_s = min(_STORE_WAIT_S, _STORE_WAIT_PART * self._period_us / 1e6)
-        backoff = Backoff(LOOK_S, _RETRY_MAX_S)
+        backoff = Backoff(POLL_S, _RETRY_MAX_S)
         while True:
             with _attempt(f"the check of {what} in store {store}"):
                 await self._require_mounted(store)
@@ -344,7 +346,7 @@ class Scrub:
                     reached = f"~{store} {name[:2]}"  # after all keys
                     if not is_container(name) or reached < (position["after"] or ""):
                         continue
-                    await self._pace(position, max(size, LOOK_BYTES))
+                    await self._pace(position, max(size, LOOKUP_BYTES))
                     check = partial(self._check_container, store, pack_store.Copy(here, name, size))
                     await self._check_with_retries(scan, position, store, name, check)
                     if abs(self._now_us() - saved_us) > _SAVE_US:
@@ -377,7 +379,7 @@ class Scrub:
         after = position["after"] or ""
         family = after.removeprefix(_LISTED) if after.startswith(_LISTED) else ""
         while family := next(users.all_members(read(), f"{family}/"), "").partition(".")[0]:
-            await self._pace(position, LOOK_BYTES)
+            await self._pace(position, LOOKUP_BYTES)
             for key, row in sorted(manifests.members(read(), family).items(), key=lambda member: -member[1].serial):
                 if row.is_listed and row.store in scan.stores and await self._has_its_sha512(Copy(row.store, key)):
                     _count(position, row.size or 0)
@@ -408,7 +410,7 @@ class Scrub:
     async def _check_used(self) -> None:
         queued = self._checks.findings.queued
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             while queued:
                 copy = next(iter(queued))
                 await self._check(copy)
@@ -419,7 +421,7 @@ class Scrub:
         clock = asyncio.get_running_loop().time
         retry_at = 0.0
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             shortfalls = own.shortfalls
             misses = own.misses
             if not (shortfalls or misses) and clock() < retry_at:
@@ -457,7 +459,7 @@ def _count(position: _Position, size: int) -> None:
 @contextmanager
 def _attempt(what: str) -> Iterator[None]:
     try:
-        with skipped(what):
+        with skip_bad_record(what):
             yield
     except (GatewayError, OSError) as error:
         logger.warning("%s has failed, will retry: %s", what, error)

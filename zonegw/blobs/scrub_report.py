@@ -10,10 +10,10 @@ from raftreg.model import feature_levels
 from zonegw.blobs import scrub
 from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.blobs.ledger import manifests, owners
-from zonegw.blobs.steps import Ask, Handlers, Step
+from zonegw.blobs.steps import Handlers, SendStep, Step
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import level
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.subsystem import Database
 from zonegw.errors import GatewayError
 
@@ -34,7 +34,7 @@ class NoteVerified(Step[None]):
 class Verified:
     """Collects when the zone's data stores were last verified, for the registry's report by server."""
 
-    def __init__(self, db: Database, own: OwnStores, passes: scrub.Scrub, ask: Ask) -> None:
+    def __init__(self, db: Database, own: OwnStores, passes: scrub.Scrub, ask: SendStep) -> None:
         self._db = db
         self._own = own
         self._scrub = passes
@@ -66,7 +66,7 @@ class Verified:
     async def run(self) -> None:
         """Report this gateway's verification times to its group's leader whenever they change. Runs until cancelled."""
         while True:
-            await asyncio.sleep(scrub.LOOK_S)
+            await asyncio.sleep(scrub.POLL_S)
             gateways = self._own.gateways()
             times = self._scrub.verified(shared=False)
             if gateways and times != self._noted(gateways[0]) and level.in_force(self._db.store.committed()) >= LEVEL:
@@ -115,7 +115,7 @@ class Throughput:
     async def run(self) -> None:
         """Periodically recompute how many bytes the scrub must read in one period. Runs until cancelled."""
         while True:
-            await asyncio.sleep(scrub.LOOK_S)
+            await asyncio.sleep(scrub.POLL_S)
             began = time.monotonic()
             self._data_bytes = await self._count()
             await asyncio.sleep(min(_REST * (time.monotonic() - began), _REST_MAX_S))
@@ -135,7 +135,7 @@ class Throughput:
             key = owners.next_key(rows, key) or ""
             if not key:
                 break
-            with skipped(f"the size of data key {key}"):
+            with skip_bad_record(f"the size of data key {key}"):
                 if (row := manifests.get(rows, key)) is None:
                     locations = db.catalogue.data_locations(rows, owners.owner(rows, key) or "")
                     sizes.update(
@@ -152,4 +152,4 @@ class Throughput:
         stored = sum(max(files.get(store, 0), sizes[store] if self._own.is_shared(store) else 0) for store in stores)
         # A manifest and its image's last pack may be smaller than the minimum that the scrub charges per object.
         lookups = (count + len(latest)) * len(passes) + 2 * sum(usage[store].images for store in stores & usage.keys())
-        return stored + sum(size for _, size in latest.values()) + lookups * scrub.LOOK_BYTES + self._cache.used_bytes
+        return stored + sum(size for _, size in latest.values()) + lookups * scrub.LOOKUP_BYTES + self._cache.used_bytes

@@ -18,7 +18,7 @@ Result = TypeVar("Result")
 Handler = TypeVar("Handler", bound=Callable[..., Any])
 
 # How long a complete upload waits for a leader. Its client has sent data for minutes or hours, and won't retry.
-FINISH_PATIENCE_S = 300.0
+FINISH_TIMEOUT_S = 300.0
 
 
 class Step(msgspec.Struct, Generic[Result]):
@@ -39,7 +39,7 @@ class Step(msgspec.Struct, Generic[Result]):
 Handlers = Mapping[type[Step[Any]], Callable[[Any], Coroutine[Any, Any, Any]]]
 
 
-class Ask(Protocol):
+class SendStep(Protocol):
     """A function that sends a step to the zone's leader, and returns its result.
 
     It raises the leader's refusal, Unavailable if there is no leader, or OutcomeUnknown.

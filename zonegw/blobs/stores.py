@@ -16,7 +16,7 @@ from typing import Any, cast
 from raftreg.service import server_disks
 from zonegw.blobs import keys
 from zonegw.blobs.data import Data
-from zonegw.blobs.dedup.known import Candidates, Known, Relatives, known_from
+from zonegw.blobs.dedup.known import Candidates, ChunkIndex, Relatives, open_chunk_index
 from zonegw.blobs.dedup.manifest import Manifest
 from zonegw.blobs.dedup.pack_store import KINDS, PackStore, Place
 from zonegw.blobs.dedup.parents import latest_build, may_build_on, parents_of, relatives_of
@@ -25,11 +25,11 @@ from zonegw.config.gateway import Config
 from zonegw.config.stores import STAGING, DeduplicableConfig, FilesystemConfig
 from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, DataUnavailable, GatewaysAway, StorageFull, StoreAway
-from zonegw.patience import patiently
+from zonegw.patience import retry_transient
 from zonegw.stores.checks import StoreChecks
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import DEFAULT_STORE, Addressed, Buffering, DataStore, Listing, Stored, is_key
-from zonegw.stores.opening import opened
+from zonegw.stores.opening import open_data_store
 from zonegw.stores.part_memory import PartMemory
 
 logger = logging.getLogger(__name__)
@@ -48,7 +48,7 @@ class OwnStores:
         self.zone = config.zone
         entries = [entry for entry in config.stores if entry.zone is None]
         user = f"{config.gateway} {socket.gethostname()} {config.data_dir}"
-        made = {entry.name: opened(entry, config.limits, user) for entry in entries}
+        made = {entry.name: open_data_store(entry, config.limits, user) for entry in entries}
         self.local = self._local(made, config)
         self.aliases = {alias: entry.name for entry in entries for alias in entry.aliases}
         self.offered = list(made) or [DEFAULT_STORE]
@@ -82,7 +82,7 @@ class OwnStores:
             if entry.zone is not None:
                 # Opening a directory that is not shared would remove the uploads of its zone.
                 theirs = replace(entry, shared=True) if isinstance(entry, FilesystemConfig) else entry
-                self.shared.setdefault(entry.zone, []).append(opened(theirs, config.limits))
+                self.shared.setdefault(entry.zone, []).append(open_data_store(theirs, config.limits))
 
     @staticmethod
     def _local(made: dict[str, DataStore], config: Config) -> FilesystemStore:
@@ -90,7 +90,7 @@ class OwnStores:
         if isinstance(default, FilesystemStore):
             return default
         entry = FilesystemConfig(name=STAGING if default else DEFAULT_STORE, directory=config.data_dir / "data")
-        local = opened(entry, config.limits)
+        local = open_data_store(entry, config.limits)
         assert isinstance(local, FilesystemStore)
         return local
 
@@ -197,7 +197,7 @@ class OwnStores:
         return [cast("Place", self._stores[name])]
 
     @asynccontextmanager
-    async def known(self, name: str, image: Mapping[str, Any]) -> AsyncIterator[Known | None]:
+    async def known(self, name: str, image: Mapping[str, Any]) -> AsyncIterator[ChunkIndex | None]:
         """Yield an index of the chunks in the store `name` that `image` may reuse, or None if there are none."""
         rows = self._rows if self.may_have_manifests(name) else None
         parents = [] if rows is None else parents_of(rows(), self.zone, name, image)
@@ -209,7 +209,7 @@ class OwnStores:
             return may_build_on(rows(), self.zone, name, image["owner"], uuid, key)
 
         relatives = Relatives(self.relatives(name, image["owner"], server_disks.lineage(image["properties"])), admit)
-        async with known_from(self.pack_stores[name], self.scratch, parents, relatives) as known:
+        async with open_chunk_index(self.pack_stores[name], self.scratch, parents, relatives) as known:
             yield known
 
     def relatives(self, name: str, owner: str | None, server: str | None) -> Candidates:
@@ -240,7 +240,7 @@ class OwnStores:
                 yield piece
 
         try:
-            stored = await patiently(
+            stored = await retry_transient(
                 lambda: self._write(store, key, pieces(), size, caller),
                 lambda error: isinstance(error, StoreAway | GatewaysAway) and not has_begun,
                 self._wait_max_s,

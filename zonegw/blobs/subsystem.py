@@ -5,7 +5,7 @@ database.
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from raftreg.service.capacity.forecast import RoomForecast
+from raftreg.service.capacity.forecast import FreeSpaceForecast
 from zonegw.blobs import addresses, evidence, last_copies, other_users, places, unseen
 from zonegw.blobs.audit import Audit
 from zonegw.blobs.cache.cached_images import CachedImages
@@ -28,7 +28,7 @@ from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.blobs.remote.link import Link
 from zonegw.blobs.scrub import Scrub
 from zonegw.blobs.scrub_report import Throughput, Verified
-from zonegw.blobs.steps import Ask, Steps
+from zonegw.blobs.steps import SendStep, Steps
 from zonegw.blobs.stores import OwnStores
 from zonegw.blobs.unconfirmed_deletes import UnconfirmedDeletes
 from zonegw.config.gateway import Config
@@ -41,7 +41,9 @@ from zonegw.records import Image
 from zonegw.subsystem import Problems, Subsystem, Tasks
 
 
-class Registry(last_copies.Registry, other_users.Registry, places.Registry, unseen.Registry, Protocol):
+class BlobsLink(
+    last_copies.RetainedCopiesLink, other_users.ImageLookupLink, places.PlacesLink, unseen.UnseenImagesLink, Protocol
+):
     """All methods of the registry link that the image data subsystem uses."""
 
 
@@ -97,7 +99,9 @@ class Blobs(Subsystem):
 
     OF_LEADER = ("deleted_data_held_bytes", "data_removals_refused", "unregistered_images")
 
-    def __init__(self, db: Database, machine: MachineBlobs, registry: Registry, jobs: Jobs, ask: Ask | None) -> None:
+    def __init__(
+        self, db: Database, machine: MachineBlobs, registry: BlobsLink, jobs: Jobs, ask: SendStep | None
+    ) -> None:
         config = db.config
         store = db.store
         catalogue = db.catalogue
@@ -125,7 +129,7 @@ class Blobs(Subsystem):
         self.upkeep = Upkeep(db, own, machine.findings, ask, lambda: len(client.endpoints(zone)) > 1, self.deletions)
         self.unseen = unseen.Unseen(db, ledger.unregistered, self.deletions, own, registry)
         self.last_copies = LastCopies(db, ledger.trash, self.deletions, registry, client.reaches)
-        evidence.on_news(db, own, registry, self.last_copies.wake)
+        evidence.on_evidence_change(db, own, registry, self.last_copies.wake)
         self.places = places.Places(config, store, own, registry)
         self.other_users = users = other_users.OtherUsers(db, self.places, registry)
         self.collector = Collector(db, ledger.garbage, own, client, registry, self.deletions, self.places, users)
@@ -133,7 +137,7 @@ class Blobs(Subsystem):
         self.orphans = Audit(
             store, catalogue, own.listing(), ledger.garbage, limits, self.places, self.last_copies.is_complete
         )
-        self.forecast = RoomForecast(self.free_space)
+        self.forecast = FreeSpaceForecast(self.free_space)
         manifest_steps = ManifestSteps(store, catalogue, zone, own.pack_stores)
         self.steps.add(self.leases, self.checks, self.scrub, self.verified, self.unconfirmed, manifest_steps)
 

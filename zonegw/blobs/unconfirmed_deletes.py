@@ -13,13 +13,13 @@ from dataclasses import dataclass
 from itertools import islice
 
 from zonegw.blobs import keys, retention
-from zonegw.blobs.deletions import Deletions, Registry
+from zonegw.blobs.deletions import DeletionLink, Deletions
 from zonegw.blobs.ledger import Ledger, owners
 from zonegw.blobs.retention import Evidence, Reason
-from zonegw.blobs.steps import Ask, Handlers, Step
+from zonegw.blobs.steps import Handlers, SendStep, Step
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import overlay, prefetched, replicas
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn, uuid_text
 from zonegw.database.subsystem import Database
 from zonegw.errors import GatewayError
@@ -27,7 +27,7 @@ from zonegw.records import Image, Location, OverlayRow
 
 logger = logging.getLogger(__name__)
 
-LOOK_S = 1.0
+POLL_S = 1.0
 # The search takes at most this fraction of the time.
 _SEARCH_SHARE = 0.05
 _GROUND = "the image was deleted, and its space was released during a partition"
@@ -64,7 +64,7 @@ class UnconfirmedDeletes:
     """
 
     def __init__(
-        self, db: Database, ledger: Ledger, deletions: Deletions, own: OwnStores, link: Registry, ask: Ask
+        self, db: Database, ledger: Ledger, deletions: Deletions, own: OwnStores, link: DeletionLink, ask: SendStep
     ) -> None:
         self._store = db.store
         self._catalogue = db.catalogue
@@ -102,7 +102,7 @@ class UnconfirmedDeletes:
     async def watch(self) -> None:
         """Notify the leader while one of this gateway's file stores is low on space. Runs until cancelled."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             if self._own.is_low_on_space():
                 with suppress(GatewayError):
                     await self._ask(MakeRoom())
@@ -134,7 +134,7 @@ class UnconfirmedDeletes:
         for table, examine in (("overlay", self._pending), ("graves", self._overdue)):
             for chunk in self._chunks(table):
                 for key in chunk:
-                    with skipped(f"a row of {table}"):
+                    with skip_bad_record(f"a row of {table}"):
                         if (held := examine(self._store.read(), key)) is None:
                             continue
                         known = held.evidence._replace(is_confirmed=held.is_safe)
@@ -195,7 +195,7 @@ class UnconfirmedDeletes:
         )
         is_safe = has_copy or (is_unsent and not any(owners.had_another(txn, location["key"]) for location in own))
         is_protected = replicas.is_protected(image, zone) and not is_in_trash
-        left_s = 0 if is_in_trash else max(self._rules.delay_h * 3600, replicas.keep_s(image, zone))
+        left_s = 0 if is_in_trash else max(self._rules.delay_h * 3600, replicas.retention_s(image, zone))
         evidence = Evidence("undecided" if is_protected else "deleted", left_s, is_confirmed=False)
         return Held(image, own, is_safe, is_in_trash, deleted_us, evidence) if own else None
 

@@ -13,14 +13,14 @@ from itertools import islice
 from typing import Protocol
 
 from zonegw.blobs import evidence
-from zonegw.blobs.deletions import Deletions, each_row
+from zonegw.blobs.deletions import Deletions, process_rows
 from zonegw.blobs.evidence import Inquiry
 from zonegw.blobs.ledger import fates
 from zonegw.blobs.ledger.unregistered import WITH_DATA, Unregistered, row_of
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import replicas
 from zonegw.database.catalogue import key_of
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn, pack
 from zonegw.database.subsystem import Database
 from zonegw.errors import RegistryAway, RegistryRefused
@@ -29,7 +29,7 @@ from zonegw.records import CopyStanding, DeletionStatus, Image, UnseenRow
 logger = logging.getLogger(__name__)
 
 
-class Registry(evidence.Registry, Protocol):
+class UnseenImagesLink(evidence.CopyStatusLink, Protocol):
     async def image(self, uuid: str) -> Image | None: ...
 
 
@@ -40,7 +40,7 @@ class Unseen:
     """
 
     def __init__(
-        self, db: Database, unregistered: Unregistered, deletions: Deletions, own: OwnStores, registry: Registry
+        self, db: Database, unregistered: Unregistered, deletions: Deletions, own: OwnStores, registry: UnseenImagesLink
     ) -> None:
         self._db = db
         self._store = db.store
@@ -55,7 +55,7 @@ class Unseen:
         self._probed: set[str] = set()
         self._rechecks = own.rechecks
         self.homes: Counter[str | None] = Counter()
-        evidence.on_news(db, own, registry, self.wake)
+        evidence.on_evidence_change(db, own, registry, self.wake)
 
     def image_missing(self, txn: Txn, image: Image, *, in_new_epoch: bool = False) -> None:
         """Record that the image has left the catalogue, and keep its data until the registry reports its deletion
@@ -92,7 +92,7 @@ class Unseen:
         homes = Counter[str | None]()
         while rows := list(islice(self._store.read().scan("unseen", after), self._limits.deletions_batch_max)):
             keys = [key for key, _ in rows]
-            await each_row(keys, partial(self._review, homes), self._guard)
+            await process_rows(keys, partial(self._review, homes), self._guard)
             after = keys[-1] + b"\x00"
             self.homes |= homes
         self.homes = homes
@@ -103,7 +103,9 @@ class Unseen:
         The row of an unregistered copy is only skipped, because it is the copy's sole record.
         """
         is_unregistered = pack("registered") in (self._store.read().get("unseen", key) or b"")
-        return skipped("an unregistered copy") if is_unregistered else self._db.quarantine.guard_row("unseen", key)
+        return (
+            skip_bad_record("an unregistered copy") if is_unregistered else self._db.quarantine.guard_row("unseen", key)
+        )
 
     async def _review(self, homes: Counter[str | None], keys: list[bytes]) -> None:
         await self._store.durable()

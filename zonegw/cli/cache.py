@@ -8,7 +8,17 @@ from typing import Any
 from rich.filesize import decimal
 
 from raftreg.service.printing import PlainTable
-from zonegw.cli.connection import PIECE_BYTES, Commands, add_noun, add_verb, ask, configured, exchange, moment, show
+from zonegw.cli.connection import (
+    PIECE_BYTES,
+    Commands,
+    add_noun,
+    add_verb,
+    call_gateway,
+    exchange,
+    format_time,
+    load_config,
+    show,
+)
 
 _EXAMPLES = """\
   zonegw cache list
@@ -38,11 +48,11 @@ def add(commands: Commands) -> None:
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    document = ask(arguments, "GET", "/cache")
+    document = call_gateway(arguments, "GET", "/cache")
     title = f"{decimal(document['used_bytes'])} cached, {decimal(document['pinned_bytes'])} pinned"
     table = PlainTable("image", "name", "size", "state", "pinned by", "last used", title=title)
     for row in document["images"]:
-        last_used = "" if row["last_used_us"] is None else moment(row["last_used_us"])
+        last_used = "" if row["last_used_us"] is None else format_time(row["last_used_us"])
         name = "(deleted)" if row["gone"] else row["name"] or ""
         size = "" if row["bytes"] is None else decimal(row["bytes"])
         table.add_row(row["image"] or "unknown", name, size, row["state"], row["pinned"] or "", last_used)
@@ -52,7 +62,7 @@ def _list(arguments: argparse.Namespace) -> int:
 def _seed(arguments: argparse.Namespace) -> int:
     size = arguments.file.stat().st_size if arguments.file.is_file() else ""  # a pipe has no size
     path = f"/cache/{arguments.image}/file?size={size}"
-    directory = configured(arguments).data_dir
+    directory = load_config(arguments).data_dir
     with (
         arguments.file.open("rb") as file,
         exchange(directory, "PUT", path, iter(lambda: file.read(PIECE_BYTES), b"")) as response,
@@ -70,7 +80,7 @@ def _seed(arguments: argparse.Namespace) -> int:
 def _change(arguments: argparse.Namespace) -> int:
     if arguments.file is not None:
         return _seed(arguments)
-    document = ask(arguments, "POST", f"/cache/{arguments.image}/{arguments.verb}")
+    document = call_gateway(arguments, "POST", f"/cache/{arguments.image}/{arguments.verb}")
     return show(arguments, document, _outcome(arguments.verb, document))
 
 

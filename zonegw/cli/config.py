@@ -16,7 +16,7 @@ from raftreg.service.settings import in_toml
 from raftreg.service.typed_values import size_in_words
 from raftreg.storage.empty_disk import has_begun_to_wait
 from zonegw.cli import keys
-from zonegw.cli.connection import Commands, add_noun, add_verb, add_witness, config_file, configured_peer, show
+from zonegw.cli.connection import Commands, add_noun, add_verb, add_witness, config_file, load_peer_config, show
 from zonegw.config.gateway import Config, WitnessConfig, load
 from zonegw.config.images_tls import server_context
 from zonegw.config.quotas import MIB, NAMES, SIZE, STAGE, UNBOUNDED
@@ -46,7 +46,7 @@ def _check(arguments: argparse.Namespace) -> int:
 
     file = config_file(arguments)
     with mistakes.printed("zonegw") as warnings:
-        config = configured_peer(arguments)
+        config = load_peer_config(arguments)
         require_valid(file, config)
         with in_toml(file):
             problems = store_changes.problems(config, file) if isinstance(config, Config) else []
@@ -54,7 +54,7 @@ def _check(arguments: argparse.Namespace) -> int:
                 raise ConfigError(*problems)
     understood = list(_describe_settings(config)) if isinstance(config, Config) else []
     document = {"config": str(file), "valid": True, "warnings": warnings, "understood": understood}
-    return show(arguments, document, *map(printable, understood), config_check.verdict(file, warnings))
+    return show(arguments, document, *map(printable, understood), config_check.summary_line(file, warnings))
 
 
 def _describe_settings(config: Config) -> Iterator[str]:

@@ -25,7 +25,7 @@ from zonegw.operators.socket import SOCKET, address_of
 CONFIG_VARIABLE = "ZONEGW_CONFIG"
 PACKAGED_CONFIG = Path("/etc/zonegw/zonegw.toml")
 # Long enough for a response for which the gateway scans its whole database.
-ANSWER_MAX_S = 600
+RESPONSE_MAX_S = 600
 PIECE_BYTES = 1024 * 1024
 
 Commands = Any  # argparse has no public name for what `add_subparsers` returns
@@ -105,7 +105,7 @@ def add_witness(command: argparse.ArgumentParser) -> None:
 # The gateway.
 
 
-def configured(arguments: argparse.Namespace) -> config.Config:
+def load_config(arguments: argparse.Namespace) -> config.Config:
     """Load the gateway's configuration from the file that `config_file` selects. Raises ConfigError."""
     file = config_file(arguments)
     settings = read_toml(file)
@@ -117,9 +117,9 @@ def configured(arguments: argparse.Namespace) -> config.Config:
     return config.load(file)
 
 
-def configured_peer(arguments: argparse.Namespace) -> config.Config | config.WitnessConfig:
+def load_peer_config(arguments: argparse.Namespace) -> config.Config | config.WitnessConfig:
     """Load a witness's configuration if `--witness` is given, and otherwise a gateway's. Raises ConfigError."""
-    return config.load_witness(config_file(arguments)) if arguments.witness else configured(arguments)
+    return config.load_witness(config_file(arguments)) if arguments.witness else load_config(arguments)
 
 
 def config_file(arguments: argparse.Namespace) -> Path:
@@ -137,7 +137,7 @@ def config_file(arguments: argparse.Namespace) -> Path:
     return path / "zonegw.toml" if os.path.isfile(path / "zonegw.toml") else path
 
 
-def ask(arguments: argparse.Namespace, method: str, path: str, **body: Any) -> Any:
+def call_gateway(arguments: argparse.Namespace, method: str, path: str, **body: Any) -> Any:
     """Send a request to the running gateway's operator socket, and return the decoded JSON response.
 
     Raises RuntimeError if the gateway refuses the request or is not running.
@@ -161,7 +161,7 @@ def _checked_response(
     arguments: argparse.Namespace, method: str, path: str, body: dict[str, Any]
 ) -> Iterator[http.client.HTTPResponse]:
     with exchange(
-        configured(arguments).data_dir, method, path, json.dumps(body).encode() if body else None
+        load_config(arguments).data_dir, method, path, json.dumps(body).encode() if body else None
     ) as response:
         if response.status >= 400:
             raise RuntimeError(json.loads(response.read())["error"])
@@ -194,7 +194,7 @@ def exchange(
 
 class _Connection(http.client.HTTPConnection):
     def __init__(self, directory: Path) -> None:
-        super().__init__("localhost", timeout=ANSWER_MAX_S)
+        super().__init__("localhost", timeout=RESPONSE_MAX_S)
         self._directory = directory
 
     def connect(self) -> None:
@@ -222,7 +222,7 @@ def show(arguments: argparse.Namespace, document: Any, *shown: Table | str) -> i
     return 0
 
 
-def moment(time_us: int) -> str:
+def format_time(time_us: int) -> str:
     return datetime.fromtimestamp(time_us / 1e6, UTC).isoformat(timespec="seconds")
 
 

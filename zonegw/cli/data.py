@@ -7,7 +7,7 @@ from rich.filesize import decimal
 
 from raftreg.service.printing import PlainTable, plain
 from zonegw.cli import dedup, incomplete, verify
-from zonegw.cli.connection import Commands, add_noun, add_verb, ask, moment, show
+from zonegw.cli.connection import Commands, add_noun, add_verb, call_gateway, format_time, show
 
 _EXAMPLES = """\
   zonegw data verify
@@ -92,7 +92,7 @@ def _add_deleted(verbs: Commands) -> None:
 
 def _list_orphans(arguments: argparse.Namespace) -> int:
     hours = arguments.older_than
-    document = ask(arguments, "GET", "/data/orphans" + ("" if hours is None else f"?older_than_h={hours}"))
+    document = call_gateway(arguments, "GET", "/data/orphans" + ("" if hours is None else f"?older_than_h={hours}"))
     return show(arguments, document, _orphan_table(document["orphans"], more=document["more"]))
 
 
@@ -112,13 +112,13 @@ def _delete(arguments: argparse.Namespace) -> int:
     wanted: dict[str, Any] = {"all": True} if arguments.all else {"keys": arguments.keys}
     if arguments.older_than is not None:
         wanted["older_than_h"] = arguments.older_than
-    document = ask(arguments, "POST", "/data/orphans/delete", **wanted)
+    document = call_gateway(arguments, "POST", "/data/orphans/delete", **wanted)
     deleted = document["deleted"]
     return show(arguments, document, f"{len(deleted)} deleted: {decimal(sum(row['bytes'] for row in deleted))}")
 
 
 def _list_deleted(arguments: argparse.Namespace) -> int:
-    document = ask(arguments, "GET", "/data/deleted")
+    document = call_gateway(arguments, "GET", "/data/deleted")
     table = PlainTable("image", "details", title="retained image data")  # two columns are never split
     rows = {row["image"]: row for part in ("held", "images", "unregistered") for row in document.get(part, ())}
     for row in rows.values():
@@ -126,8 +126,8 @@ def _list_deleted(arguments: argparse.Namespace) -> int:
             row["name"],
             decimal(row["size"] or 0),
             f"server {row['server']}" if row.get("server") else None,
-            f"made {moment(row['created_us'])}" if "created_us" in row else None,
-            f"deleted {moment(row['deleted_us'])}" if "deleted_us" in row else "not deleted",
+            f"made {format_time(row['created_us'])}" if "created_us" in row else None,
+            f"deleted {format_time(row['deleted_us'])}" if "deleted_us" in row else "not deleted",
             f"project {row['owner']}",
         ]
         table.add_row(row["image"], f"{_why_retained(row)}. {', '.join(filter(None, facts))}")
@@ -150,7 +150,7 @@ def _why_retained(row: dict[str, Any]) -> str:
 
 
 def _release(arguments: argparse.Namespace) -> int:
-    document = ask(arguments, "POST", "/data/deleted/release", confirmed=arguments.yes)
+    document = call_gateway(arguments, "POST", "/data/deleted/release", confirmed=arguments.yes)
     lines = [f"released: {_count_and_size(document['released'])}"]
     if document["held"]:
         held = _count_and_size(document["held"])
@@ -167,37 +167,41 @@ def _scrub(arguments: argparse.Namespace) -> int:
         "the scrub of this gateway and of shared stores has begun; `zonegw status` shows corruption that is not "
         "repaired"
     )
-    return show(arguments, ask(arguments, "POST", "/data/scrub"), text)
+    return show(arguments, call_gateway(arguments, "POST", "/data/scrub"), text)
 
 
 def _undelete(arguments: argparse.Namespace) -> int:
-    document = ask(arguments, "POST", f"/data/deleted/{arguments.image}/undelete")
+    document = call_gateway(arguments, "POST", f"/data/deleted/{arguments.image}/undelete")
     return show(arguments, document, f"image {document['image']} has the data of {document['undeleted_from']}")
 
 
 def _purge(arguments: argparse.Namespace) -> int:
     if arguments.image is not None:
-        document = ask(arguments, "POST", f"/data/deleted/{arguments.image}/purge")
+        document = call_gateway(arguments, "POST", f"/data/deleted/{arguments.image}/purge")
         line = f"the data of image {document['image']} are being removed"
         if document.get("is_last"):
             line += f"; it was the last copy of server {plain(str(document['server']))}"
         return show(arguments, document, line)
-    rows = [row for row in ask(arguments, "GET", "/data/deleted")["images"] if row["owner"] == arguments.project]
+    rows = [
+        row for row in call_gateway(arguments, "GET", "/data/deleted")["images"] if row["owner"] == arguments.project
+    ]
     if not rows:
         raise RuntimeError("no deleted image of this project is retained here: see `zonegw data deleted list`")
-    purged = [ask(arguments, "POST", f"/data/deleted/{row['image']}/purge") for row in rows if not row.get("is_last")]
+    purged = [
+        call_gateway(arguments, "POST", f"/data/deleted/{row['image']}/purge") for row in rows if not row.get("is_last")
+    ]
     line = f"the data of {len(purged)} images are being removed; {len(rows) - len(purged)} last copies stay"
     return show(arguments, {"purged": purged}, line)
 
 
 def _remove(arguments: argparse.Namespace) -> int:
-    document = ask(arguments, "POST", f"/data/copies/{arguments.image}/remove")
+    document = call_gateway(arguments, "POST", f"/data/copies/{arguments.image}/remove")
     line = f"the copy in {', '.join(document['stores'])} is being removed; a replication rule may create it again"
     return show(arguments, document, line)
 
 
 def _withdraw(arguments: argparse.Namespace) -> int:
-    document = ask(arguments, "POST", "/data/withdrawals", image=arguments.image, withdrawn=not arguments.undo)
+    document = call_gateway(arguments, "POST", "/data/withdrawals", image=arguments.image, withdrawn=not arguments.undo)
     if arguments.undo:
         return show(arguments, document, f"image {document['image']} is no longer withdrawn in this zone")
     line = f"image {document['image']} is withdrawn in this zone; to withdraw it everywhere, deactivate it"

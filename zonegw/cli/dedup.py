@@ -21,7 +21,7 @@ from zonegw.blobs.dedup import offline
 from zonegw.blobs.dedup.layout import described
 from zonegw.blobs.dedup.manifest import Gap, Manifest
 from zonegw.blobs.dedup.pack_store import PackStore
-from zonegw.cli.connection import Commands, add_verb, ask, config_file, moment, show
+from zonegw.cli.connection import Commands, add_verb, call_gateway, config_file, format_time, show
 from zonegw.config.limits import Limits
 from zonegw.config.stores import FilesystemConfig, stores_in
 from zonegw.errors import GatewayError
@@ -69,12 +69,12 @@ def _bar() -> Progress:
 
 
 def _convert(arguments: argparse.Namespace) -> int:
-    state = ask(arguments, "POST", "/data/conversion", store=arguments.store)
+    state = call_gateway(arguments, "POST", "/data/conversion", store=arguments.store)
     with _bar() as bar:
         task = bar.add_task("", total=None)
         while state["is_running"]:
             time.sleep(_POLL_S)
-            state = ask(arguments, "GET", "/data/conversion")
+            state = call_gateway(arguments, "GET", "/data/conversion")
             bar.update(task, total=state["total_bytes"], completed=state["done_bytes"])
     form = "deduplicated" if state["deduplicate"] else "made whole, since the store lacks `deduplicate = true`"
     failures = (f"image {image}: {reason}" for image, reason in state["failed"].items())
@@ -107,9 +107,9 @@ async def _pack_store(arguments: argparse.Namespace) -> AsyncIterator[PackStore]
     if isinstance(entry, FilesystemConfig):
         yield PackStore.at(offline.Directory(entry.directory))
         return
-    from zonegw.stores.opening import opened
+    from zonegw.stores.opening import open_data_store
 
-    store = opened(entry, Limits())
+    store = open_data_store(entry, Limits())
     try:
         if (pack_store := PackStore.of(store)) is None:
             raise RuntimeError(f"store {arguments.store} has no deduplicated images: use that storage's own tools")
@@ -155,7 +155,7 @@ async def _most_intact(copies: list[Manifest]) -> Manifest:
     lost = {}
     for manifest in copies:
         gaps: list[Gap] = []
-        async for _ in offline.what_is_left(manifest, gaps):
+        async for _ in offline.read_with_gaps(manifest, gaps):
             pass
         size = sum(gap.end - gap.start for gap in gaps)
         if not size:
@@ -173,7 +173,7 @@ async def _write(manifest: Manifest, output: Path) -> list[Gap]:
     with tempfile.TemporaryDirectory(dir=output.parent, prefix="extract-") as directory, _bar() as bar:
         task = bar.add_task("", total=manifest.size)
         with tempfile.NamedTemporaryFile(dir=directory, delete=False) as file:
-            async with aclosing(offline.what_is_left(manifest, gaps)) as pieces:
+            async with aclosing(offline.read_with_gaps(manifest, gaps)) as pieces:
                 async for piece in pieces:
                     write_sparse(file.fileno(), [piece])
                     bar.advance(task, len(piece))
@@ -199,7 +199,7 @@ def _list(arguments: argparse.Namespace, manifests: dict[str, Manifest | None]) 
     corrupt = [key for key, manifest in manifests.items() if manifest is None]
     table = PlainTable("image", "name", "owner", "created at", "size", title=f"{len(rows)} deduplicated images")
     for row in rows:
-        created = moment(row["created_us"]) if row["created_us"] else ""
+        created = format_time(row["created_us"]) if row["created_us"] else ""
         table.add_row(row["image"], row["name"] or "", row["owner"] or "", created, decimal(row["size"]))
     warnings = [f"the manifest {key} is corrupt" for key in corrupt]
     if not manifests and arguments.directory:

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-from zonegw.cli.connection import Commands, add_verb, ask, download, show
+from zonegw.cli.connection import Commands, add_verb, call_gateway, download, show
 from zonegw.stores.file_writer import fsync_directory
 
 _DESCRIPTION = """\
@@ -63,7 +63,7 @@ def documents(arguments: argparse.Namespace, *, everything: bool) -> Iterator[di
     first = f"/salvage?all={str(everything).lower()}"
     path: str | None = first
     while path is not None:
-        page = ask(arguments, "GET", path)
+        page = call_gateway(arguments, "GET", path)
         yield from page["images"]
         path = f"{first}&after={page['next']}" if page["next"] else None
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from raftreg.service.printing import plain, progress_console
-from zonegw.cli.connection import Commands, add_login, add_noun, add_verb, configured, exchange
+from zonegw.cli.connection import Commands, add_login, add_noun, add_verb, exchange, load_config
 from zonegw.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -120,7 +120,7 @@ def _run(work: Work, arguments: argparse.Namespace) -> int:
     from zonegw.takeover.gateway import Gateway
     from zonegw.takeover.report import Report
 
-    config = configured(arguments)
+    config = load_config(arguments)
     gateway = Gateway(partial(exchange, config.data_dir), config.limits.json_body_max_bytes)
     with _progress() as on_progress:
         report = Report(on_progress, arguments.waive)
@@ -174,9 +174,9 @@ def _progress() -> Iterator[Callable[[str], None]]:
 
 @contextmanager
 def _glance(arguments: argparse.Namespace) -> Iterator[Glance]:
-    from zonegw.takeover.login import logged_in
+    from zonegw.takeover.login import connect_to_glance
 
-    client = logged_in(
+    client = connect_to_glance(
         arguments.os_cloud, arguments.os_region_name, arguments.endpoint, arguments.admin_role, arguments.os_cacert
     )
     with closing(client) as glance:
@@ -230,7 +230,7 @@ def _note_ignored_problems(arguments: argparse.Namespace, gateway: Gateway, repo
     """Run the checks for `finish --force`, as far as Glance and the data stores respond, and turn their problems into
     notes.
     """
-    from zonegw.takeover.ending import look_alone, prove_complete
+    from zonegw.takeover.ending import prove_complete, verify_without_glance
 
     has_checked_glance = False
     try:
@@ -242,7 +242,7 @@ def _note_ignored_problems(arguments: argparse.Namespace, gateway: Gateway, repo
         report.problem("Glance", str(error))
     try:
         if not has_checked_glance:
-            look_alone(gateway, report)
+            verify_without_glance(gateway, report)
     except RuntimeError as error:
         report.problem("stores", str(error))
     report.notes += [(subject, f"given up: {reason}") for subject, reason in report.problems]

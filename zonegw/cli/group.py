@@ -8,7 +8,16 @@ from pathlib import Path
 from typing import Any
 
 from raftreg.service.printing import PlainTable
-from zonegw.cli.connection import Commands, add_noun, add_verb, add_witness, ask, configured, configured_peer, show
+from zonegw.cli.connection import (
+    Commands,
+    add_noun,
+    add_verb,
+    add_witness,
+    call_gateway,
+    load_config,
+    load_peer_config,
+    show,
+)
 from zonegw.errors import ConfigError
 
 _GROUP_EXAMPLES = """\
@@ -104,7 +113,7 @@ def _add_addresses(verb: argparse.ArgumentParser, *, needs_api: bool = False) ->
 def _init(arguments: argparse.Namespace) -> int:
     from zonegw.group import offline
 
-    offline.found(configured(arguments), arguments.name, arguments.raft, arguments.api)
+    offline.bootstrap_group(load_config(arguments), arguments.name, arguments.raft, arguments.api)
     message = (
         f"{arguments.name} is a group of one. Start it with `zonegw serve`, then add others with `zonegw peer add`."
     )
@@ -120,9 +129,9 @@ def _authority(arguments: argparse.Namespace) -> int:
 
 
 def _group_request(arguments: argparse.Namespace, method: str, path: str, **body: Any) -> Any:
-    if configured(arguments).group is None:
+    if load_config(arguments).group is None:
         raise ConfigError("this is a single gateway, not part of a group: to create a group, see `zonegw group init`")
-    return ask(arguments, method, path, **body)
+    return call_gateway(arguments, method, path, **body)
 
 
 def _list(arguments: argparse.Namespace) -> int:
@@ -184,7 +193,7 @@ def _join(arguments: argparse.Namespace) -> int:
     from zonegw.group import offline
 
     token = sys.stdin.readline().strip() if arguments.token == "-" else arguments.token
-    record = offline.join(configured_peer(arguments), token)
+    record = offline.join(load_peer_config(arguments), token)
     return show(
         arguments, {"name": record.name}, f"{record.name} has joined zone {record.zone}. {_start_hint(arguments)}"
     )
@@ -193,7 +202,7 @@ def _join(arguments: argparse.Namespace) -> int:
 def _rejoin(arguments: argparse.Namespace) -> int:
     from zonegw.group import offline
 
-    record = offline.rejoin(configured_peer(arguments))
+    record = offline.rejoin(load_peer_config(arguments))
     message = f"{record.name} has an empty store. It votes again when it has caught up; all other peers must run."
     return show(arguments, {"name": record.name}, f"{message} {_start_hint(arguments)}")
 
@@ -205,7 +214,7 @@ def _start_hint(arguments: argparse.Namespace) -> str:
 def _recover(arguments: argparse.Namespace) -> int:
     from zonegw.group import offline
 
-    config = configured(arguments)
+    config = load_config(arguments)
     survivor = offline.recover(config) if arguments.yes else offline.survivor(config)
     others = ", ".join(survivor.others) or "none"
     document = {"name": survivor.name, "term": survivor.term, "index": survivor.index, "others": list(survivor.others)}

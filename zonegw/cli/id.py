@@ -4,7 +4,7 @@ import argparse
 from typing import Any
 
 from raftreg.service.printing import PlainTable
-from zonegw.cli.connection import Commands, add_noun, add_verb, ask, show
+from zonegw.cli.connection import Commands, add_noun, add_verb, call_gateway, show
 
 _EXAMPLES = """\
   zonegw id status --config zonegw.toml
@@ -17,7 +17,7 @@ def add(commands: Commands) -> None:
 
 
 def _status(arguments: argparse.Namespace) -> int:
-    document = ask(arguments, "GET", "/ids")
+    document = call_gateway(arguments, "GET", "/ids")
     tables = [_summary(document), _blocks(document["blocks"])]
     if document["renumbered_images"]:
         tables.append(_renumbered(document))

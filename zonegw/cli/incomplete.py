@@ -3,7 +3,7 @@
 import argparse
 from typing import Any
 
-from zonegw.cli.connection import Commands, add_verb, ask, moment, show
+from zonegw.cli.connection import Commands, add_verb, call_gateway, format_time, show
 
 _DESCRIPTION = """\
 List active images that are empty, and backups, snapshots and shelved images that don't match their disk format.
@@ -30,7 +30,7 @@ def _list(arguments: argparse.Namespace) -> int:
     totals: dict[str, Any] = {**{kind: [] for kind in _KINDS}, "checked": 0, "elsewhere": 0}
     query: str | None = ""
     while query is not None:
-        page = ask(arguments, "GET", f"/data/incomplete{query}")
+        page = call_gateway(arguments, "GET", f"/data/incomplete{query}")
         totals = {name: so_far + page[name] for name, so_far in totals.items()}
         query = f"?after={page['next']}" if page["next"] else None
     lines = []
@@ -48,5 +48,5 @@ def _list(arguments: argparse.Namespace) -> int:
 
 def _line(row: dict[str, Any]) -> str:
     server = f" of server {row['server']!r}" if row["server"] else ""
-    origin = f"project {row['owner']}, zone {row['zone']}, {moment(row['created_us'])}"
+    origin = f"project {row['owner']}, zone {row['zone']}, {format_time(row['created_us'])}"
     return f"  {row['image']} {row['name']!r}{server}, {origin}: {row['why']}"

@@ -18,7 +18,7 @@ from raftreg.service.settings_text import commented
 from zonegw.cli import config as check
 from zonegw.cli.connection import PACKAGED_CONFIG, Commands, add_verb, show
 from zonegw.cli.from_glance.carried import Carried
-from zonegw.cli.from_glance.translation import translated
+from zonegw.cli.from_glance.translation import translate_config
 from zonegw.config.gateway import Config, load
 from zonegw.errors import ConfigError
 
@@ -250,7 +250,7 @@ def _set_up(arguments: argparse.Namespace) -> int:
 
 def _carried(arguments: argparse.Namespace) -> Carried:
     files = arguments.from_glance
-    return translated(files, with_keystone=not arguments.keystone) if files else Carried()
+    return translate_config(files, with_keystone=not arguments.keystone) if files else Carried()
 
 
 def _remarks(carried: Carried) -> dict[str, Any]:

@@ -25,7 +25,7 @@ from raftreg.service import logs, mistakes
 from raftreg.service.capacity import forecast
 from raftreg.service.causes import cause_of
 from raftreg.service.full_disk import full_disk_problem
-from raftreg.service.printing import PlainTable, grouped_help, parsed
+from raftreg.service.printing import PlainTable, grouped_help, parse_command_line
 from zonegw.cli import cache, data, glance, group, id, init, parked, quarantine, queue, server, token
 from zonegw.cli import config as config_command
 from zonegw.cli.connection import (
@@ -33,10 +33,10 @@ from zonegw.cli.connection import (
     add_config,
     add_verb,
     add_witness,
-    ask,
-    configured,
-    configured_peer,
-    moment,
+    call_gateway,
+    format_time,
+    load_config,
+    load_peer_config,
     show,
 )
 from zonegw.config import gateway as config
@@ -108,7 +108,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command. The exit status is 0, 1 after a failure, or 2 for a wrong command line or configuration."""
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding.lower() != "utf-8":
         sys.stdout.reconfigure(errors="backslashreplace")  # names may have characters that the locale lacks
-    chosen = parsed(parser(), sys.argv[1:] if arguments is None else arguments)
+    chosen = parse_command_line(parser(), sys.argv[1:] if arguments is None else arguments)
     try:
         return int(chosen.run(chosen))
     except ConfigError as error:
@@ -132,12 +132,12 @@ def _serve(arguments: argparse.Namespace) -> int:
     from zonegw.main import process_name, serve
 
     with mistakes.collected() as warnings:
-        chosen = configured_peer(arguments)
-    logs.set_up(logs.chosen(chosen.log, arguments), process_name(chosen))
+        chosen = load_peer_config(arguments)
+    logs.set_up(logs.with_options(chosen.log, arguments), process_name(chosen))
     mistakes.log(*warnings)
     with asyncio.Runner(loop_factory=Loop) as runner:
         try:
-            runner.run(serve(chosen, lambda: configured_peer(arguments)))
+            runner.run(serve(chosen, lambda: load_peer_config(arguments)))
         except lmdb.Error as error:
             if problem := full_disk_problem(chosen.data_dir):  # the advice for a corrupt database would lose writes
                 raise RuntimeError(problem) from error
@@ -165,7 +165,7 @@ def _own_certificate(chosen: config.Config) -> ssl.SSLContext | None:
 
 
 def _status(arguments: argparse.Namespace) -> int:
-    chosen = None if arguments.endpoint else configured(arguments)
+    chosen = None if arguments.endpoint else load_config(arguments)
     endpoint = _own_url(chosen) if chosen else arguments.endpoint
     context = _own_certificate(chosen) if chosen else None
     try:
@@ -185,7 +185,7 @@ def _status(arguments: argparse.Namespace) -> int:
         return EXIT_FAILED
     if chosen and "public_images_held" in document:
         with suppress(RuntimeError):  # only the operator socket names images
-            document["public_images"] = ask(arguments, "GET", "/public-images")
+            document["public_images"] = call_gateway(arguments, "GET", "/public-images")
             _add_public_images(table, document["public_images"])
     return show(arguments, document, table)
 
@@ -228,7 +228,7 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
     if copy := document.get("bulk_copy"):
         rows["bulk copy"] = f"{copy['percent']}% of {copy['images']} images"
     if first := document.get("full_first"):
-        rows["full"] = forecast.described(first, document["full_in_s"])
+        rows["full"] = forecast.format_forecast(first, document["full_in_s"])
     rows |= {
         "images lacking data": str(document.get("images_lacking_data", "unknown")),
         **_public_images(document),
@@ -291,7 +291,7 @@ def _group_rows(document: dict[str, Any]) -> dict[str, str]:
 
 
 def _empty_start(row: zone_end.BeganEmpty | None) -> dict[str, str]:
-    return {} if row is None else {"began empty": f"{moment(row['at_us'])}: {zone_end.empty_start_message(row)}"}
+    return {} if row is None else {"began empty": f"{format_time(row['at_us'])}: {zone_end.empty_start_message(row)}"}
 
 
 def _with_duration(value: str, label: str, seconds: float | None) -> str:

@@ -10,7 +10,7 @@ import lmdb
 
 from raftreg.service import mapped_file
 from raftreg.service.printing import PlainTable
-from zonegw.cli.connection import Commands, add_noun, add_verb, ask, configured, moment, show
+from zonegw.cli.connection import Commands, add_noun, add_verb, call_gateway, format_time, load_config, show
 from zonegw.cli.queue import add_page
 from zonegw.database.local_store import refuse_empty
 from zonegw.database.store import u64, unpack
@@ -63,11 +63,11 @@ def add(commands: Commands) -> None:
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    chosen = configured(arguments)
+    chosen = load_config(arguments)
     if chosen.group is None:
         rows = _rows(chosen.data_dir / "store", arguments.after, arguments.limit)
     else:
-        rows = ask(arguments, "GET", f"/parked?after={arguments.after}&limit={arguments.limit}")["parked"]
+        rows = call_gateway(arguments, "GET", f"/parked?after={arguments.after}&limit={arguments.limit}")["parked"]
     more = [f"more: --after {rows[-1]['write']['position']}"] if len(rows) == arguments.limit else []
     return show(arguments, rows, _table(rows), *more)
 
@@ -84,7 +84,7 @@ def _rows(directory: Path, after: int, limit: int) -> list[ParkedRow]:
     except lmdb.Error as error:
         raise ConfigError(f"{directory} is not the store of a gateway: {error}") from error
     with environment:
-        mapped_file.complete(environment, directory)
+        mapped_file.pad_truncated(environment, directory)
         table = environment.open_db(b"parked", create=False)
         with environment.begin(db=table) as txn, txn.cursor() as cursor:
             if not cursor.set_range(u64(after + 1)):
@@ -99,13 +99,13 @@ def _table(rows: list[ParkedRow]) -> PlainTable:
         reason = f"{row['reason']['code']}: {row['reason']['message']}"
         depends_on = "" if row["behind"] is None else str(row["behind"])
         operation = write["command"]["op"]
-        parked_at = moment(row["parked_us"])
+        parked_at = format_time(row["parked_us"])
         table.add_row(str(write["position"]), write["uuid"], operation, parked_at, depends_on, reason)
     return table
 
 
 def _show(arguments: argparse.Namespace) -> int:
-    row = ask(arguments, "GET", f"/parked/{arguments.position}")
+    row = call_gateway(arguments, "GET", f"/parked/{arguments.position}")
     registered = row["registered"]
     known = "no image" if registered is None else f"image {registered['number']}"
     return show(
@@ -121,9 +121,9 @@ def _retry(arguments: argparse.Namespace) -> int:
     if arguments.all:
         if arguments.new_uuid:
             raise ConfigError("--new-uuid needs a position: it can't be used with --all")
-        job = ask(arguments, "POST", "/parked/retry", reason=arguments.reason)
+        job = call_gateway(arguments, "POST", "/parked/retry", reason=arguments.reason)
         return show(arguments, job, _describe_retry_job(job))
-    done = ask(arguments, "POST", f"/parked/{arguments.position}/retry", new_uuid=arguments.new_uuid)
+    done = call_gateway(arguments, "POST", f"/parked/{arguments.position}/retry", new_uuid=arguments.new_uuid)
     return show(arguments, done, f"retried: {done['retried']} writes of image {done['uuid']}")
 
 
@@ -149,5 +149,5 @@ def _describe_retry_job(job: dict[str, Any]) -> str:
 
 
 def _discard(arguments: argparse.Namespace) -> int:
-    done = ask(arguments, "POST", f"/parked/{arguments.position}/discard", yes=arguments.yes)
+    done = call_gateway(arguments, "POST", f"/parked/{arguments.position}/discard", yes=arguments.yes)
     return show(arguments, done, f"discarded: {done['discarded']} writes of image {done['uuid']}")

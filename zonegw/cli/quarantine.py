@@ -5,7 +5,7 @@ from typing import Any
 from uuid import UUID
 
 from raftreg.service.printing import PlainTable
-from zonegw.cli.connection import Commands, add_noun, add_verb, ask, moment, show
+from zonegw.cli.connection import Commands, add_noun, add_verb, call_gateway, format_time, show
 
 _RETRY = (
     "Process all quarantined records again, after an upgrade or after the cause of their failure was fixed. Records "
@@ -25,10 +25,10 @@ def add(commands: Commands) -> None:
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    document = ask(arguments, "GET", "/quarantine")
+    document = call_gateway(arguments, "GET", "/quarantine")
     table = PlainTable("source", "record", "since", "reason", title="quarantined records")
     for row in document["records"]:
-        table.add_row(row["source"], _name(row), moment(row["since_us"]), row["reason"])
+        table.add_row(row["source"], _name(row), format_time(row["since_us"]), row["reason"])
     hidden = document["count"] - len(document["records"])
     notes = [f"{hidden} more are not shown"] if hidden else []
     return show(arguments, document, table, *notes)
@@ -41,5 +41,5 @@ def _name(row: dict[str, Any]) -> str:
 
 
 def _retry(arguments: argparse.Namespace) -> int:
-    done = ask(arguments, "POST", "/quarantine/retry")
+    done = call_gateway(arguments, "POST", "/quarantine/retry")
     return show(arguments, done, f"retried {done['retried']} records; {done['left']} are still quarantined")

@@ -7,7 +7,7 @@ from typing import Any
 
 from raftreg.service.printing import PlainTable
 from zonegw.cli import export
-from zonegw.cli.connection import Commands, add_noun, add_verb, ask, moment, show
+from zonegw.cli.connection import Commands, add_noun, add_verb, call_gateway, format_time, show
 
 ROWS_DEFAULT = 1000
 _EXAMPLES = """\
@@ -50,23 +50,23 @@ def add_page(verb: argparse.ArgumentParser) -> None:
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    page = ask(arguments, "GET", f"/queue?after={arguments.after}&limit={arguments.limit}")
+    page = call_gateway(arguments, "GET", f"/queue?after={arguments.after}&limit={arguments.limit}")
     table = PlainTable("position", "image", "operation", "acknowledged at", "sequence", title="pending writes")
     for write in page["pending"]:
         sequence = "" if write["sequence"] is None else str(write["sequence"])
         operation = write["command"]["op"]
-        acknowledged_at = moment(write["enqueued_us"])
+        acknowledged_at = format_time(write["enqueued_us"])
         table.add_row(str(write["position"]), write["uuid"], operation, acknowledged_at, sequence)
     return show(arguments, page, table)
 
 
 def _show(arguments: argparse.Namespace) -> int:
-    write = ask(arguments, "GET", f"/queue/{arguments.position}")
+    write = call_gateway(arguments, "GET", f"/queue/{arguments.position}")
     return show(arguments, write, json.dumps(write, indent=2))
 
 
 def _stats(arguments: argparse.Namespace) -> int:
-    document = ask(arguments, "GET", "/queue/stats")
+    document = call_gateway(arguments, "GET", "/queue/stats")
     table = PlainTable(title="write-ahead queue", show_header=False)
     for name, value in _stats_rows(document).items():
         table.add_row(name, value)

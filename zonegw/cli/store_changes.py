@@ -14,7 +14,7 @@ from pathlib import Path
 
 from raftreg.service import mistakes
 from zonegw.blobs import addresses, keys, mounts
-from zonegw.blobs.addresses import DIRECTORY, Address, History, in_words
+from zonegw.blobs.addresses import DIRECTORY, Address, History, format_address
 from zonegw.blobs.ledger import owners
 from zonegw.config.gateway import Config, load
 from zonegw.database import local_store
@@ -25,7 +25,7 @@ from zonegw.group.reading import UNREADABLE, zone_rows
 from zonegw.records import Image
 from zonegw.stores.filesystem import flat_directories, path_in
 from zonegw.stores.interface import Listing, is_key, is_own
-from zonegw.stores.opening import opened
+from zonegw.stores.opening import open_data_store
 
 # How many objects are sampled in Ceph, Swift or S3. Each takes one or two requests.
 _SAMPLE_MAX = 50
@@ -103,8 +103,8 @@ def _directory_problem(change: _Change, search: _SearchResult) -> str | None:
     left = sum(_has_file(old, key) for key in search.missing) if old and old[0] == DIRECTORY else 0
     if old and left:
         return (
-            f"the data of {_images(left)} are in {in_words(old)}, but not in {in_words(new)}. Correct the entry, or "
-            "move all files there"
+            f"the data of {_images(left)} are in {format_address(old)}, but not in {format_address(new)}. "
+            "Correct the entry, or move all files there"
         )
     if change.identity not in (None, mounts.identity_in(Path(new[1]))):
         return (
@@ -119,16 +119,19 @@ def _data_problem(config: Config, change: _Change, search: _SearchResult) -> str
         return None
     held = f"the store has the data of {_images(len(change.data))}"
     if change.old:
-        held += f" in {in_words(change.old)}"
+        held += f" in {format_address(change.old)}"
     if change.new is None:
         return f"{held}, but this configuration lacks it. Put its entry back, under this name"
     if search.error:
-        return f"{held}, and {in_words(change.new)} can't be read: {search.error}. Correct the entry, or try again"
+        return (
+            f"{held}, and {format_address(change.new)} can't be read: {search.error}. Correct the entry, or try again"
+        )
     if not search.missing or (config.group and _is_known_directory(change)):  # other gateways have the rest
         return None
     return (
-        f"{held}, but {in_words(change.new)} lacks {len(search.missing)} of the {len(search.missing) + search.present} "
-        "objects that were checked. Correct the entry, or copy the data there"
+        f"{held}, but {format_address(change.new)} lacks {len(search.missing)} "
+        f"of the {len(search.missing) + search.present} objects that were checked. "
+        "Correct the entry, or copy the data there"
     )
 
 
@@ -241,7 +244,7 @@ def _search(config: Config, change: _Change) -> _SearchResult:
 
 
 async def _search_remote(config: Config, change: _Change) -> _SearchResult:
-    store = opened(addresses.entries(config)[change.name], config.limits)
+    store = open_data_store(addresses.entries(config)[change.name], config.limits)
     sample = change.data[:_SAMPLE_MAX]  # keys are random
     try:
         missing = [key for key in sample if {await store.size(name) for name in _names(key)} == {None}]

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from raftreg.service import mistakes, typed_files
 from raftreg.service.printing import PlainTable
-from zonegw.cli.connection import Commands, add_noun, add_verb, configured, moment, show
+from zonegw.cli.connection import Commands, add_noun, add_verb, format_time, load_config, show
 from zonegw.errors import ConfigError
 from zonegw.identity import static_tokens as auth
 
@@ -46,7 +46,7 @@ def _days(text: str) -> int:
 
 
 def _file(arguments: argparse.Namespace) -> Path:
-    path = arguments.file or configured(arguments).auth.tokens_file
+    path = arguments.file or load_config(arguments).auth.tokens_file
     if path is None:
         raise ConfigError("the configuration has no auth.tokens_file: name a file with --file")
     return Path(path)
@@ -69,7 +69,7 @@ def _create(arguments: argparse.Namespace) -> int:
 def _known_roles(arguments: argparse.Namespace) -> frozenset[str]:
     """Return Keystone's standard roles, and the roles that the gateway's access rules and import settings name."""
     try:
-        config = configured(arguments)
+        config = load_config(arguments)
     except (ConfigError, OSError):  # with --file, the command needs no configuration
         return _STANDARD_ROLES
     import_roles = {role.lower() for role in config.imports.inject_ignore_roles}
@@ -90,7 +90,7 @@ def _list(arguments: argparse.Namespace) -> int:
     tokens = auth.list_tokens(_file(arguments))
     table = PlainTable("id", "name", "user", "project", "roles", "ends")
     for token in tokens:
-        ends = "never" if token["ends_s"] is None else moment(token["ends_s"] * 1_000_000)
+        ends = "never" if token["ends_s"] is None else format_time(token["ends_s"] * 1_000_000)
         table.add_row(token["id"], token["name"], token["user"], token["project"], ", ".join(token["roles"]), ends)
     return show(arguments, {"tokens": tokens}, table)
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
-from zonegw.cli.connection import Commands, add_verb, ask, download, show
+from zonegw.cli.connection import Commands, add_verb, call_gateway, download, show
 from zonegw.cli.export import documents, verified
 
 _DESCRIPTION = """\
@@ -37,7 +37,7 @@ def _verify(arguments: argparse.Namespace) -> int:
                 corrupt.append({**place, "why": str(error)})
     if corrupt:
         with suppress(RuntimeError):  # A group without a leader refuses this, but the result must still be printed.
-            ask(arguments, "POST", "/data/scrub")
+            call_gateway(arguments, "POST", "/data/scrub")
     problems = (f"image {copy['image']}: {copy['why']}" for copy in corrupt)
     summary = f"copies intact: {intact}, corrupt or missing: {len(corrupt)}"
     show(arguments, {"intact": intact, "damaged": corrupt}, *problems, summary)
@@ -50,7 +50,7 @@ def _chosen(arguments: argparse.Namespace) -> Iterator[dict[str, Any]]:
         yield from documents(arguments, everything=True)
         return
     after = f"&after={UUID(int=image.int - 1)}" if image.int else ""
-    page = ask(arguments, "GET", f"/salvage?all=true{after}")
+    page = call_gateway(arguments, "GET", f"/salvage?all=true{after}")
     found = [document for document in page["images"] if document["uuid"] == str(image) and document["copies"]]
     if not found:
         raise RuntimeError(f"this zone has no data of image {image}; `raftreg image show` lists its locations")

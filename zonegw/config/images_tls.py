@@ -33,13 +33,13 @@ def server_context(cert: Path, key: Path | None) -> ssl.SSLContext:
     return context
 
 
-class Renewable(ssl.SSLContext):
+class ReloadingContext(ssl.SSLContext):
     """A TLS server context that reloads its certificate for new connections when the files change.
 
     If the new files are unusable, the previous certificate stays in use. Open connections are not affected.
     """
 
-    def __new__(cls, _cert: Path, _key: Path | None) -> "Renewable":
+    def __new__(cls, _cert: Path, _key: Path | None) -> "ReloadingContext":
         return super().__new__(cls, ssl.PROTOCOL_TLS_SERVER)
 
     def __init__(self, cert: Path, key: Path | None) -> None:

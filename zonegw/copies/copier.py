@@ -17,7 +17,7 @@ from raftreg.service.backoff import Backoff
 from zonegw.blobs.dedup import writer
 from zonegw.blobs.dedup.chunks import Entry
 from zonegw.blobs.dedup.parents import parents_of
-from zonegw.blobs.dedup.writer import Listed, NotAsListed
+from zonegw.blobs.dedup.writer import ChunkListSource, NotAsListed
 from zonegw.blobs.ingest import Arrival, Ingest, location
 from zonegw.blobs.reader import Reader
 from zonegw.blobs.remote import delta
@@ -47,7 +47,7 @@ _FEED_POLLS = 50
 _FEED_POLL_S = 0.1
 
 Write = Callable[[AsyncGenerator[bytes]], Awaitable[StoredLocation]]
-Assemble = Callable[[Listed], Awaitable[StoredLocation]]
+Assemble = Callable[[ChunkListSource], Awaitable[StoredLocation]]
 
 
 @dataclass(slots=True)
@@ -72,7 +72,7 @@ class _Copy:
     task: asyncio.Task[None] = field(init=False)
 
 
-class Copying:
+class RunningCopies:
     """The running copies of this process, and their shared resources. They outlive changes of leadership."""
 
     def __init__(self, link: Link, journals: Journals) -> None:
@@ -97,7 +97,7 @@ class _NextSource(DataUnavailable):
 class Copier:
     """Makes verified copies of images in this zone's data stores. It works at any gateway of a group."""
 
-    def __init__(self, images: Images, ingest: Ingest, reader: Reader, copying: Copying) -> None:
+    def __init__(self, images: Images, ingest: Ingest, reader: Reader, copying: RunningCopies) -> None:
         self._images = images
         self._ingest = ingest
         self._reader = reader
@@ -330,7 +330,7 @@ class Copier:
                     placed = await assemble(listed)
                 else:
                     placed = await self._write_verified(
-                        write, image, delta.rest(pull, self._own.known(copy.store, image))
+                        write, image, delta.read_from(pull, self._own.known(copy.store, image))
                     )
             finally:
                 await journal.flush()
@@ -357,7 +357,9 @@ class Copier:
             link.client.traffic.copied[max(remote_sources, key=pull.received.__getitem__).zone] += expected.size
         await journal.discard()
 
-    async def _chunk_listing(self, copy: _Copy, image: Image, remote_sources: list[Copy], pull: Pull) -> Listed | None:
+    async def _chunk_listing(
+        self, copy: _Copy, image: Image, remote_sources: list[Copy], pull: Pull
+    ) -> ChunkListSource | None:
         """Return the image's chunk listing if the copy can be built from it without hashing all data, else None.
 
         That requires a server's backup that goes into a deduplicating store and replaces no lost copy. The listing must
@@ -387,7 +389,7 @@ class Copier:
             self._image(copy.uuid)
             return await pull.chunks(start)
 
-        listed = Listed(pull.size, image["checksum"], sha512, summary.chunks_blake3, chunks, pull.read)
+        listed = ChunkListSource(pull.size, image["checksum"], sha512, summary.chunks_blake3, chunks, pull.read)
         return listed if summary.sha512 == sha512 else None
 
     async def _write_verified(self, write: Write, image: Image, body: AsyncGenerator[bytes]) -> StoredLocation:

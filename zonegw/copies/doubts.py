@@ -34,7 +34,7 @@ class _Report(NamedTuple):
     verified: dict[str, int]
 
 
-class Doubts:
+class HealthReporter:
     """The leader's background task that keeps the zone's health report up to date in the registry.
 
     It sends nothing until the spot checks and the check of the owners have results, so the report of an earlier leader

@@ -13,7 +13,7 @@ from msgspec import Meta
 
 from raftreg.service.findings import CHARS_MAX, FINDINGS_MAX, Finding, Lack, Result
 from raftreg.service.recovery_points import LEVEL
-from zonegw.database.listing import successor
+from zonegw.database.listing import prefix_end
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.errors import RegistryAway, RegistryRefused, StorageFull
@@ -60,7 +60,7 @@ class Row(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def _servers(txn: Txn, prefix: bytes, after: bytes = b"") -> list[bytes]:
-    rows = txn.scan("meta", prefix + after + b"\0", successor(prefix))
+    rows = txn.scan("meta", prefix + after + b"\0", prefix_end(prefix))
     return [key.removeprefix(prefix) for key, _ in islice(rows, FINDINGS_MAX)]
 
 

@@ -8,7 +8,7 @@ import time
 from collections import Counter
 
 from raftreg.service import recovery_points
-from zonegw.blobs.ledger.trash import Kept, kept_by
+from zonegw.blobs.ledger.trash import RetainedUsage, retained_usage
 from zonegw.blobs.subsystem import Blobs
 from zonegw.database import replicas
 from zonegw.database.subsystem import Database
@@ -31,7 +31,7 @@ _NAMED_MAX = 5
 _EXEMPT_MAX = 3
 
 
-class KeptBounds:
+class RetentionLimits:
     """Decides, at the zone's leader, whether a project's retained copies leave space for another replicated copy."""
 
     def __init__(self, db: Database, blobs: Blobs, quotas: Quotas, registry: Uplink) -> None:
@@ -61,7 +61,7 @@ class KeptBounds:
         A refusal is recorded for `problem`. Raises RegistryAway.
         """
         project = image["owner"]
-        kept = kept_by(self._db.store.read(), image["owner"])
+        kept = retained_usage(self._db.store.read(), image["owner"])
         why = await self._refusal_reason(image, store, kept) if kept.images else None
         if why is None:
             self._refused.pop(project, None)
@@ -69,7 +69,7 @@ class KeptBounds:
             self._refused[project] = time.monotonic() + _REFUSED_S, why
         return why is None
 
-    async def _refusal_reason(self, image: Image, store: str | None, kept: Kept) -> str | None:
+    async def _refusal_reason(self, image: Image, store: str | None, kept: RetainedUsage) -> str | None:
         size = image["size"] or 0
         taken = kept.stored_bytes
         # Last copies are exempt, or they would block the newer backups that release them.
@@ -111,5 +111,5 @@ class KeptBounds:
             quota = (await self._registry.project(project))["bytes_max"]
             self._registry_quotas[project] = quota
         quotas = (self._registry_quotas[project], self._quotas.size_max(project))
-        days = 2 + replicas.keep_s(image, config.zone) // 86_400
+        days = 2 + replicas.retention_s(image, config.zone) // 86_400
         return min([BYTES_MAX, *(days * quota for quota in quotas if quota is not None)])

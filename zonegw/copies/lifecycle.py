@@ -144,7 +144,7 @@ class DataLifecycle:
         self._recheck_if_unseen(txn, image)
         if self._deletes_keys:
             key_users.record(txn, image)
-        image = prefetched.arriving(txn, image, self._zone)
+        image = prefetched.record_and_merge(txn, image, self._zone)
         if (merged := self._unregistered.merge_into(txn, image, in_new_epoch=in_new_epoch)) is not image:
             txn.after_commit(self._unseen.wake)
         return merged
@@ -167,7 +167,7 @@ class DataLifecycle:
             txn, self._unregistered.merge_into_deleted(txn, image), by_stranger=not is_trusted
         )
         self._last_copies.backup_changed(txn, image)
-        rotation.deleted(txn, self._catalogue, image)
+        rotation.record_deleted(txn, self._catalogue, image)
         if self._deletes_keys:
             key_users.record(txn, image)  # it may have arrived before the key manager was set
         if image["home_zone"] == self._zone != by.get("zone") and (key := key_to_delete(image["properties"])):
@@ -210,7 +210,7 @@ class DataLifecycle:
         self.replicator.image_arrived(txn, uuid)
         if replicas.may_have_any(txn.get("catalogue", key_of(uuid))) and (image := self._catalogue.get(txn, uuid)):
             if image["home_zone"] == self._zone:
-                rotation.seen(txn, image)
+                rotation.record_order(txn, image)
             for listener in self._on_replicated:
                 txn.after_commit(partial(listener, image))
 

@@ -33,7 +33,7 @@ from zonegw.copies.copier import Copier
 from zonegw.copies.steps import has_copy, totals
 from zonegw.database import replicas
 from zonegw.database.feed_state import FeedState
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import pack, uuid_text
 from zonegw.errors import DataUnavailable, GatewayError
 from zonegw.images.images import Images
@@ -165,7 +165,7 @@ class LostData:
         ends = (since + self._grace_s for since in self._in_doubt[kind].values())
         end = min([clock() + seconds, *(end for end in ends if end > self._checked_at[kind])])
         while (left_s := end - clock()) > 0:
-            await asyncio.sleep(min(left_s, self._limits.lost_data_retry_s, scrub.LOOK_S))
+            await asyncio.sleep(min(left_s, self._limits.lost_data_retry_s, scrub.POLL_S))
             if kind == FILES and self._mounts.unmounted is not None:
                 self._unresponsive |= await self._mounts.identify()
             if has_news():
@@ -208,7 +208,7 @@ class LostData:
             bool(lost) and not self._images.is_connected
         )
         async for uuid, location in self._oldest_first(lost):
-            with skipped(f"lost data of image {uuid}"):
+            with skip_bad_record(f"lost data of image {uuid}"):
                 if self._is_left_to_replicator(uuid, location) or await self._fetch(uuid, location):
                     self._lost[kind] -= 1
 
@@ -219,7 +219,7 @@ class LostData:
         """
         image = self._images.catalogue.registered(self._images.store.read(), uuid)
         own = self._own
-        if image is None or not replicas.owed(image, own.zone):
+        if image is None or not replicas.backlog_key_if_missing(image, own.zone):
             return False
         return own.zone in replicas.of(image) or own.has(lost["store"])
 
@@ -251,7 +251,7 @@ class LostData:
         """Yield the lost copies, oldest first, so that each restored backup reuses the previous one's chunks."""
         created: dict[str, int] = {}
         for uuid, _ in lost:
-            with skipped(f"image {uuid}"):
+            with skip_bad_record(f"image {uuid}"):
                 image = self._images.catalogue.get_cached(self._images.store.committed(), uuid)
                 created[uuid] = image["created_at"] if image else 0
             await asyncio.sleep(0)
@@ -366,7 +366,7 @@ class LostData:
         for key in dict.fromkeys(key for key, row in found if zone in row or key == found[-1][0]):
             uuid = uuid_text(key)
             rows.append((key, uuid, []))
-            with skipped(f"image {uuid}"):
+            with skip_bad_record(f"image {uuid}"):
                 image = catalogue.registered(read, uuid)
                 if catalogue.has_pending(read, uuid) and catalogue.get(read, uuid) is None:
                     continue  # deleted here

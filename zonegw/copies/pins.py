@@ -13,7 +13,7 @@ from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.builds import Place, Target
 from zonegw.copies.copier import Copier
 from zonegw.database import former_names
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.subsystem import Database
 from zonegw.records import Image
 from zonegw.stores.disk import File
@@ -65,7 +65,7 @@ class Pins:
         due = []
         self._stored_at = {uuid: time for uuid, time in self._stored_at.items() if self._cached.is_pinned(uuid)}
         for known in self._cached.all():
-            with skipped(f"cached image {known.uuid}"):
+            with skip_bad_record(f"cached image {known.uuid}"):
                 read = self._store.read()
                 uuid = known.uuid
                 if former_names.retained(read, uuid):

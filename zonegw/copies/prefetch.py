@@ -26,7 +26,7 @@ from zonegw.copies.pins import Pins
 from zonegw.copies.spare_copies import SpareCopies
 from zonegw.database import former_names, level, listing, prefetched, replicas, withdrawals
 from zonegw.database.origin import holds_public
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.subsystem import Database
 from zonegw.errors import Conflict, GatewayError, OutcomeUnknown, StorageFull, Unavailable, ZoneDown
 from zonegw.records import Image, Position
@@ -277,7 +277,7 @@ class Prefetch:
             chunk = list(islice(walker, self._limits.list_chunk_rows))
             del walker
             for _, uuid in chunk:
-                with skipped(f"image {uuid}"):
+                with skip_bad_record(f"image {uuid}"):
                     image = self._catalogue.get(self._store.read(), uuid)
                     if image:
                         found.append(self._build(image))
@@ -351,7 +351,7 @@ class Prefetch:
         attempt = self._attempts.get(uuid) or self._first_attempt(uuid)
         attempt.due_at = float("inf")
         try:
-            with skipped(f"image {uuid}"):
+            with skip_bad_record(f"image {uuid}"):
                 if image := self._catalogue.get(self._store.read(), uuid):
                     await self._fetch(copier, image, attempt)
             self._cached.cancel_request(uuid)

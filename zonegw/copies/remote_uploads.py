@@ -23,7 +23,7 @@ from zonegw.blobs import retention
 from zonegw.blobs.ingest import Allowance, Grant
 from zonegw.blobs.ledger import deposits, owners
 from zonegw.blobs.ledger.arrivals import Ticket
-from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
+from zonegw.blobs.steps import FINISH_TIMEOUT_S, Handlers, Step
 from zonegw.blobs.subsystem import Blobs
 from zonegw.database.store import Txn, unpack
 from zonegw.database.subsystem import Database
@@ -61,7 +61,7 @@ class BeginDeposit(Step[Grant]):
 class FinishDeposit(Step[None]):
     """The step that records that an upload from another zone is completely stored."""
 
-    patience_s: ClassVar[float] = FINISH_PATIENCE_S
+    patience_s: ClassVar[float] = FINISH_TIMEOUT_S
     changes_image: ClassVar[bool] = True
 
     ticket: Ticket

@@ -15,10 +15,10 @@ from math import inf
 
 from raftreg.service.backoff import Backoff
 from zonegw.copies.copier import Copier
-from zonegw.copies.kept_bounds import KeptBounds
+from zonegw.copies.kept_bounds import RetentionLimits
 from zonegw.database import replicas, usage
 from zonegw.database.catalogue import Catalogue, key_of
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.replicas import BACKLOG, SERIES_BYTES, SOURCE_BYTES
 from zonegw.database.store import Store, Txn, uuid_text
 from zonegw.errors import GatewayError, RegistryAway, RegistryRefused, ZoneDown
@@ -104,7 +104,7 @@ class Replicator:
         """Add a newly received image to the backlog if a replication rule requires a copy that this zone lacks."""
         if not replicas.may_have_any(txn.get("catalogue", key_of(uuid))):
             return
-        if key := replicas.owed(self._catalogue.registered(txn, uuid), self._zone):
+        if key := replicas.backlog_key_if_missing(self._catalogue.registered(txn, uuid), self._zone):
             txn.put_row("meta", key, True)
             txn.after_commit(partial(self._note, key))
 
@@ -119,7 +119,7 @@ class Replicator:
             source.round_at = 0.0
         self._wake.set()
 
-    async def run(self, copier: Copier, bounds: KeptBounds) -> None:
+    async def run(self, copier: Copier, bounds: RetentionLimits) -> None:
         """Make the copies in the backlog while the registry is reachable. Runs until cancelled."""
         self._sources = {}
         key = None
@@ -149,11 +149,11 @@ class Replicator:
                 del sources[source.prefix]
         return None
 
-    async def _copy_series(self, copier: Copier, bounds: KeptBounds, source: _Source, series: bytes) -> None:
+    async def _copy_series(self, copier: Copier, bounds: RetentionLimits, source: _Source, series: bytes) -> None:
         key = None
         while key := replicas.first(self._store.committed(), series, key):
             try:
-                with skipped(f"the copy of image {uuid_text(key[-16:])}"):
+                with skip_bad_record(f"the copy of image {uuid_text(key[-16:])}"):
                     await self._copy(copier, bounds, key)
                 source.is_down = False
             except (GatewayError, OSError, RegistryAway, RegistryRefused) as error:
@@ -168,7 +168,7 @@ class Replicator:
         source.running.remove(series)
         self._wake.set()
 
-    async def _copy(self, copier: Copier, bounds: KeptBounds, key: bytes) -> None:
+    async def _copy(self, copier: Copier, bounds: RetentionLimits, key: bytes) -> None:
         """Make the copy for the backlog row `key`, if the project's limits allow it.
 
         The row is deleted once the registry has recorded the copy, or the copy is no longer required.
@@ -186,7 +186,7 @@ class Replicator:
 
     def _owed(self, txn: Txn, key: bytes) -> Image | None:
         image = self._catalogue.registered(txn, uuid_text(key[-16:]))
-        return image if replicas.owed(image, self._zone) == key else None
+        return image if replicas.backlog_key_if_missing(image, self._zone) == key else None
 
     async def _search_once(self) -> None:
         """Scan the whole catalogue, once per database, for required copies that are missing from the backlog.
@@ -201,10 +201,10 @@ class Replicator:
             return
         while rows := list(islice(store.read().scan("catalogue", after), store.limits.list_chunk_rows)):
             for key in (key for key, row in rows if replicas.may_have_any(row)):
-                with skipped("an image of the catalogue"), store.transaction() as txn:
+                with skip_bad_record("an image of the catalogue"), store.transaction() as txn:
                     self.image_arrived(txn, uuid_text(key))
                     image = self._catalogue.get(txn, uuid_text(key))
-                    usage.doubt(txn, None if image is None else image["owner"])
+                    usage.schedule_recount(txn, None if image is None else image["owner"])
             after = rows[-1][0] + b"\x00"
             await store.pause()
         with store.transaction() as txn:

@@ -18,7 +18,7 @@ from zonegw.database.subsystem import Database
 from zonegw.records import Image
 from zonegw.sync.uplink import Uplink
 
-LOOK_S = 0.5
+POLL_S = 0.5
 # The time allowed between the two renames of a swap, and between a client's look-up and its download.
 GAP_MAX_S = 60.0
 # The time allowed for a successor to be created after the name has become vacant.
@@ -48,7 +48,7 @@ class Rollouts:
         Records also expire. Runs until cancelled.
         """
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             missing = [rollout.decision.successor for rollout in self._rollouts() if rollout.decision.replaces]
             awaited = {image["uuid"]: await self._is_awaited(image) for image in missing if image}
             since = self._since if self._link.up and self._feed.is_current else {}

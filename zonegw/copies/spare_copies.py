@@ -22,7 +22,7 @@ from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.copier import Copier
 from zonegw.database import prefetched, replicas
 from zonegw.database.origin import holds_public
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.subsystem import Database
 from zonegw.errors import GatewayError, RegistryAway, RegistryRefused, StorageFull
 from zonegw.records import Image, Location
@@ -95,7 +95,7 @@ class SpareCopies:
         read = self._store.read()
         found = []
         for uuid in prefetched.uuids(read) if uuids is None else uuids:
-            with skipped(f"the prefetched copy of image {uuid}"):
+            with skip_bad_record(f"the prefetched copy of image {uuid}"):
                 if (location := prefetched.location(read, uuid)) and (stores is None or location["store"] in stores):
                     trashed = self._ledger.trash.get(read, uuid)
                     image = self._catalogue.get(read, uuid) or (trashed["image"] if trashed else None)
@@ -260,7 +260,7 @@ class SpareCopies:
 
     async def _register_all(self) -> None:
         for uuid in list(prefetched.uuids(self._store.read())):
-            with skipped(f"the prefetched copy of image {uuid}"):
+            with skip_bad_record(f"the prefetched copy of image {uuid}"):
                 await self._register(uuid)
 
     async def _register(self, uuid: str) -> None:

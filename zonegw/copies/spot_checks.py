@@ -10,13 +10,13 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from itertools import chain, islice
 from typing import TypeVar
 
-from zonegw.blobs.evidence import MISSING, fault_of
+from zonegw.blobs.evidence import MISSING, find_read_error
 from zonegw.blobs.keys import is_valid
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.ledger.trash import Trash, note_found
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import replicas
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.subsystem import Database
 from zonegw.records import Image, Location, TrashRow
 
@@ -125,7 +125,7 @@ class SpotChecks:
         read = self._store.committed()
         rows = list(islice(read.scan(owners.TABLE, self._after), _ROWS_AT_ONCE))
         for key, row in rows:
-            with skipped("the owner of a copy"):
+            with skip_bad_record("the owner of a copy"):
                 if image := self._catalogue.registered(read, read.decode(owners.TABLE, key, row)["uuid"]):
                     self.note(image)
         self._after = rows[-1][0] + b"\x00" if len(rows) == _ROWS_AT_ONCE else b""
@@ -133,7 +133,7 @@ class SpotChecks:
 
     def _location(self, sample: _Sample) -> Location | None:
         """Return the sample's location, or None if the registry no longer lists it as an active copy."""
-        with skipped(f"image {sample[0]}"):
+        with skip_bad_record(f"image {sample[0]}"):
             image = self._catalogue.registered(self._store.committed(), sample[0])
             return next(
                 (location for location in (self._active(image) if image else ()) if location["key"] == sample[1]), None
@@ -198,4 +198,4 @@ class SpotChecks:
         return {number: why for number, why in sorted(last.items()) if why}
 
     async def _probe(self, location: Location, unresponsive: dict[str, str]) -> str | None:
-        return await fault_of(self._own, self._store.committed(), location, unresponsive)
+        return await find_read_error(self._own, self._store.committed(), location, unresponsive)

@@ -12,7 +12,7 @@ from zonegw.blobs.hashes import sha512_of
 from zonegw.blobs.ingest import Grant
 from zonegw.blobs.ledger.arrivals import Arrivals, Ticket
 from zonegw.blobs.remote.expected import Expected
-from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
+from zonegw.blobs.steps import FINISH_TIMEOUT_S, Handlers, Step
 from zonegw.database import prefetched
 from zonegw.database.store import Txn
 from zonegw.errors import Conflict, CopyNotNeeded
@@ -60,7 +60,7 @@ class FinishCopy(Step[None]):
     zones, or None if the source was in this zone.
     """
 
-    patience_s: ClassVar[float] = FINISH_PATIENCE_S
+    patience_s: ClassVar[float] = FINISH_TIMEOUT_S
     changes_image: ClassVar[bool] = True
 
     ticket: Ticket

@@ -6,11 +6,11 @@ from typing import Any
 from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.cache_management import CacheManagement
 from zonegw.copies.conversion import Conversion
-from zonegw.copies.copier import Copier, Copying
-from zonegw.copies.doubts import Doubts
+from zonegw.copies.copier import Copier, RunningCopies
+from zonegw.copies.doubts import HealthReporter
 from zonegw.copies.findings import Findings
 from zonegw.copies.holdings import HeldImages
-from zonegw.copies.kept_bounds import KeptBounds
+from zonegw.copies.kept_bounds import RetentionLimits
 from zonegw.copies.lifecycle import DataLifecycle
 from zonegw.copies.lost_data import LostData
 from zonegw.copies.orders import Orders
@@ -42,14 +42,14 @@ class Copies(Subsystem):
         sync: Sync,
         images: Images,
         lifecycle: DataLifecycle,
-        copying: Copying,
+        copying: RunningCopies,
         owners: CopyOwners,
     ) -> None:
         self._db = db
         self.prefetch = lifecycle.prefetch
         self.replicator = lifecycle.replicator
         self.copier = Copier(images, blobs.ingest, blobs.reader, copying)
-        self.kept_bounds = KeptBounds(db, blobs, images.quotas, sync.uplink)
+        self.kept_bounds = RetentionLimits(db, blobs, images.quotas, sync.uplink)
         self.remote_uploads = RemoteUploads(db, blobs, sync.uplink)
         self.orders = Orders(self.copier, self.remote_uploads)
         self.conversion = Conversion(images, blobs.ingest, blobs.ledger.arrivals, blobs.reader)
@@ -57,7 +57,7 @@ class Copies(Subsystem):
             images, blobs.own_stores, blobs.machine.mounts, self.copier, sync.zones, db.feed_state
         )
         self.spot_checks = SpotChecks(db, blobs.own_stores, blobs.ledger.trash)
-        self.doubts = Doubts(
+        self.doubts = HealthReporter(
             db.store, sync.uplink, self.spot_checks, owners, blobs.verified, blobs.last_copies.has_compared
         )
         self.findings = Findings(db, sync.uplink)

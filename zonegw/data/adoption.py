@@ -31,7 +31,7 @@ class Adopt(Step[Signature | None]):
     verified: Signature | None = None
 
 
-async def take(images: Images, step: Adopt) -> Signature | None:
+async def adopt_at_leader(images: Images, step: Adopt) -> Signature | None:
     """Activate the image with the existing object, at the leader.
 
     Return a signature that must be verified first, if any. Repeating the step or the client's request succeeds, because

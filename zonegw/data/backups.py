@@ -142,5 +142,5 @@ class Backups:
             ):
                 raise NotFound(f"this zone has no retained copy of a deleted backup {uuid:.60}")
             require_owner(_RULE, who, trashed["image"])
-            trash.lend(txn, trashed, images.catalogue.now_us() + _LENT_US)
+            trash.grant_temporary_access(txn, trashed, images.catalogue.now_us() + _LENT_US)
         await images.store.durable()

@@ -85,7 +85,7 @@ def check_stated_size(image: Image, size: int | None) -> None:
         )
 
 
-def check_as_long(earlier: Attempt, size: int | None) -> None:
+def check_not_shorter(earlier: Attempt, size: int | None) -> None:
     """Raise Conflict if an upload of `size` bytes may be a truncated retry of the failed attempt `earlier`.
 
     That is so if it is shorter than that attempt, or if that attempt's length is unknown. `size` is None while it is
@@ -116,7 +116,7 @@ class _Head:
             yield piece
 
 
-async def noted(
+async def record_head(
     body: AsyncIterator[bytes], key: str, note: Callable[[Attempt], Awaitable[None]]
 ) -> AsyncIterator[bytes]:
     """Fingerprint the start of a first upload attempt, pass the result to `note`, and return the complete body.
@@ -137,7 +137,7 @@ async def noted(
     return head.with_rest(pieces)
 
 
-async def beginning_like(earlier: Attempt, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+async def check_same_head(earlier: Attempt, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     """Yield the body of a retried upload, and raise Conflict unless it starts like the failed attempt `earlier`.
 
     Those first bytes must not occur again later either: if a file's blocks repeat, a truncated retry can start like the

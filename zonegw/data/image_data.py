@@ -73,10 +73,10 @@ class ImageData:
             is_first = upload.may_be_truncated and verifier is None and (earlier is None or earlier.size == 0)
             async with self._ingest.transfers.places.slot(image["owner"]):
                 if earlier is not None and earlier.head:
-                    body = completeness.beginning_like(earlier, body)
+                    body = completeness.check_same_head(earlier, body)
                 # Nova and Cinder never rewind, so a retry of theirs could match the fingerprint only by coincidence.
                 elif is_first and upload.size is None and not upload.request.who.is_service:
-                    body = await completeness.noted(body, key, partial(self._note, upload))
+                    body = await completeness.record_head(body, key, partial(self._note, upload))
                 inspection = None if upload.is_staged else self.inspection(image, is_volume=grant.is_volume)
                 body = inspection.inspect_stream(body) if inspection else body
                 body = verifier.hash_stream(body) if verifier else body
@@ -92,7 +92,7 @@ class ImageData:
                         self._images.events.upload_failed(upload.uuid, error)
                     raise
             if earlier is not None and not earlier.head:
-                completeness.check_as_long(earlier, placed["size"])
+                completeness.check_not_shorter(earlier, placed["size"])
             virtual_size = inspection.virtual_size(placed["size"]) if inspection else None
             finish = FinishUpload(arrival.ticket, upload, image, placed, virtual_size)
             return cast("Image | None", await arrival.finish(finish))
@@ -105,7 +105,7 @@ class ImageData:
             await self._ingest.ask(NoteAttempt(upload.uuid, attempt))
 
     def handlers(self) -> Handlers:
-        return {adoption.Adopt: partial(adoption.take, self._images)}
+        return {adoption.Adopt: partial(adoption.adopt_at_leader, self._images)}
 
     async def adopt(
         self,
@@ -135,7 +135,7 @@ class ImageData:
             zone=self._own.zone, store=store, key=key, size=size, md5=None, sha512=sha512, status="active"
         )
         step = adoption.Adopt(request, uuid, location, self.certificates.is_enabled)
-        signature = await (adoption.take(self._images, step) if within_write else self._ingest.ask(step))
+        signature = await (adoption.adopt_at_leader(self._images, step) if within_write else self._ingest.ask(step))
         if signature is None:
             return
         if within_write:  # reading a whole disk would block a leadership transfer

@@ -16,7 +16,7 @@ from zonegw.blobs.checks import Findings
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.stores import OwnStores
 from zonegw.database.level import in_force
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn
 from zonegw.errors import DataUnavailable, GatewayError
 from zonegw.images.images import Images
@@ -113,7 +113,7 @@ class LateHashes:
         Return False if a retry is needed.
         """
         try:
-            with skipped(f"the hashes of data {key}"):
+            with skip_bad_record(f"the hashes of data {key}"):
                 if (lacking := self._find_unhashed(self._store.read(), key)) is None:
                     return True
                 age_us = self._images.catalogue.now_us() - lacking[0]["updated_at"]
@@ -176,7 +176,7 @@ class LateHashes:
             is_damaged = computed.get(algorithm) != value
             if is_damaged != owners.is_damaged(txn, key):
                 self._own.rechecks += 1
-            owners.expect(txn, key, value if algorithm == "sha512" else None)
+            owners.replace_sha512(txn, key, value if algorithm == "sha512" else None)
             owners.note_checked(txn, key, sha512, is_damaged=is_damaged)
             if is_damaged:
                 logger.error(

@@ -107,7 +107,10 @@ class Undelete:
         image = images.append_create(txn, request, str(uuid4()), attributes, properties, deleted["tags"], like=deleted)
         protection: Undeleted | None = None
         if images.zone in replicas.of(deleted) and level.in_force(txn) >= replicas.SERVERS_LEVEL:
-            protection = {"origin": recovery_points.origin(deleted), "keep_s": replicas.keep_s(deleted, images.zone)}
+            protection = {
+                "origin": recovery_points.origin(deleted),
+                "keep_s": replicas.retention_s(deleted, images.zone),
+            }
         position = images.append_update(
             txn, request, image, self._changes(deleted), add_locations=own, conditional=False, undeleted=protection
         )

@@ -14,7 +14,7 @@ from zonegw.blobs.leases import Leases
 from zonegw.blobs.ledger import Ledger, attempts
 from zonegw.blobs.ledger.arrivals import Ticket
 from zonegw.blobs.ledger.attempts import Attempt
-from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
+from zonegw.blobs.steps import FINISH_TIMEOUT_S, Handlers, Step
 from zonegw.config.inspection import InspectionRules
 from zonegw.config.quotas import SIZE, STAGE
 from zonegw.data import completeness
@@ -104,7 +104,7 @@ class FinishUpload(Step[dict[str, Any] | None]):
     step is repeated after the image was deleted.
     """
 
-    patience_s: ClassVar[float] = FINISH_PATIENCE_S
+    patience_s: ClassVar[float] = FINISH_TIMEOUT_S
     changes_image: ClassVar[bool] = True
 
     ticket: Ticket
@@ -160,7 +160,7 @@ class UploadSteps:
             if signature is not None:
                 earlier = None  # the signature exposes a truncated retry
             if earlier and not earlier.head:
-                completeness.check_as_long(earlier, upload.size)
+                completeness.check_not_shorter(earlier, upload.size)
             row = UploadRow(uuid=upload.uuid, project=image["owner"], is_staged=upload.is_staged)
             self._arrivals.begin(txn, step.ticket, target, row)
             if events := self._images.events:

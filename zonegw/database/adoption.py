@@ -12,7 +12,7 @@ from itertools import islice
 from typing import Any
 
 from zonegw.database.catalogue import Catalogue, key_of
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Store, Txn, unpack, uuid_text
 from zonegw.records import KEY_MAX_BYTES, OwnerRow
 
@@ -33,7 +33,7 @@ def is_complete(txn: Txn) -> bool:
     return txn.get("meta", _POSITION) == _END
 
 
-async def completed(store: Store) -> None:
+async def wait_until_complete(store: Store) -> None:
     """Wait until the last step of the migration is committed."""
     while not is_complete(store.committed()):  # noqa: ASYNC110 - another gateway may take the steps
         await asyncio.sleep(0.1)
@@ -58,7 +58,7 @@ def step(txn: Txn, catalogue: Catalogue, zone: str) -> None:
     while rows_left and table_index < len(_TABLES):
         rows = list(islice(txn.scan(_TABLES[table_index], after), rows_left))
         for key, packed in rows:
-            with skipped(f"a row of {_TABLES[table_index]}"):
+            with skip_bad_record(f"a row of {_TABLES[table_index]}"):
                 _adopt_row(txn, catalogue, zone, table_index, key, unpack(packed))
         rows_left -= len(rows)
         if rows_left:  # this table is done
@@ -94,7 +94,7 @@ def _adopt(txn: Txn, zone: str, uuid: str, locations: Iterable[Mapping[str, Any]
             txn.put_row("owners", key, OwnerRow(uuid=uuid, sha512=location["sha512"]))
 
 
-def begin_again(txn: Txn) -> None:
+def restart(txn: Txn) -> None:
     """Restart the migration, because release 32406e3 may have written to the database since the last pass.
 
     Call this if the table UNDELETED exists. The owners recorded there are copied to `owners`. Its rows stay while their
@@ -102,7 +102,7 @@ def begin_again(txn: Txn) -> None:
     """
     txn.delete("meta", _POSITION)
     for key, packed in list(txn.scan(UNDELETED)):
-        with skipped(f"a row of {UNDELETED}"):
+        with skip_bad_record(f"a row of {UNDELETED}"):
             new_owner = unpack(packed)["uuid"]
             owner_row: OwnerRow | None = txn.row("owners", key)
             former_owners = [*owner_row.get("before", ()), owner_row["uuid"]] if owner_row else []

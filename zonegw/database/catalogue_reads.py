@@ -68,7 +68,7 @@ class CatalogueReads:
         """
 
         def fits(entry: tuple[bytes, str]) -> bool:
-            if (image := self.get_cached(txn, entry[1])) is None or listing.place(image, sort) != entry[0]:
+            if (image := self.get_cached(txn, entry[1])) is None or listing.sort_position(image, sort) != entry[0]:
                 return False
             return not set(scopes).isdisjoint(listing.image_scopes(image, self._zone))
 

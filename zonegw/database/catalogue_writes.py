@@ -211,12 +211,14 @@ class CatalogueWrites(CatalogueReads):
         """Update the indexes, usage and other derived rows after readers' view of an image changed to `after`."""
         listing.reindex(txn, before, after, self._zone)
         usage.update(txn, before, after)
-        if (before and before["visibility"] in former_names.OPEN) or (after and after["visibility"] == "public"):
-            former_names.follow(txn, before, after, self.get, self._zone)
+        if (before and before["visibility"] in former_names.OPEN_VISIBILITIES) or (
+            after and after["visibility"] == "public"
+        ):
+            former_names.track_change(txn, before, after, self.get, self._zone)
         if before is not None and after is None:
             markers.remember(txn, before)
         if before is not None and (after is None or after["owner"] != before["owner"]):
-            repair.note_left(txn, before, key_of(before["uuid"]))
+            repair.note_owner_change(txn, before, key_of(before["uuid"]))
         self._index_number(txn, before, after)
 
     @staticmethod

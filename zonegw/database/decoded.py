@@ -52,7 +52,7 @@ class DecodedImages:
         return cast("Image", cached)
 
 
-def text_of(image: Image, encode: Callable[[Image, Any], bytes], form: Hashable) -> bytes:
+def encode_cached(image: Image, encode: Callable[[Image, Any], bytes], form: Hashable) -> bytes:
     """Return `encode(image, form)`, computed only once per `form` if the image comes from the cache.
 
     `encode` must depend only on its arguments, and `form` must have few distinct values.

@@ -10,13 +10,13 @@ from typing import NotRequired, TypedDict
 
 from raftreg.service.public_images import architecture
 from zonegw.database import listing
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn
 from zonegw.records import Image
 
 _ROWS = b"former_name."
 _SUPERSEDED = b"superseded."
-OPEN = ("public", "community")
+OPEN_VISIBILITIES = ("public", "community")
 """The visibilities with which every project can download an image."""
 # The most rows that a query returns; image lists read them all. More exist only briefly, as after a mass delete.
 _ROWS_MAX = 1024
@@ -59,15 +59,15 @@ def remove(txn: Txn, row: FormerName) -> None:
 
 
 def exist(txn: Txn) -> bool:
-    return any(txn.scan("meta", _ROWS, listing.successor(_ROWS)))
+    return any(txn.scan("meta", _ROWS, listing.prefix_end(_ROWS)))
 
 
 def rows(txn: Txn, uuid: str = "") -> list[FormerName]:
     """Return the former names of the image `uuid`, or of all images by default; at most _ROWS_MAX."""
     prefix = _ROWS + uuid.encode()
     names = []
-    for key, data in islice(txn.scan("meta", prefix, listing.successor(prefix)), _ROWS_MAX):
-        with skipped("a former name"):
+    for key, data in islice(txn.scan("meta", prefix, listing.prefix_end(prefix)), _ROWS_MAX):
+        with skip_bad_record("a former name"):
             names.append(txn.decode("meta", key, data))
     return names
 
@@ -88,7 +88,7 @@ def note_superseded(txn: Txn, uuid: str) -> None:
 
 def may_stand_in(image: Image) -> bool:
     """Return whether the image can be served in place of its successor: it is active, and public or community."""
-    return image["status"] == "active" and image["visibility"] in OPEN
+    return image["status"] == "active" and image["visibility"] in OPEN_VISIBILITIES
 
 
 def namesakes(txn: Txn, find: Find, name: str) -> Iterator[Image]:
@@ -116,7 +116,7 @@ def _by_name(txn: Txn, find: Find, value: bytes, limit: int = _NAMESAKES_MAX) ->
     return filter(None, (find(txn, uuid) for _, uuid in islice(entries, limit)))
 
 
-def follow(txn: Txn, before: Image | None, after: Image | None, find: Find, zone: str | None) -> None:
+def track_change(txn: Txn, before: Image | None, after: Image | None, find: Find, zone: str | None) -> None:
     """Update the former-name rows after readers' view of an image changed from `before` to `after`."""
     lost = _offered_as(before, zone)
     gained = _offered_as(after, zone)
@@ -133,7 +133,7 @@ def follow(txn: Txn, before: Image | None, after: Image | None, find: Find, zone
             _note(txn, before["uuid"], *lost, _last_revision(txn, before, find))
     if after is not None and gained and lost != gained:
         txn.delete("meta", key_of(after["uuid"], gained[1]))
-        with skipped("an image of the same name"):
+        with skip_bad_record("an image of the same name"):
             older = (image for image in _builds_like(txn, find, after) if image["created_at"] < after["created_at"])
             previous = next(filter(may_stand_in, older), None)
             if previous and not (previous["os_hidden"] and txn.get("meta", key_of(previous["uuid"], gained[1]))):
@@ -149,7 +149,7 @@ def _last_revision(txn: Txn, image: Image, find: Find) -> int:
 
     This is the image's own revision, unless a newer image that isn't hidden shares the name.
     """
-    with skipped("an image of the same name"):
+    with skip_bad_record("an image of the same name"):
         newer = (other for other in _builds_like(txn, find, image) if other["created_at"] > image["created_at"])
         if any(not other["os_hidden"] for other in newer):
             return next((row["revision"] for row in rows(txn, image["uuid"]) if row["name"] == image["name"]), 0)

@@ -6,7 +6,7 @@ rows are in the table `meta`.
 
 from hashlib import blake2b
 
-from zonegw.database.listing import successor
+from zonegw.database.listing import prefix_end
 from zonegw.database.store import Txn, pack
 
 TENANTS_ROW = b"feed.tenants"
@@ -22,7 +22,7 @@ def is_partial(txn: Txn) -> bool:
     return _PACKED_MARK in (txn.get("meta", TENANTS_ROW) or b"")
 
 
-def is_asked_for(txn: Txn, project: str) -> bool:
+def is_requested(txn: Txn, project: str) -> bool:
     return txn.get("meta", _key(project)) is not None
 
 
@@ -33,7 +33,7 @@ def is_held(txn: Txn, project: str) -> bool:
 
 def projects(txn: Txn) -> dict[str, bool]:
     """Return the requested projects, each mapped to whether the catalogue already holds its images."""
-    return dict(txn.decode("meta", key, row) for key, row in txn.scan("meta", _PREFIX, successor(_PREFIX)))
+    return dict(txn.decode("meta", key, row) for key, row in txn.scan("meta", _PREFIX, prefix_end(_PREFIX)))
 
 
 def size(txn: Txn) -> tuple[int, int]:
@@ -43,7 +43,7 @@ def size(txn: Txn) -> tuple[int, int]:
 
 
 def put(txn: Txn, project: str, *, held: bool) -> None:
-    if not is_asked_for(txn, project):
+    if not is_requested(txn, project):
         count, size_bytes = size(txn)
         txn.put_row("meta", _SIZE, [count + 1, size_bytes + len(project.encode())])
     txn.put_row("meta", _key(project), [project, held])

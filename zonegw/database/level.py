@@ -10,7 +10,7 @@ from zonegw.records import Position
 _ROW = b"registry.level"
 
 
-class Registry(Protocol):
+class LevelSource(Protocol):
     level: int
 
     def on_position(self, listener: Callable[[Position, float], None]) -> None: ...
@@ -21,10 +21,10 @@ def in_force(txn: Txn) -> int:
     return int(txn.row("meta", _ROW) or 0)
 
 
-class Keeper:
+class LevelRecorder:
     """The background task that stores the registry's feature level, as reported in heartbeat responses."""
 
-    def __init__(self, store: Store, registry: Registry) -> None:
+    def __init__(self, store: Store, registry: LevelSource) -> None:
         self._store = store
         self._registry = registry
         self._heartbeat_arrived = asyncio.Event()

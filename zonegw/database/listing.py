@@ -2,7 +2,7 @@
 
 A scope is a set of images that a client may list: all, public, community, an owner's, or those shared with a project
 with a given member status. A key is scope · sort code · value · created_at · UUID. The part after the sort code is the
-image's sort position (`place`). It is the same in every scope, so that scopes can be merged.
+image's sort position (`sort_position`). It is the same in every scope, so that scopes can be merged.
 
 Images that this zone does not list are in a second set of scopes, so that they cost ordinary lists nothing.
 """
@@ -70,7 +70,7 @@ def is_listed(image: Image, zone: str | None) -> bool:
     return "listed_in" not in image or zone is None or zone in image["listed_in"]
 
 
-def of_all_zones(scopes: list[bytes]) -> list[bytes]:
+def with_unlisted(scopes: list[bytes]) -> list[bytes]:
     """Return `scopes` plus their counterparts for the images that this zone does not list."""
     return [*scopes, *(_UNLISTED + scope for scope in scopes)]
 
@@ -103,7 +103,7 @@ def text_value(text: str) -> bytes:
     return b"\x01" + text.encode()[:TEXT_BYTES].replace(b"\x00", b" ") + b"\x00"
 
 
-def place(image: Image, sort: SortKey) -> bytes:
+def sort_position(image: Image, sort: SortKey) -> bytes:
     """Return the image's sort position in the index for `sort`: its encoded value, creation time and UUID."""
     return sort_value(image, sort) + _tie_breaker(image)
 
@@ -173,7 +173,7 @@ def walk(
 
 def _range(txn: Txn, prefix: bytes, value: bytes, after: bytes | None, reverse: bool) -> Iterator[bytes]:
     start = prefix + value
-    end = successor(prefix + value)
+    end = prefix_end(prefix + value)
     if after is not None and reverse:
         end = min(end, prefix + after)
     elif after is not None:
@@ -182,7 +182,7 @@ def _range(txn: Txn, prefix: bytes, value: bytes, after: bytes | None, reverse: 
         yield key[len(prefix) :]
 
 
-def successor(prefix: bytes) -> bytes:
+def prefix_end(prefix: bytes) -> bytes:
     """Return the lowest key above all keys that start with `prefix`, for use as the end of a prefix scan."""
     trimmed = prefix.rstrip(b"\xff")
     return trimmed[:-1] + bytes([trimmed[-1] + 1])

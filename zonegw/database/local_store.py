@@ -29,7 +29,7 @@ from zonegw.config.limits import Limits
 from zonegw.database import adoption, store_identity
 from zonegw.database.ballast import Ballast
 from zonegw.database.gate import gated
-from zonegw.database.store import TABLES, Arguments, Callbacks, DamagedRow, Result, Store, Txn, call_back
+from zonegw.database.store import TABLES, Arguments, Callbacks, DamagedRow, Result, Store, Txn, run_callbacks
 from zonegw.errors import ConfigError, StorageFull, Unavailable
 
 FORMAT = 1
@@ -38,7 +38,7 @@ EXIT_STORAGE = 74
 COMMIT_WAIT_MAX_S = 0.02
 # A commit costs as much as several writes. While writers keep arriving, it is deferred up to this many times, by two
 # loop iterations each.
-GATHER_LOOKS = 2
+COMMIT_DEFERRALS_MAX = 2
 # A commit that takes longer means that the disk hangs. Clients with usual timeouts have given up their writes by then.
 COMMIT_HEALTHY_MAX_S = 10.0
 
@@ -154,7 +154,7 @@ class LocalStore(Store):
             sync=sync,
             readahead=False,
         )
-        mapped_file.complete(self.env, directory)
+        mapped_file.pad_truncated(self.env, directory)
         self._dbs = {name: self.env.open_db(name.encode()) for name in TABLES}
         self._restart_adoption_if_needed()
         self._page = int(self.env.stat()["psize"])
@@ -183,7 +183,7 @@ class LocalStore(Store):
         except lmdb.NotFoundError:
             return
         with self.env.begin(write=True) as txn:
-            adoption.begin_again(_LocalTxn(txn, self._dbs | {adoption.UNDELETED: undeleted}, self._report))
+            adoption.restart(_LocalTxn(txn, self._dbs | {adoption.UNDELETED: undeleted}, self._report))
             if not txn.stat(undeleted)["entries"]:
                 txn.drop(undeleted, delete=True)
 
@@ -260,7 +260,7 @@ class LocalStore(Store):
             return
         self._commit_due = True
         # After all callbacks that are ready now, so that one fsync covers their writes too.
-        loop.call_soon(loop.call_soon, self._commit_unless_postponed, 1, GATHER_LOOKS)
+        loop.call_soon(loop.call_soon, self._commit_unless_postponed, 1, COMMIT_DEFERRALS_MAX)
 
     def _commit_unless_postponed(self, waiters_before: int, deferrals_left: int) -> None:
         if deferrals_left and waiters_before < len(
@@ -403,9 +403,9 @@ class LocalStore(Store):
         for waiter in commit.waiters:
             if not waiter.done():
                 waiter.set_result(None)
-        call_back(commit.writes)
+        run_callbacks(commit.writes)
         self._note_commit(time.perf_counter() - commit.began)
-        call_back(commit.callbacks)
+        run_callbacks(commit.callbacks)
         if self._dirty:
             self._schedule()
 

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn
 from zonegw.records import Metadef, MetadefChange
 
@@ -94,7 +94,7 @@ def replace_all(txn: Txn, namespaces: list[Metadef]) -> None:
     for key, _ in list(txn.scan("metadefs")):
         txn.delete("metadefs", key)
     for metadef in namespaces:
-        with skipped("a namespace of metadata definitions"):
+        with skip_bad_record("a namespace of metadata definitions"):
             msgspec.convert(metadef, _Metadef)
             txn.put_row("metadefs", metadef["namespace"].encode(), metadef)
     txn.put("meta", _COMPLETE, b"")
@@ -102,7 +102,7 @@ def replace_all(txn: Txn, namespaces: list[Metadef]) -> None:
 
 def apply(txn: Txn, change: MetadefChange) -> None:
     """Apply a namespace's change from the changefeed, unless the stored namespace is newer."""
-    with skipped("a change of metadata definitions"):
+    with skip_bad_record("a change of metadata definitions"):
         msgspec.convert(change, _Change)
         known = get(txn, change["namespace"])
         key = change["namespace"].encode()

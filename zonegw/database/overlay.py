@@ -309,7 +309,7 @@ def mark_deleted(row: OverlayRow, revision: int) -> None:
     row["acked"] = revision
 
 
-def written(update: UpdateImage) -> list[str]:
+def written_attributes(update: UpdateImage) -> list[str]:
     """Return the attributes that the update writes, which the registry checks for conflicts against its base
     version.
     """
@@ -323,7 +323,7 @@ def version_made_by(update: UpdateImage, registered: Image) -> int | None:
     update's values.
     """
     versions = registered["attribute_versions"]
-    attributes = set(written(update))
+    attributes = set(written_attributes(update))
     made = max((version for name, version in versions.items() if name in attributes), default=0)
     changed = {name for name, version in versions.items() if version == made}
     applied = patched(registered, cast("UpdatePatch", patch_of(0, 0, update)))

@@ -8,7 +8,7 @@ the catalogue.
 from collections.abc import Iterator
 from typing import TypedDict
 
-from zonegw.database.listing import successor
+from zonegw.database.listing import prefix_end
 from zonegw.database.store import Txn
 from zonegw.records import Image, Location
 
@@ -40,7 +40,7 @@ def forget(txn: Txn, uuid: str) -> None:
 
 
 def uuids(txn: Txn) -> Iterator[str]:
-    return (key.removeprefix(_ROWS).decode() for key, _ in txn.scan("meta", _ROWS, successor(_ROWS)))
+    return (key.removeprefix(_ROWS).decode() for key, _ in txn.scan("meta", _ROWS, prefix_end(_ROWS)))
 
 
 def location(txn: Txn, uuid: str) -> Location | None:
@@ -68,7 +68,7 @@ def is_permanent(image: Image, copy: Location) -> bool:
     return copy["status"] == "active" and ("prefetched" not in copy or copy["zone"] == image["home_zone"])
 
 
-def arriving(txn: Txn, image: Image, zone: str) -> Image:
+def record_and_merge(txn: Txn, image: Image, zone: str) -> Image:
     """Record which prefetched location the registry lists for this zone, and return the image as `merged` does."""
     if (row := get(txn, image["uuid"])) is None:
         return image

@@ -46,7 +46,7 @@ def is_fatal(error: BaseException) -> bool:
     return isinstance(error, (lmdb.Error, MemoryError)) or not isinstance(error, Exception)
 
 
-def concerns_record(error: Exception) -> bool:
+def is_caused_by_record(error: Exception) -> bool:
     """Return whether the record being processed caused the error, rather than a disk, another process or a setting."""
     if isinstance(error, RegistryRefused):
         return error.malformed
@@ -54,15 +54,15 @@ def concerns_record(error: Exception) -> bool:
 
 
 @contextmanager
-def skipped(what: str) -> Iterator[None]:
+def skip_bad_record(what: str) -> Iterator[None]:
     """Log and suppress an error caused by the record that the block processes, so that a loop can continue.
 
-    `what` names the record in the log. Other errors propagate (see `concerns_record`).
+    `what` names the record in the log. Other errors propagate (see `is_caused_by_record`).
     """
     try:
         yield
     except Exception as error:
-        if not concerns_record(error):
+        if not is_caused_by_record(error):
             raise
         logger.exception("%s is skipped because it can't be processed", what)
 
@@ -118,7 +118,7 @@ class Quarantine:
         try:
             yield
         except Exception as error:
-            if not concerns_record(error):
+            if not is_caused_by_record(error):
                 raise
             with self._store.transaction() as txn:
                 is_moved = self.move(txn, table, key, error)

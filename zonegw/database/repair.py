@@ -36,10 +36,10 @@ def note_dropped(txn: Txn, key: bytes) -> None:
 
 def is_due(txn: Txn) -> bool:
     """Return whether a repair is scheduled or running, so that the listing index may have stale entries."""
-    return next(txn.scan("meta", _PREFIX, listing.successor(_PREFIX)), None) is not None
+    return next(txn.scan("meta", _PREFIX, listing.prefix_end(_PREFIX)), None) is not None
 
 
-def note_left(txn: Txn, image: Image, key: bytes) -> None:
+def note_owner_change(txn: Txn, image: Image, key: bytes) -> None:
     """Schedule a recount of the former owner's usage if an image that awaits repair was removed or changed owner.
 
     The repair pass would no longer find the image among that owner's index entries.
@@ -49,13 +49,13 @@ def note_left(txn: Txn, image: Image, key: bytes) -> None:
         running_pass = txn.row("meta", _PASS) or (b"", ())
         awaits_repair = key in running_pass[1]
     if awaits_repair:
-        usage.doubt(txn, image["owner"])
+        usage.schedule_recount(txn, image["owner"])
 
 
 async def run(store: Store, read: Read, zone: str) -> None:
     """Repair the index and recount usage in throttled steps, whenever either is scheduled. Runs until cancelled."""
     while True:
-        if not (is_due(store.read()) or usage.is_doubted(store.read())):
+        if not (is_due(store.read()) or usage.is_recount_due(store.read())):
             await asyncio.sleep(store.limits.retry_delay_max_s)
             continue
         began = time.perf_counter()
@@ -71,14 +71,14 @@ def step(txn: Txn, read: Read, zone: str) -> None:
     index.
     """
     if not is_due(txn):
-        usage.count_some(txn, read)
+        usage.recount_step(txn, read)
         return
     after, keys = txn.row("meta", _PASS) or (b"", _take_waiting(txn))
     entries = [entry for entry, _ in islice(txn.scan("listing", after), STEP_ENTRIES)]
     dropped = set(keys)
     for entry in [entry for entry in entries if entry[-16:] in dropped]:
         if (owner := listing.owner_in(entry)) is not None:
-            usage.doubt_hashed(txn, owner)
+            usage.schedule_recount_hashed(txn, owner)
         if entry not in listing.keys(read(txn, uuid_text(entry[-16:])), zone=zone):
             txn.delete("listing", entry)
     if len(entries) == STEP_ENTRIES:
@@ -88,7 +88,7 @@ def step(txn: Txn, read: Read, zone: str) -> None:
 
 
 def _take_waiting(txn: Txn) -> list[bytes]:
-    rows = [row for row, _ in islice(txn.scan("meta", _WAITING, listing.successor(_WAITING)), _PASS_IMAGES_MAX)]
+    rows = [row for row, _ in islice(txn.scan("meta", _WAITING, listing.prefix_end(_WAITING)), _PASS_IMAGES_MAX)]
     for row in rows:
         txn.delete("meta", row)
     return [row.removeprefix(_WAITING) for row in rows]

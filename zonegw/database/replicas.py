@@ -11,7 +11,7 @@ from typing import Any
 
 from raftreg.model import feature_levels
 from raftreg.service.recovery_points import names_server, origin
-from zonegw.database.listing import successor
+from zonegw.database.listing import prefix_end
 from zonegw.database.store import Txn, pack, u64
 from zonegw.records import Image, Replica
 
@@ -28,7 +28,7 @@ def of(image: Image) -> dict[str, Replica]:
     return image["replication"]["zones"] if "replication" in image else {}
 
 
-def keep_s(image: Image, zone: str) -> int:
+def retention_s(image: Image, zone: str) -> int:
     """Return for how many seconds the zone retains its copy after the image is deleted."""
     return of(image).get(zone, {}).get("keep_s", 0)
 
@@ -38,7 +38,7 @@ def is_protected(image: Image, zone: str | None) -> bool:
 
     This applies to a replicated copy that has a retention period or is a server's backup.
     """
-    return zone is not None and zone in of(image) and bool(keep_s(image, zone) or names_server(image))
+    return zone is not None and zone in of(image) and bool(retention_s(image, zone) or names_server(image))
 
 
 def may_be_last(image: Image, zone: str) -> bool:
@@ -73,7 +73,7 @@ def wanted(image: Image, zone: str) -> Replica | None:
     return replica
 
 
-def owed(image: Image | None, zone: str) -> bytes | None:
+def backlog_key_if_missing(image: Image | None, zone: str) -> bytes | None:
     """Return the image's replication backlog key if `zone` lacks a required copy that another zone can supply."""
     if image is None or wanted(image, zone) is None:
         return None
@@ -94,6 +94,6 @@ def _hashed(value: Any) -> bytes:
 
 def first(txn: Txn, prefix: bytes, after: bytes | None = None) -> bytes | None:
     """Return the first backlog key that starts with `prefix`, skipping past all keys that start with `after`."""
-    start = prefix if after is None else successor(after)
-    end = successor(prefix)
+    start = prefix if after is None else prefix_end(after)
+    end = prefix_end(prefix)
     return next((key for key, _ in txn.scan("meta", start, end)), None)

@@ -40,7 +40,7 @@ def _order(image: Image) -> int:
     return int(_position(image).get("order", image["created_at"]))
 
 
-def in_order(txn: Txn, properties: dict[str, str], now_us: int) -> dict[str, str]:
+def with_order(txn: Txn, properties: dict[str, str], now_us: int) -> dict[str, str]:
     """Return a new image's properties, adding ORDER to a backup whose creation time would sort it before an earlier
     one.
     """
@@ -51,7 +51,7 @@ def in_order(txn: Txn, properties: dict[str, str], now_us: int) -> dict[str, str
     return properties | {recovery_points.ORDER: str(highest + 1)} if is_needed else properties
 
 
-def seen(txn: Txn, image: Image) -> None:
+def record_order(txn: Txn, image: Image) -> None:
     """Raise the stored highest backup order to that of `image`, if this image of the zone is a server's backup.
 
     After the loss of the database, the images from the changefeed restore the value.
@@ -60,15 +60,15 @@ def seen(txn: Txn, image: Image) -> None:
         txn.put_row("meta", _HIGHEST, _order(image))
 
 
-def created(txn: Txn, image: Image) -> None:
+def record_created(txn: Txn, image: Image) -> None:
     """Record a newly created image as the newest backup of its server, if it is a backup."""
-    seen(txn, image)
+    record_order(txn, image)
     if image["properties"].get("image_type") == "backup" and recovery_points.names_server(image):
         txn.put_row("meta", _server_key(image), image["uuid"])
         txn.put("meta", _backup_key(image), _server_key(image))
 
 
-def deleted(txn: Txn, catalogue: Catalogue, image: Image) -> bool:
+def record_deleted(txn: Txn, catalogue: Catalogue, image: Image) -> bool:
     """Remove the rotation records of a deleted image, and return whether its server has a newer recovery point."""
     if (key := txn.get("meta", _backup_key(image))) is not None:
         txn.delete("meta", _backup_key(image))

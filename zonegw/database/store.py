@@ -346,7 +346,7 @@ class Store(ABC):
         return self._space_problem(0)
 
 
-def call_back(callbacks: Iterable[Callable[[], object]]) -> None:
+def run_callbacks(callbacks: Iterable[Callable[[], object]]) -> None:
     """Run the callbacks that waited for a commit. An exception in one is logged, and the others still run."""
     for callback in callbacks:
         try:

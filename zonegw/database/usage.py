@@ -93,27 +93,27 @@ def begin(txn: Txn, images: Iterable[Image]) -> None:
     _restart_recounts(txn)  # an earlier release may have changed images meanwhile
 
 
-def doubt(txn: Txn, project: str | None) -> None:
+def schedule_recount(txn: Txn, project: str | None) -> None:
     """Schedule a recount of the project's usage, because its sums may be wrong."""
     if project is not None:
-        doubt_hashed(txn, listing.hashed(project))
+        schedule_recount_hashed(txn, listing.hashed(project))
 
 
-def doubt_hashed(txn: Txn, key: bytes) -> None:
+def schedule_recount_hashed(txn: Txn, key: bytes) -> None:
     txn.put_row("meta", _RECOUNT + key, _NOT_BEGUN)
 
 
-def is_doubted(txn: Txn) -> bool:
+def is_recount_due(txn: Txn) -> bool:
     return _next_recount(txn) is not None
 
 
-def count_some(txn: Txn, read: Callable[[Txn, str], Image | None]) -> None:
+def recount_step(txn: Txn, read: Callable[[Txn, str], Image | None]) -> None:
     """Count the next images of a project whose recount is scheduled. After its last image, store the new sums."""
     if (key := _next_recount(txn)) is None:
         return
     last, images, size = txn.row("meta", _RECOUNT + key)
-    scopes = listing.of_all_zones([listing.OWNER + key])
-    after = listing.successor(listing.text_value(last))
+    scopes = listing.with_unlisted([listing.OWNER + key])
+    after = listing.prefix_end(listing.text_value(last))
     uuids = [uuid for _, uuid in islice(listing.walk(txn, scopes, "id", reverse=False, after=after), STEP_IMAGES)]
     sizes = [_share(image)[2] for uuid in uuids if (image := read(txn, uuid)) is not None]
     images = images + len(sizes)
@@ -127,12 +127,12 @@ def count_some(txn: Txn, read: Callable[[Txn, str], Image | None]) -> None:
 
 
 def _next_recount(txn: Txn) -> bytes | None:
-    rows = txn.scan("meta", _RECOUNT, listing.successor(_RECOUNT))
+    rows = txn.scan("meta", _RECOUNT, listing.prefix_end(_RECOUNT))
     return next((row.removeprefix(_RECOUNT) for row, _ in rows), None)
 
 
 def _restart_recounts(txn: Txn) -> None:
-    for row, _ in list(txn.scan("meta", _RECOUNT, listing.successor(_RECOUNT))):
+    for row, _ in list(txn.scan("meta", _RECOUNT, listing.prefix_end(_RECOUNT))):
         txn.put_row("meta", row, _NOT_BEGUN)
 
 

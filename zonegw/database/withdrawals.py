@@ -4,7 +4,7 @@ The registry is not involved, so they work during a partition. Only the operator
 image's delete, which a restore of the registry may undo.
 """
 
-from zonegw.database.listing import successor
+from zonegw.database.listing import prefix_end
 from zonegw.database.store import Txn
 from zonegw.records import Image
 
@@ -24,7 +24,7 @@ def has(txn: Txn, uuid: str) -> bool:
 
 
 def uuids(txn: Txn) -> list[str]:
-    return [key.removeprefix(_ROWS).decode() for key, _ in txn.scan("meta", _ROWS, successor(_ROWS))]
+    return [key.removeprefix(_ROWS).decode() for key, _ in txn.scan("meta", _ROWS, prefix_end(_ROWS))]
 
 
 def applied(txn: Txn, image: Image) -> Image:

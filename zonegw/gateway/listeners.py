@@ -8,7 +8,7 @@ from typing import Any, cast
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from raftreg.listeners.answers import Answers
+from raftreg.listeners.answers import ResponseSender
 from raftreg.listeners.connections import Connections, Site
 from raftreg.listeners.metrics import AtScrape, ConnectionMetrics
 from raftreg.listeners.monitoring import serve_monitoring
@@ -20,12 +20,12 @@ from zonegw.api.data_transfer import Downloads
 from zonegw.api.drills import Drills
 from zonegw.api.findings import FindingsApi
 from zonegw.api.interzone import InterzoneHandlers, build_interzone_app
-from zonegw.api.learning import Waiting
+from zonegw.api.learning import CatalogueWaits
 from zonegw.api.monitoring import Monitoring
 from zonegw.api.restore_leases import RestoreLeases
 from zonegw.api.v2_cache import CacheV2
 from zonegw.config.gateway import Config
-from zonegw.config.images_tls import Renewable
+from zonegw.config.images_tls import ReloadingContext
 from zonegw.database import learnt, zone_end
 from zonegw.database.store import Store
 from zonegw.errors import GatewayError, ZoneRetired
@@ -46,7 +46,7 @@ from zonegw.operators.queue import QueueHandlers
 from zonegw.operators.salvage import SalvageHandlers
 from zonegw.operators.socket import listen
 from zonegw.operators.withdrawals import OtherGateways, WithdrawalHandlers
-from zonegw.takeover.zone import Zone
+from zonegw.takeover.zone import ZoneTakeover
 
 # One header of a request: Keystone's tokens can have several KB.
 HEADER_MAX_BYTES = 16 * 1024
@@ -76,9 +76,9 @@ class Listeners:
         self._downloads = Downloads(config.limits, machine.reports)
         self.address: Address = config.listen
         self.interzone_address: Address | None = config.interzone_listen
-        self.tls = Renewable(config.tls_cert, config.tls_key) if config.tls_cert else None
+        self.tls = ReloadingContext(config.tls_cert, config.tls_key) if config.tls_cert else None
         self.connections = connections
-        self.answers = Answers(connections, config.limits)
+        self.answers = ResponseSender(connections, config.limits)
         self.runners: list[web.AppRunner] = []
         machine.metrics.registry.register(ConnectionMetrics("zonegw", connections))
         machine.metrics.registry.register(AtScrape(waiting_metrics))
@@ -106,7 +106,7 @@ class Listeners:
         routes += FindingsApi(role.copies.findings, role.store, self._config).routes()
         # In a group, the leader's setting decides what the catalogue holds.
         if self._config.learn_tenants or self._config.group or learnt.is_partial(role.store.committed()):
-            return [*map(Waiting(role.images, role.sync.held_projects).wrap, routes)]
+            return [*map(CatalogueWaits(role.images, role.sync.held_projects).wrap, routes)]
         return routes
 
     def interzone_routes(self, role: Role) -> Routes:
@@ -246,7 +246,7 @@ def _glance_handlers(role: Role) -> GlanceHandlers:
     catalogue = role.db.catalogue
     own = role.blobs.own_stores
     uplink = role.uplink
-    zone = Zone(config, store, catalogue, own, role.blobs.ledger.garbage, uplink, role.blobs.places)
+    zone = ZoneTakeover(config, store, catalogue, own, role.blobs.ledger.garbage, uplink, role.blobs.places)
     return GlanceHandlers(
         config,
         store,

@@ -7,22 +7,22 @@ changes.
 import time
 from collections.abc import Callable
 
-from raftreg.credentials.holder import Holder
+from raftreg.credentials.holder import CertificateHolder
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.listeners.metrics import AtScrape
 from zonegw.blobs.cache.fetch import Siblings
 from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.blobs.remote.journal import Journals
-from zonegw.blobs.steps import Ask
+from zonegw.blobs.steps import SendStep
 from zonegw.blobs.stores import OwnStores
 from zonegw.blobs.subsystem import MachineBlobs
 from zonegw.config.gateway import Config, WitnessConfig
-from zonegw.copies.copier import Copying
+from zonegw.copies.copier import RunningCopies
 from zonegw.database.local_store import LocalStore
 from zonegw.database.store import Txn
 from zonegw.errors import ConfigError
 from zonegw.identity.authenticator import Authenticator, KeystoneTokens
-from zonegw.identity.seen_tokens import Seen, SeenTokens
+from zonegw.identity.seen_tokens import SeenTokens, TokenStore
 from zonegw.key_manager.barbican import Barbican
 from zonegw.key_manager.signatures import load_cursive
 from zonegw.metrics import GatewayMetrics
@@ -78,10 +78,10 @@ class Machine:
         clock: Callable[[], float] = time.monotonic,
         zone_rows: Callable[[], Txn] | None = None,
         own_stores: OwnStores | None = None,
-        seen: Seen | None = None,
+        seen: TokenStore | None = None,
         siblings: Siblings | None = None,
         name: str = "",
-        ask: Ask | None = None,
+        ask: SendStep | None = None,
     ) -> None:
         limits = config.limits
         rows = zone_rows or store.committed
@@ -90,7 +90,7 @@ class Machine:
         self.zone_rows = rows
         self.metrics = GatewayMetrics()
         self.reports = Reports(config.notifications, config.projects, now_us) if config.notifications else None
-        self.holder = Holder(WithRenewal(config.tls, config.data_dir)) if config.tls else None
+        self.holder = CertificateHolder(WithRenewal(config.tls, config.data_dir)) if config.tls else None
 
         keystone = config.auth.keystone
         seen = seen or SeenTokens(store, limits.tokens_max)
@@ -100,7 +100,7 @@ class Machine:
 
         client = InterzoneClient(lambda zone: known_zones(rows()).get(zone, []), self.holder, limits)
         self.blobs = MachineBlobs(config, store, rows, own_stores or OwnStores(config), client, siblings, name, now_us)
-        self.copying = Copying(self.blobs.link, Journals(config.data_dir / "copies", limits))
+        self.copying = RunningCopies(self.blobs.link, Journals(config.data_dir / "copies", limits))
         self.traffic = client.traffic
         self.metrics.registry.register(AtScrape(self.traffic.metrics))
         self.blobs.cache.on_fetch(self.metrics.count_fetch)

@@ -21,7 +21,7 @@ from zonegw.copies.subsystem import Copies
 from zonegw.data.subsystem import DataUseCases
 from zonegw.database import adoption, usage
 from zonegw.database.catalogue import POSITION_ROW
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import DamagedRow, Store, Txn
 from zonegw.database.subsystem import Database
 from zonegw.errors import GatewayError
@@ -35,7 +35,7 @@ from zonegw.imports.subsystem import Importing
 from zonegw.key_manager.subsystem import KeyManager
 from zonegw.notifications.subsystem import Notifications
 from zonegw.subsystem import Tasks
-from zonegw.sync.damaged_rows import DamagedRows
+from zonegw.sync.damaged_rows import CorruptRowHandler
 from zonegw.sync.subsystem import Sync
 from zonegw.sync.uplink import StatusSource, Uplink
 from zonegw.takeover.copies import GlanceCopies
@@ -119,7 +119,7 @@ class Role:
         db = self.db
         if not db.queue.is_parked_indexed(self.store.read()):
             db.quarantine.quarantine_invalid_rows("parked", self.sync.retries.check)
-        damaged = DamagedRows(self.store, db.catalogue, db.queue, db.quarantine, self.sync.feed.fetch_lost_soon)
+        damaged = CorruptRowHandler(self.store, db.catalogue, db.queue, db.quarantine, self.sync.feed.fetch_lost_soon)
         while True:
             try:
                 with self.store.transaction() as txn:
@@ -145,7 +145,7 @@ class Role:
 
     def row_changed(self, table: str, key: bytes) -> None:
         """Update a follower's in-memory state after the leader has changed a row of a table in FOLLOWED."""
-        with suppress(GatewayError), skipped(f"a changed row of {table}"):
+        with suppress(GatewayError), skip_bad_record(f"a changed row of {table}"):
             if table == "meta":
                 if key == POSITION_ROW:
                     self.sync.feed.position_moved()

@@ -87,7 +87,7 @@ class Status:
 
     def checks(self) -> dict[str, Check]:
         """Return the readiness checks for /readyz, by name."""
-        return readiness(lambda: self) | {"database": refused_by(self.check_health)}
+        return readiness(lambda: self) | {"database": check_from(self.check_health)}
 
     # Documents.
 
@@ -162,7 +162,7 @@ def readiness(status: Callable[[], Status]) -> dict[str, Check]:
     }
 
 
-def refused_by(attempt: Callable[[], Awaitable[None]]) -> Check:
+def check_from(attempt: Callable[[], Awaitable[None]]) -> Check:
     """Return a readiness check that runs `attempt`, and fails with the error's message if it raises a GatewayError."""
 
     async def check() -> str | None:

@@ -17,7 +17,7 @@ from raftreg.credentials.certificates import subject_of
 from raftreg.credentials.invitations import HEADER_CLAIM
 from raftreg.listeners import transports
 from raftreg.listeners.admission import Admission
-from raftreg.listeners.answers import Answers
+from raftreg.listeners.answers import ResponseSender
 from raftreg.listeners.pace import incoming
 from raftreg.listeners.request_log import given_id, note
 from zonegw.api.admission import REVISION
@@ -49,7 +49,7 @@ def build_group_app(
     forwarded: Mapping[str, web.Application],
     replica: Replica,
     limits: Limits,
-    answers: Answers,
+    answers: ResponseSender,
     cursor: Callable[[], str],
 ) -> web.Application:
     """Build the group's internal API from `routes` and the sub-applications for forwarded requests, keyed by prefix.

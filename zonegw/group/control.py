@@ -15,9 +15,9 @@ from raftreg.credentials import certificates
 from raftreg.credentials.invitations import Invitations
 from raftreg.offline.joining import Token
 from zonegw.errors import BadRequest, Conflict, NotFound, NotLeader
-from zonegw.group.directory import PeerRecord, files_of
+from zonegw.group.directory import PeerRecord, issue_peer_files
 from zonegw.group.repair import Repair
-from zonegw.group.replica import Replica, translated
+from zonegw.group.replica import Replica, to_gateway_error
 from zonegw.group.roles import Roles
 from zonegw.group.status import GroupStatus
 from zonegw.operators.app import json_object, json_response
@@ -78,7 +78,7 @@ class GroupHandlers:
     def _invite(self, name: str, incarnation: int, *, is_witness: bool) -> str:
         replica = self._replica
         authority = certificates.load_authority(replica.directory.path)
-        files = files_of(authority, name, incarnation, is_witness=is_witness)
+        files = issue_peer_files(authority, name, incarnation, is_witness=is_witness)
         raft = {peer: member.raft for peer, member in replica.raft.members.effect.members.items()}
         identity = replica.store.identity
         record = msgspec.structs.replace(
@@ -167,4 +167,4 @@ def _translating_engine_errors() -> Iterator[None]:
     try:
         yield
     except engine_errors.RegistryError as error:
-        raise translated(error) from None
+        raise to_gateway_error(error) from None

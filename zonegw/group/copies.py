@@ -105,7 +105,7 @@ class ReplicatedStores(OwnStores):
         """
         if not self._has_copies(store.name, key):
             return await super()._write(store, key, body, size, caller)
-        others = sorted(spread(key, self._require_enough_gateways()), key=self._peers.is_impaired)
+        others = sorted(placement_order(key, self._require_enough_gateways()), key=self._peers.is_impaired)
         branches = [_Branch(self, name, store.name, key, size) for name in others[: self.copies - 1]]
         try:
             try:
@@ -177,7 +177,7 @@ class ReplicatedStores(OwnStores):
         deadline = now() + self._limits.upload_wait_max_s  # links break while a gateway is paused
         while True:
             # The gateways that were not tried come first; then the others again, since a link may have broken briefly.
-            for name in sorted(spread(stored.key, self._peers.linked()), key=problems.__contains__):
+            for name in sorted(placement_order(stored.key, self._peers.linked()), key=problems.__contains__):
                 if copy_count < self.copies and problems.get(name, True):
                     problems[name] = await self._send_file(name, stored)
                     if problems[name] is None:
@@ -358,7 +358,7 @@ class ReplicatedStores(OwnStores):
         return True
 
 
-def spread(key: str, gateways: list[str]) -> list[str]:
+def placement_order(key: str, gateways: list[str]) -> list[str]:
     """Sort the gateways into the order in which they get copies of this key. The hash-based order fills disks
     evenly.
     """

@@ -12,11 +12,11 @@ from dataclasses import replace
 
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Authority, Subject
-from raftreg.credentials.holder import Holder
+from raftreg.credentials.holder import CertificateHolder
 from raftreg.links.founding import Founding
 from raftreg.listeners.connections import Connections
-from raftreg.peer.waiting import decision_of
-from raftreg.raft.founding import Empty, Found, Join
+from raftreg.peer.waiting import wait_for_bootstrap_decision
+from raftreg.raft.founding import Bootstrap, Empty, Join
 from raftreg.raft.membership import Member, Membership
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.storage.empty_disk import disk_id, forget_disk_id, forget_permit, permit_file
@@ -27,7 +27,7 @@ from zonegw.database.local_store import LocalStore
 from zonegw.errors import ConfigError
 from zonegw.gateway.machine import GROUP_ROW, open_store
 from zonegw.group import offline
-from zonegw.group.directory import PeerDirectory, PeerRecord, declared_authority, files_of, replica_directory
+from zonegw.group.directory import PeerDirectory, PeerRecord, declared_authority, issue_peer_files, replica_directory
 from zonegw.group.replica import PROGRAM
 
 logger = logging.getLogger(__name__)
@@ -44,8 +44,8 @@ async def prepare(config: Config, stop: asyncio.Event) -> bool:
         return True
     target = replica_directory(config.data_dir)
     with closing(open_store(config)) as store:
-        if offline.is_founding(store):
-            offline.found_alone(config, rules, store, _own_member(rules))
+        if offline.is_bootstrapping(store):
+            offline.bootstrap_from_single(config, rules, store, _own_member(rules))
         elif not has_store(target):
             authority = declared_authority(rules.authority, config.tls)
             decision = await _wait_for_decision(config, rules, authority, offline.is_single(store), stop)
@@ -59,11 +59,11 @@ async def prepare(config: Config, stop: asyncio.Event) -> bool:
 
 async def _wait_for_decision(
     config: Config, rules: GroupRules, authority: Authority, has_data: bool, stop: asyncio.Event
-) -> Found | Join | None:
+) -> Bootstrap | Join | None:
     files = config.data_dir / "founding"
     shutil.rmtree(files, ignore_errors=True)
     try:
-        holder = Holder(certificates.issue(authority, Subject(rules.name, "peer"), files))
+        holder = CertificateHolder(certificates.issue(authority, Subject(rules.name, "peer"), files))
     except ValueError as error:
         raise ConfigError(f"group.{error}") from None
     try:
@@ -72,7 +72,7 @@ async def _wait_for_decision(
         own = Empty(disk, tuple(rules.members), rules.raft_peers[rules.name], has_data, scope)
         permit = None if rules.bootstrap else permit_file(config.data_dir)
         founding = Founding(rules.name, own, rules.raft_peers, holder, Connections(config.limits), PROGRAM, permit)
-        return await decision_of(founding, rules.raft_listen, config.monitoring_listen, stop)
+        return await wait_for_bootstrap_decision(founding, rules.raft_listen, config.monitoring_listen, stop)
     finally:
         shutil.rmtree(files, ignore_errors=True)
 
@@ -82,7 +82,7 @@ def _own_member(rules: GroupRules) -> Member:
 
 
 def _create_peer(
-    config: Config, rules: GroupRules, store: LocalStore, authority: Authority, decision: Found | Join
+    config: Config, rules: GroupRules, store: LocalStore, authority: Authority, decision: Bootstrap | Join
 ) -> None:
     """Create the peer's directory and Raft store, following the `decision` to bootstrap or to join the group.
 
@@ -90,7 +90,7 @@ def _create_peer(
     """
     name = rules.name
     is_single = offline.is_single(store)
-    if isinstance(decision, Found):
+    if isinstance(decision, Bootstrap):
         members = {
             peer: Member(*addresses) for peer, addresses in rules.members.items() if peer == name or not is_single
         }
@@ -109,9 +109,9 @@ def _create_peer(
         identity.epoch,
         identity.incarnation,
     )
-    PeerDirectory(rules.directory).replace(record, files_of(authority, name, identity.incarnation))
+    PeerDirectory(rules.directory).replace(record, issue_peer_files(authority, name, identity.incarnation))
     if is_single:
-        offline.found_alone(config, rules, store, _own_member(rules))
+        offline.bootstrap_from_single(config, rules, store, _own_member(rules))
     else:
         offline.mark(store, GROUP_ROW)
         # The first voters all begin with the same log, which has their addresses.
@@ -119,5 +119,5 @@ def _create_peer(
         with new_store(replica_directory(config.data_dir)) as unfinished:
             initialise_as(unfinished, identity, recovering=members[name].votes and not is_first)
             if is_first:
-                offline.fill(config, rules, unfinished, None, members)
+                offline.write_initial_state(config, rules, unfinished, None, members)
     logger.info("peer %s has created its Raft store for group %s", name, identity.cluster_id, extra=STATE_CHANGE)

@@ -17,7 +17,7 @@ from cryptography import x509
 from raftreg.config import TlsFiles
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Authority, Subject
-from raftreg.storage.directories import filled, is_vacant
+from raftreg.storage.directories import fill_directory, is_vacant
 from raftreg.storage.durable import replace_file, sync_directory
 from raftreg.storage.identity import Identity, initialise
 from zonegw.errors import ConfigError
@@ -93,7 +93,7 @@ class PeerDirectory:
         """Create the peer's directory atomically, with its record and files. Raises ConfigError if it is not empty."""
         if not is_vacant(self.path, _RECORD):
             raise ConfigError(f"{self.path} (group.directory) is not empty: move it away, or name another directory")
-        with filled(self.path, _RECORD) as unfinished:
+        with fill_directory(self.path, _RECORD) as unfinished:
             for name, content in {**files, _RECORD: msgspec.json.encode(record)}.items():
                 (unfinished / name).touch(0o600)
                 (unfinished / name).write_bytes(content)
@@ -121,7 +121,7 @@ def create_authority(directory: Path) -> bool:
     if not is_vacant(directory, "ca.pem"):
         certificates.load_authority(directory)
         return False
-    with filled(directory, "ca.pem") as unfinished:
+    with fill_directory(directory, "ca.pem") as unfinished:
         certificates.save_authority(certificates.create_authority(secrets.token_hex(8)), unfinished)
     return True
 
@@ -146,9 +146,11 @@ def declared_authority(directory: Path, tls: certificates.PemFiles | None) -> Au
     return authority
 
 
-def files_of(authority: Authority, name: str, incarnation: int = 1, *, is_witness: bool = False) -> dict[str, bytes]:
+def issue_peer_files(
+    authority: Authority, name: str, incarnation: int = 1, *, is_witness: bool = False
+) -> dict[str, bytes]:
     """Issue a new peer's certificate, and return its PEM files by name. A witness doesn't get the authority's key."""
-    issued = certificates.make(authority, Subject(name, "peer", incarnation=incarnation))
+    issued = certificates.create_credentials(authority, Subject(name, "peer", incarnation=incarnation))
     files = {
         "ca.pem": certificates.certificate_pem(authority.certificate),
         "cert.pem": issued.pem,

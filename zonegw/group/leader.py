@@ -72,7 +72,7 @@ async def decide(roles: Roles, step: Step[Any]) -> Verdict:
     return await roles.write(take)
 
 
-async def until_decided(step: Step[Result], attempt: Callable[[], Awaitable[Verdict]]) -> Result:
+async def retry_until_decided(step: Step[Result], attempt: Callable[[], Awaitable[Verdict]]) -> Result:
     """Retry `attempt` until a leader decides the step or the step's timeout expires. Return its result or raise its
     error.
 
@@ -117,7 +117,7 @@ class Leader:
 
         Raises the leader's refusal, Unavailable without a leader, or OutcomeUnknown.
         """
-        return await until_decided(
+        return await retry_until_decided(
             step, lambda: self._router.at_leader(lambda: decide(self._roles, step), lambda name: self._send(step, name))
         )
 

@@ -17,7 +17,7 @@ import msgspec
 
 from raftreg.credentials import certificates
 from raftreg.credentials.invitations import HEADER_CLAIM, claim_of
-from raftreg.offline.init import InitError, answering
+from raftreg.offline.init import InitError, addresses_in_use
 from raftreg.offline.joining import Token
 from raftreg.raft import membership
 from raftreg.raft.engine import payload_of, regular_entry
@@ -39,7 +39,7 @@ from zonegw.errors import ConfigError
 from zonegw.gateway.machine import GROUP_ROW, open_store
 from zonegw.group import state
 from zonegw.group.control import JOINS_PATH, Invitation
-from zonegw.group.directory import PeerDirectory, PeerRecord, files_of, replica_directory
+from zonegw.group.directory import PeerDirectory, PeerRecord, issue_peer_files, replica_directory
 from zonegw.group.replica import PROGRAM, engine_limits
 
 _FOUNDING_ROW = b"group.founding"
@@ -99,20 +99,22 @@ def is_single(store: LocalStore) -> bool:
     return store.read().get("meta", b"session") is not None or bool(store.read().count("queue"))
 
 
-def is_founding(store: LocalStore) -> bool:
-    """Return whether the conversion of a single gateway into a group (`found_alone`) was started but not finished."""
+def is_bootstrapping(store: LocalStore) -> bool:
+    """Return whether the conversion of a single gateway into a group (`bootstrap_from_single`) was started but not
+    finished.
+    """
     return store.read().get("meta", _FOUNDING_ROW) is not None
 
 
 def check_unfinished(store: LocalStore) -> None:
-    if is_founding(store):
+    if is_bootstrapping(store):
         raise ConfigError("`zonegw group init` was interrupted: run it again")
 
 
 # Bootstrapping.
 
 
-def found(config: Config, name: str, raft: str, api: str) -> None:
+def bootstrap_group(config: Config, name: str, raft: str, api: str) -> None:
     """Bootstrap a new group with this gateway, including its database, as the only peer.
 
     `raft` and `api` are the HOST:PORT addresses at which other peers will reach it.
@@ -125,7 +127,7 @@ def found(config: Config, name: str, raft: str, api: str) -> None:
         raise ConfigError(str(error)) from None
     with _lock_stopped_peer(config) as (store, rules, directory):
         target = replica_directory(config.data_dir)
-        if not is_founding(store) and (directory.exists or has_store(target)):
+        if not is_bootstrapping(store) and (directory.exists or has_store(target)):
             raise ConfigError(
                 f"this gateway has been in a group before ({directory.path}, {target}). If its disk was lost, run "
                 "`zonegw rejoin`. If no peer of that group is left, move both directories away"
@@ -133,10 +135,10 @@ def found(config: Config, name: str, raft: str, api: str) -> None:
         mark(store, GROUP_ROW, _FOUNDING_ROW)
         if not directory.exists:
             _create_directory(directory, config, name, raft)
-        found_alone(config, rules, store, Member(raft, f"https://{api}"))
+        bootstrap_from_single(config, rules, store, Member(raft, f"https://{api}"))
 
 
-def found_alone(config: Config, rules: GroupRules, store: LocalStore, founder: Member) -> None:
+def bootstrap_from_single(config: Config, rules: GroupRules, store: LocalStore, founder: Member) -> None:
     """Move a single gateway's database into the Raft store of a new one-peer group. `group.directory` must exist."""
     mark(store, GROUP_ROW, _FOUNDING_ROW)
     target = replica_directory(config.data_dir)
@@ -147,16 +149,18 @@ def found_alone(config: Config, rules: GroupRules, store: LocalStore, founder: M
         store.commit()
         with new_store(target) as unfinished:
             name = PeerDirectory(rules.directory).read().make_store(unfinished).peer
-            fill(config, rules, unfinished, store.read(), {name: founder})
+            write_initial_state(config, rules, unfinished, store.read(), {name: founder})
     _remove_zone_rows(store)
 
 
 def _create_directory(directory: PeerDirectory, config: Config, name: str, raft: str) -> None:
     record = PeerRecord(name, config.zone, config.gateway, secrets.token_hex(8), [name], {name: raft})
-    directory.create(record, files_of(certificates.create_authority(record.group_id), name))
+    directory.create(record, issue_peer_files(certificates.create_authority(record.group_id), name))
 
 
-def fill(config: Config, rules: GroupRules, directory: Path, rows: Txn | None, members: dict[str, Member]) -> None:
+def write_initial_state(
+    config: Config, rules: GroupRules, directory: Path, rows: Txn | None, members: dict[str, Member]
+) -> None:
     """Write a new group's initial state into an empty Raft store: the zone's `rows`, if any, and the membership."""
     with _open_raft_store(config, rules, directory) as replica:
         head = state.Head(applied=FOUNDED_AT, counts=[0] * len(TABLES))
@@ -165,7 +169,7 @@ def fill(config: Config, rules: GroupRules, directory: Path, rows: Txn | None, m
             for key, value in rows.scan(table) if rows is not None else ():
                 if not _is_machine_local(table, key):
                     coded = state.CODES[table] + key
-                    row = state.sealed(coded, value)
+                    row = state.with_checksum(coded, value)
                     replica.view().put(coded, row)
                     head.digest += state.checksum(row)
                     head.counts[table_index] += 1
@@ -332,7 +336,7 @@ def recover(config: Config) -> Survivor:
         _open_raft_store(config, rules, _store_of(config, directory)) as replica,
     ):
         summary = _summarize_log(replica)
-        if running := asyncio.run(answering(summary.others.values())):
+        if running := asyncio.run(addresses_in_use(summary.others.values())):
             raise ConfigError(
                 f"another peer is still running at {', '.join(running)}. If a majority of the peers can be started, "
                 "start them instead: then nothing is lost. If not, stop that peer first"

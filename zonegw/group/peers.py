@@ -65,7 +65,7 @@ class PeerAway(GatewaysAway):
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class PeerResponse:
     status: int
     headers: CIMultiDictProxy[str]
     body: bytes
@@ -338,7 +338,7 @@ class Peers:
         *,
         max_s: float,
         headers: Any = None,
-    ) -> Answer:
+    ) -> PeerResponse:
         """Send a request to the gateway `name`, without retries, and return its response.
 
         `max_s` limits the wait for the response, and for each piece of a streamed body. Such a body is not read before
@@ -350,7 +350,9 @@ class Peers:
                 options = {"data": body} if sent is None else {"data": sent.pieces(watch), "expect100": True}
                 session = self._small if sent is None else self._bulk
                 async with await self._request(session, name, method, path, headers=headers, **options) as response:
-                    return Answer(response.status, response.headers, await whole_body(response, _RESPONSE_MAX_BYTES))
+                    return PeerResponse(
+                        response.status, response.headers, await whole_body(response, _RESPONSE_MAX_BYTES)
+                    )
         except (aiohttp.ClientError, OSError) as error:  # TimeoutError is one
             if sent is not None and sent.problem is not None:
                 raise sent.problem from None

@@ -25,10 +25,10 @@ from zonegw.blobs.remote.expected import Expected
 from zonegw.config.group import GroupRules
 from zonegw.database import adoption
 from zonegw.database.catalogue import Catalogue
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Store, unpack
 from zonegw.errors import DataUnavailable, GatewayError
-from zonegw.group.copies import ReplicatedStores, spread
+from zonegw.group.copies import ReplicatedStores, placement_order
 from zonegw.group.peers import Peers
 from zonegw.group.places import AtGateway
 from zonegw.stores.interface import KEY_CHARS, is_container, is_key
@@ -242,14 +242,14 @@ class Repair:
 
         Staged data come first, so that data which an image takes over meanwhile are not missed.
         """
-        await adoption.completed(store)
+        await adoption.wait_until_complete(store)
         for table in ("staged", owners.TABLE):
             after = b""
             while rows := list(islice(store.committed().scan(table, after), store.limits.list_chunk_rows)):
                 after = rows[-1][0] + b"\x00"
                 wanted = {}
                 for key, packed in rows:
-                    with skipped(f"a row of {table}"):
+                    with skip_bad_record(f"a row of {table}"):
                         row = unpack(packed)
                         wanted[row["key"] if table == "staged" else key.decode()] = row["sha512"]
                 yield {key: sha512 for key, sha512 in wanted.items() if is_key(key)}
@@ -280,7 +280,9 @@ class Repair:
         sizes = file.sizes
         is_whole = True
         # Truncated copies are replaced in any case.
-        for target in sorted(spread(file.key, [*sizes.keys() - holders]), key=lambda gateway: sizes[gateway] is None):
+        for target in sorted(
+            placement_order(file.key, [*sizes.keys() - holders]), key=lambda gateway: sizes[gateway] is None
+        ):
             if sizes[target] is None and len(holders) >= self._stores.copies:
                 break
             if await self._copy(store, file, target, problems):

@@ -17,7 +17,7 @@ import msgspec
 from raftreg import errors as engine_errors
 from raftreg.config import MIB, Timing
 from raftreg.config import Limits as EngineLimits
-from raftreg.credentials.holder import Holder
+from raftreg.credentials.holder import CertificateHolder
 from raftreg.links.frames import FeatureLevels
 from raftreg.links.voters import PeerLinks
 from raftreg.listeners.connections import Connections
@@ -79,7 +79,7 @@ def engine_limits(limits: Limits, rules: GroupRules) -> EngineLimits:
     )
 
 
-def translated(error: engine_errors.RegistryError) -> errors.GatewayError:
+def to_gateway_error(error: engine_errors.RegistryError) -> errors.GatewayError:
     """Convert an error of the Raft engine into the corresponding GatewayError."""
     if isinstance(error, engine_errors.NotLeader):
         return errors.NotLeader(error.message)
@@ -132,7 +132,7 @@ class Replica(Host):
 
         host, port = rules.raft_listen
         self._listen = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        endpoint = Endpoint(self._listen, self.record.raft, {}, Holder(self.directory.tls), connections)
+        endpoint = Endpoint(self._listen, self.record.raft, {}, CertificateHolder(self.directory.tls), connections)
         levels = FeatureLevels(state.FORMAT, lambda: state.read_head(self.view()).format)
         machine = StateMachine(state.apply, state.applied_index, levels, STATE_CHECKS)
         try:

@@ -23,7 +23,7 @@ from zonegw.errors import BadRequest, Conflict, GatewayError, NotLeader, Outcome
 from zonegw.gateway.machine import Machine, wall_clock_us
 from zonegw.gateway.role import Role
 from zonegw.group import state
-from zonegw.group.replica import Replica, translated
+from zonegw.group.replica import Replica, to_gateway_error
 from zonegw.group.store import ReplicatedStore, leadership_lost
 from zonegw.subsystem import Run
 from zonegw.sync.uplink import Uplink
@@ -302,7 +302,7 @@ class Roles:
             await self._resign()
             await self._replica.leadership.transfer(successor)
         except engine_errors.RegistryError as error:
-            raise translated(error) from None
+            raise to_gateway_error(error) from None
         finally:
             self._held.clear()
             self._is_handing_over = False

@@ -26,9 +26,9 @@ from zonegw.access.identity import Identity
 from zonegw.api import data_transfer
 from zonegw.api.admission import REVISION
 from zonegw.api.context import BASE_URL, IDENTITY, LEADER_CURSOR, WAIT_S, Links, client_tokens, whole_body
-from zonegw.api.data_transfer import received
+from zonegw.api.data_transfer import receive_upload
 from zonegw.api.interzone import CALLER
-from zonegw.api.refusals import message_in
+from zonegw.api.refusals import extract_error_message
 from zonegw.blobs.steps import Body, declared_body
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
@@ -37,11 +37,11 @@ from zonegw.errors import BadRequest, Forbidden, NoQuorum, NotFound, NotLeader, 
 from zonegw.fair_queue import PROJECT, FairQueue
 from zonegw.gateway.listeners import Routes
 from zonegw.gateway.role import Role
-from zonegw.group.peers import Answer, PeerAway, Peers
+from zonegw.group.peers import PeerAway, PeerResponse, Peers
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
 from zonegw.group.stale_reads import StaleReads
-from zonegw.patience import patiently
+from zonegw.patience import retry_transient
 
 T = TypeVar("T")
 
@@ -243,7 +243,9 @@ class Router:
         return Kind.UPLOAD
 
     async def _await_majority(self) -> None:
-        await patiently(self._replica.caught_up, lambda e: isinstance(e, NoQuorum), self._limits.upload_wait_max_s)
+        await retry_transient(
+            self._replica.caught_up, lambda e: isinstance(e, NoQuorum), self._limits.upload_wait_max_s
+        )
 
     def _prepares_backup(self, request: web.Request) -> bool:
         """Return whether the request reads or updates the image of an instance snapshot that has no data yet.
@@ -302,7 +304,7 @@ class Router:
         path: str,
         body: bytes | AsyncIterator[bytes] | None,
         headers: list[tuple[str, str]] | None = None,
-    ) -> Answer:
+    ) -> PeerResponse:
         """Send a request to the leader and return its response. Use it only within `at_leader`, which handles retries.
 
         Raises OutcomeUnknown if the leader fails during a request that may have taken effect.
@@ -331,7 +333,7 @@ class Router:
             headers += tokens.headers.items()  # the leader uses Barbican with the client's rights
         body: bytes | AsyncIterator[bytes] | None = None
         if has_data:
-            body = received(request, self._limits)
+            body = receive_upload(request, self._limits)
             if request.content_length:
                 headers += [("Content-Length", str(request.content_length))]
         elif request.body_exists:
@@ -339,7 +341,11 @@ class Router:
         response = await self.request_leader(
             leader, request.method, prefix + request.rel_url.raw_path_qs, body, headers
         )
-        note(request, forwarded_to=leader, reason=message_in(response.body) if response.status >= 400 else None)
+        note(
+            request,
+            forwarded_to=leader,
+            reason=extract_error_message(response.body) if response.status >= 400 else None,
+        )
         response_headers = [
             (name, value) for name, value in response.headers.items() if name.lower() not in _CONNECTION_HEADERS
         ]

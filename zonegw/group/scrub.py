@@ -45,7 +45,7 @@ class Pass:
         head = state.read_head(view)
         total = self.watch.total % state.DIGEST_MODULUS
         if head.digest not in (None, total):
-            self.findings.append(state.OTHER_ROWS)
+            self.findings.append(state.DIGEST_MISMATCH)
         elif head.digest is None and head.applied and not self.findings:
             head.digest = total
             state.write_head(view, head)

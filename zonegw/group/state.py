@@ -28,7 +28,7 @@ KEY_BYTES_MAX: Final = 510
 # The size of the changes in one entry. With one more row it stays far below the 2 MiB that the engine accepts.
 PART_BYTES_MAX: Final = 512 << 10
 DIGEST_MODULUS: Final = 1 << 64
-OTHER_ROWS: Final = "the rows of the group's state don't match its digest"
+DIGEST_MISMATCH: Final = "the rows of the group's state don't match its digest"
 
 Changes = list[tuple[bytes, bytes | None]]
 """A list of row changes: each key with its table's code, and its new value with checksum, or None to delete the row."""
@@ -98,7 +98,7 @@ def _check_format(stored_format: int) -> None:
         )
 
 
-def sealed(key: bytes, value: bytes) -> bytes:
+def with_checksum(key: bytes, value: bytes) -> bytes:
     """Return `value` prefixed with the CRC-32 of key and value, as the replicated state stores it.
 
     The checksum distinguishes corruption of one disk from a row that is invalid at all gateways.
@@ -107,7 +107,7 @@ def sealed(key: bytes, value: bytes) -> bytes:
 
 
 def is_intact(key: bytes, row: bytes) -> bool:
-    return row == sealed(key, row[CHECKSUM_BYTES:])
+    return row == with_checksum(key, row[CHECKSUM_BYTES:])
 
 
 def checksum(row: bytes | None) -> int:
@@ -129,7 +129,7 @@ def checked_rows(_view: View, rows: Iterator[list[tuple[bytes, bytes]]]) -> Iter
                 total += checksum(row)
         yield piece
     if digest not in (None, total % DIGEST_MODULUS):
-        raise DamagedRecord(OTHER_ROWS)
+        raise DamagedRecord(DIGEST_MISMATCH)
 
 
 def entries(
@@ -141,7 +141,7 @@ def entries(
 ) -> Iterator[bytes]:
     """Encode a commit's changed rows as one or more log entries. `base` is the ID of the preceding commit."""
     coded = ((CODES[table] + key, value) for table, rows in tables.items() for key, value in rows.items())
-    changes = _encode([(key, None if value is None else sealed(key, value)) for key, value in coded])
+    changes = _encode([(key, None if value is None else with_checksum(key, value)) for key, value in coded])
     for part, start in enumerate(range(0, len(changes), part_bytes)):
         end = start + part_bytes
         last = list(counts) if end >= len(changes) else None

@@ -13,7 +13,7 @@ from raftreg.service.age_clock import age_now
 from zonegw.config.gateway import Config
 from zonegw.database.zone_end import RETIRED
 from zonegw.errors import Unavailable
-from zonegw.gateway.status import DEGRADED, readiness, refused_by
+from zonegw.gateway.status import DEGRADED, check_from, readiness
 from zonegw.group.peers import PeerAway, Peers
 from zonegw.group.repair import Repair
 from zonegw.group.replica import Replica
@@ -27,7 +27,7 @@ _VALID_S = 3.0
 
 def checks_of_peer(replica: Replica) -> dict[str, Check]:
     """Return the /readyz checks that both gateways and witnesses of a group have."""
-    return {"voting": votes(replica.raft), "quorum": refused_by(replica.caught_up)}
+    return {"voting": votes(replica.raft), "quorum": check_from(replica.caught_up)}
 
 
 def gauges_of_peer(replica: Replica) -> dict[str, Any]:

@@ -22,7 +22,7 @@ import lmdb
 from raftreg.raft.clock import now
 from raftreg.storage.view import View
 from zonegw.config.limits import Limits
-from zonegw.database.store import TABLES, Callbacks, DamagedRow, Store, Txn, call_back
+from zonegw.database.store import TABLES, Callbacks, DamagedRow, Store, Txn, run_callbacks
 from zonegw.errors import NotLeader, OutcomeUnknown
 from zonegw.group import state
 from zonegw.group.state import CODES
@@ -83,7 +83,7 @@ class Rows(Txn):
 
     def _value(self, table: str, coded: bytes, row: bytes) -> bytes:
         value = row[state.CHECKSUM_BYTES :]
-        if row != state.sealed(coded, value):
+        if row != state.with_checksum(coded, value):
             self._log.damaged(table)
         return value
 
@@ -331,7 +331,7 @@ class ReplicatedStore(Store):
         self._note_commit(now() - commit.began)
         if self._open is not None:
             self._log.wake()
-        call_back(commit.callbacks)
+        run_callbacks(commit.callbacks)
 
     def end(self) -> None:
         """Stop accepting writes, and fail the uncommitted ones with OutcomeUnknown: the next leader may still commit

@@ -10,7 +10,7 @@ import aiohttp
 from yarl import URL
 
 
-def trusting(ca_file: Path | None) -> ssl.SSLContext:
+def create_tls_context(ca_file: Path | None) -> ssl.SSLContext:
     """Create a TLS client context that trusts the certificates in `ca_file`, or without it the system's authorities.
 
     It accepts what curl accepts, on every Python version. By default, Python 3.13 and later refuse an authority made by

@@ -15,7 +15,7 @@ from zonegw.config.limits import Limits
 from zonegw.errors import Forbidden, Unauthenticated, Unavailable
 from zonegw.identity.access_rules import matches
 from zonegw.identity.keystone import Keystone, KeystoneAway
-from zonegw.identity.seen_tokens import Seen
+from zonegw.identity.seen_tokens import TokenStore
 from zonegw.identity.static_tokens import TokenFile, static_identity
 from zonegw.records import AccessRule, SeenToken
 
@@ -132,7 +132,7 @@ class KeystoneTokens:
     def __init__(
         self,
         config: KeystoneAuth,
-        seen: Seen,
+        seen: TokenStore,
         limits: Limits,
         *,
         now_us: Callable[[], int],

@@ -15,7 +15,7 @@ from raftreg.service import recovery_points
 from zonegw.blobs.ledger import owners, trash
 from zonegw.database import replicas
 from zonegw.database.catalogue import key_of
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn, uuid_text
 from zonegw.database.subsystem import Database
 from zonegw.identity.keystone import Keystone, KeystoneAway
@@ -24,7 +24,7 @@ from zonegw.records import Image, TrashRow
 logger = logging.getLogger(__name__)
 
 # Counting reads every image with data here, so the pause between two counts is about 200 times as long as a count.
-LOOK_S = 5.0
+POLL_S = 5.0
 _PAUSE_PER_ROW_S = 0.01
 _ROWS_AT_ONCE = 128
 _PROJECTS_AT_ONCE = 50
@@ -92,7 +92,7 @@ class CopyOwners:
                 logger.warning("%s", problem)
             self.problem = problem
             with suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_S):
+                async with asyncio.timeout(POLL_S):
                     await self._wake.wait()
 
     def _projects_of(self, image: Image) -> set[str]:
@@ -123,7 +123,7 @@ class CopyOwners:
                 if not rows:
                     break
                 for key, row in rows:
-                    with skipped("the owner of a copy"):
+                    with skip_bad_record("the owner of a copy"):
                         uuid = uuid_text(key[-16:]) if prefix else read.decode(table, key, row)["uuid"]
                         if (image := self._catalogue.get(read, uuid) or _last_copy(read, uuid)) is not None:
                             copies.update(dict.fromkeys(self._projects_of(image), 0 if prefix else 1))

@@ -24,10 +24,10 @@ from zonegw.errors import DataUnavailable, Forbidden, Unavailable
 from zonegw.fair_queue import FairQueue
 from zonegw.http_client import keystone_login
 from zonegw.http_client.answers import TooLong, whole_body
-from zonegw.http_client.outside import refused_certificate, trusting
+from zonegw.http_client.outside import create_tls_context, refused_certificate
 from zonegw.identity.static_tokens import NAME_CHARS_MAX, ROLES_MAX
 from zonegw.records import AccessRule, SeenToken
-from zonegw.stores.secret import secret
+from zonegw.stores.secret import read_secret
 
 logger = logging.getLogger(__name__)
 
@@ -331,15 +331,15 @@ class Keystone:
         config = self._config
         if config.application_credential_id:
             return keystone_login.by_application_credential(
-                config.application_credential_id, secret(config.application_credential_secret_file)
+                config.application_credential_id, read_secret(config.application_credential_secret_file)
             )
         return keystone_login.by_password(
-            config.user, secret(config.password_file), config.user_domain, config.project, config.project_domain
+            config.user, read_secret(config.password_file), config.user_domain, config.project, config.project_domain
         )
 
     def _http(self) -> aiohttp.ClientSession:
         if self._session is None:
-            context = trusting(self._config.ca_file)
+            context = create_tls_context(self._config.ca_file)
             self._session = aiohttp.ClientSession(connector=HttpConnector(context))
         return self._session
 

@@ -16,7 +16,7 @@ _DROPPED_MAX = 2
 _WAITING_MAX = 1000
 
 
-class Seen(Protocol):
+class TokenStore(Protocol):
     """The interface to a zone's stored token validations. `SeenTokens` documents the methods."""
 
     async def ready(self) -> None: ...

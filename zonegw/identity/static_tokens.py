@@ -90,7 +90,7 @@ class TokenFile:
                 content = self._path.read_bytes()
                 self._stamp = stamp  # an invalid file is logged once, not with every request
                 with mistakes.logged():
-                    self._grants = parse_tokens(typed_files.decoded(content, self._path), self._path)
+                    self._grants = parse_tokens(typed_files.decode_text(content, self._path), self._path)
                 self._is_usable = True
         except (OSError, ConfigError) as error:
             if first:
@@ -108,7 +108,7 @@ def digest(token: str) -> str:
 def read_tokens(path: Path) -> dict[str, Grant]:
     """Read the token file, and return its grants by token digest. Raises ConfigError."""
     try:
-        return parse_tokens(typed_files.decoded(path.read_bytes(), path), path)
+        return parse_tokens(typed_files.decode_text(path.read_bytes(), path), path)
     except (OSError, ConfigError) as error:
         raise _unusable(error) from error
 
@@ -299,7 +299,7 @@ def _listed(row: dict[str, Any]) -> dict[str, Any]:
 
 
 def _rows(path: Path) -> list[dict[str, Any]]:
-    text = typed_files.decoded(path.read_bytes(), path)
+    text = typed_files.decode_text(path.read_bytes(), path)
     parse_tokens(text, path)
     return list(typed_files.parse_json(text, path)["tokens"])
 

@@ -27,7 +27,7 @@ DEFAULTS: Mapping[str, Any] = {
 }
 """All attributes that clients can set, with the values of an image that is created without them."""
 INT32_MAX = 2**31 - 1
-OR_RAISE = f"or have an operator run `raftreg level raise` for feature level {WIDE_LEVEL}"
+RAISE_LEVEL_HINT = f"or have an operator run `raftreg level raise` for feature level {WIDE_LEVEL}"
 
 
 def check_attributes(
@@ -93,12 +93,14 @@ def check_narrow(attributes: Mapping[str, Any], properties: Mapping[str, str], t
     The values must have passed `check_attributes`.
     """
     if "\x00" in "".join([attributes["name"] or "", *properties, *properties.values(), *tags]):
-        raise BadRequest(f"the name, a property or a tag contains the character U+0000: remove it, {OR_RAISE}")
+        raise BadRequest(f"the name, a property or a tag contains the character U+0000: remove it, {RAISE_LEVEL_HINT}")
     if "" in properties or "" in tags:
-        raise BadRequest(f"a tag or the name of a property is empty: remove it, {OR_RAISE}")
+        raise BadRequest(f"a tag or the name of a property is empty: remove it, {RAISE_LEVEL_HINT}")
     for name, formats in USUAL_FORMATS.items():
         if attributes[name] not in (None, *formats):
-            raise BadRequest(f"Invalid value '{attributes[name]}' for {name}: use a standard Glance format, {OR_RAISE}")
+            raise BadRequest(
+                f"Invalid value '{attributes[name]}' for {name}: use a standard Glance format, {RAISE_LEVEL_HINT}"
+            )
 
 
 def _check_choice(name: str, value: Any, choices: tuple[str | None, ...]) -> None:

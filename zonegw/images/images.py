@@ -18,14 +18,14 @@ from zonegw.images.attributes import (
     CONTAINER_FORMATS,
     DEFAULTS,
     DISK_FORMATS,
-    OR_RAISE,
+    RAISE_LEVEL_HINT,
     check_narrow,
     check_within,
     narrowed,
 )
 from zonegw.images.events import Events
 from zonegw.images.quotas import Quotas
-from zonegw.images.writes import Changes, DataLifecycle, ImageWrites, Registry, Request
+from zonegw.images.writes import Changes, DataLifecycle, ImageWrites, Request, WriteSender
 from zonegw.records import Access, Attributes, DeleteImage, Image, Visibility
 
 
@@ -35,7 +35,7 @@ class Images(ImageWrites):
     def __init__(
         self,
         db: Database,
-        registry: Registry,
+        registry: WriteSender,
         data: DataLifecycle,
         activity: Activity,
         quotas: Quotas,
@@ -133,7 +133,7 @@ class Images(ImageWrites):
             image = self.writable(txn, request.who, uuid, "delete_image")
             if image["protected"]:
                 raise Forbidden(f"Image {uuid} is protected and cannot be deleted.")
-            is_rotated = rotation.deleted(txn, self.catalogue, image)
+            is_rotated = rotation.record_deleted(txn, self.catalogue, image)
             has_servers = level.in_force(txn) >= replicas.SERVERS_LEVEL
             # The registry must learn that a server's last backup was deleted on purpose, or its last copy would stay.
             ends_server = (
@@ -254,7 +254,7 @@ class Images(ImageWrites):
             try:
                 check_within(self._narrow_limits, attributes, properties, tags, before, self._formats, hides=hides)
             except BodyTooLarge as error:
-                raise BodyTooLarge(f"{error.message}: remove some, {OR_RAISE}") from None
+                raise BodyTooLarge(f"{error.message}: remove some, {RAISE_LEVEL_HINT}") from None
 
 
 def _check_formats_kept(image: Image, after: Image) -> None:

@@ -42,7 +42,7 @@ _ADD_ACTIONS = {
 }
 
 
-class Registry(Protocol):
+class MetadefLink(Protocol):
     """The part of the registry link that reads and writes metadata definitions."""
 
     @property
@@ -62,7 +62,7 @@ class Metadefs:
     def __init__(
         self,
         db: Database,
-        registry: Registry,
+        registry: MetadefLink,
         reached: Callable[[Position], Awaitable[None]],
         turns: Turns,
         events: Events | None,

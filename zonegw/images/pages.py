@@ -159,7 +159,7 @@ def index_for(query: ListQuery) -> tuple[ListKey, bytes, bool] | None:
 def scopes_for(who: Identity, query: ListQuery) -> list[bytes]:
     """Return the scopes (sections of the catalogue's indexes) that contain every image that the query may list."""
     scopes = _scopes_here(who, query)
-    return listing.of_all_zones(scopes) if query.all_zones else scopes
+    return listing.with_unlisted(scopes) if query.all_zones else scopes
 
 
 def _scopes_here(who: Identity, query: ListQuery) -> list[bytes]:
@@ -266,7 +266,7 @@ def _walk(
 
 
 def _place(image: Image, sort: ListKey) -> bytes:
-    return u64(image["number"] or 0) if sort == "number" else listing.place(image, sort)
+    return u64(image["number"] or 0) if sort == "number" else listing.sort_position(image, sort)
 
 
 def _image_if_listed(

@@ -102,7 +102,7 @@ def parse_query(pairs: Iterable[tuple[str, str]], limits: Limits) -> ListQuery:
 def _limit(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     # Some clients send the largest integer that they have.
     is_huge = value.isascii() and value.isdigit() and len(value.lstrip("0")) > 9
-    query.limit = limits.page_images_max if is_huge else min(whole(name, value), limits.page_images_max)
+    query.limit = limits.page_images_max if is_huge else min(parse_whole_number(name, value), limits.page_images_max)
 
 
 def _marker(query: ListQuery, name: str, value: str, limits: Limits) -> None:
@@ -191,14 +191,14 @@ def _parse_time(text: str) -> datetime:
 
 def _range(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     attribute, _, end = name.rpartition("_")
-    bound = whole(name, value)
+    bound = parse_whole_number(name, value)
     compare = OPERATORS["gte" if end == "min" else "lte"]
     value_of = itemgetter(attribute)
     query.predicates.append(lambda image: value_of(image) is not None and compare(value_of(image), bound))
 
 
 def _amount(query: ListQuery, name: str, value: str, limits: Limits) -> None:
-    wanted = whole(name, value) if value else -1
+    wanted = parse_whole_number(name, value) if value else -1
     value_of = itemgetter(name)
     query.predicates.append(lambda image: value_of(image) == wanted)
 
@@ -222,7 +222,7 @@ def _property(query: ListQuery, name: str, value: str, limits: Limits) -> None:
 
 
 def _number(query: ListQuery, name: str, value: str, limits: Limits) -> None:
-    query.number = whole(name, value)
+    query.number = parse_whole_number(name, value)
     query.all_zones = True
 
 
@@ -277,7 +277,7 @@ _PARAMETERS: dict[str, Callable[[ListQuery, str, str, Limits], None]] = {
 }
 
 
-def whole(name: str, value: str) -> int:
+def parse_whole_number(name: str, value: str) -> int:
     if not (value.isascii() and value.isdigit()) or len(value) > 18:
         raise BadRequest(f"{name} must be a whole number, not {value!r:.60}")
     return int(value)

@@ -24,7 +24,7 @@ from zonegw.records import Image
 logger = logging.getLogger(__name__)
 
 # Images with a local ID can come later too: by an undelete, a share, or a gateway that has not been restarted yet.
-LOOK_S = 60.0
+POLL_S = 60.0
 _RETRY_S = 5.0
 _RETRIED_MAX = 1000
 _REQUEST = Request(Identity("zonegw", "", frozenset()))
@@ -55,7 +55,7 @@ class Remapping:
                 if problem != self.problem:
                     logger.warning("%s", problem)
             self.problem = problem
-            await asyncio.sleep(_RETRY_S if 0 < left <= _RETRIED_MAX else LOOK_S)
+            await asyncio.sleep(_RETRY_S if 0 < left <= _RETRIED_MAX else POLL_S)
 
     async def _remap(self, local: str, shared: str) -> AsyncIterator[tuple[str, str]]:
         """Replace project ID `local` by `shared` in images. Yield (UUID, reason) for each image that keeps it."""

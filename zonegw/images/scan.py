@@ -22,7 +22,7 @@ async def images_in(images: Images, scopes: list[bytes]) -> AsyncIterator[Image]
     after = None
     while True:
         await asyncio.sleep(0)
-        walk = catalogue.walk(store.read(), listing.of_all_zones(scopes), "id", reverse=False, after=after)
+        walk = catalogue.walk(store.read(), listing.with_unlisted(scopes), "id", reverse=False, after=after)
         if not (found := list(islice(walk, _IMAGES_AT_ONCE))):
             return
         for _, uuid in found:

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from zonegw.config.limits import ITEMS_MAX, KIB, METADATA_MAX_BYTES, WIDE_ITEMS_MAX, WIDE_METADATA_MAX_BYTES
 from zonegw.database.store import pack
 from zonegw.errors import BodyTooLarge
-from zonegw.images.attributes import OR_RAISE
+from zonegw.images.attributes import RAISE_LEVEL_HINT
 from zonegw.records import Image
 
 # The largest size of an image's row in the registry.
@@ -32,7 +32,7 @@ def check_growth(before: Image, after: Image, *, is_wide: bool = False) -> None:
     items_max = WIDE_ITEMS_MAX if is_wide else ITEMS_MAX
     metadata_max = WIDE_METADATA_MAX_BYTES if is_wide else METADATA_MAX_BYTES
     row_max = WIDE_ROW_MAX_BYTES if is_wide else ROW_MAX_BYTES
-    hint = "" if is_wide else f": remove some, {OR_RAISE}"
+    hint = "" if is_wide else f": remove some, {RAISE_LEVEL_HINT}"
     for name in ("properties", "tags", "members"):
         if len(after[name]) > max(items_max, len(before[name])):
             raise BodyTooLarge(f"an image can have at most {items_max} {name}{hint}")

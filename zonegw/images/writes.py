@@ -41,7 +41,7 @@ from zonegw.records import (
 )
 
 
-class Registry(Protocol):
+class WriteSender(Protocol):
     """The part of the registry link that writes to images need."""
 
     def available(self) -> bool: ...
@@ -102,7 +102,7 @@ class ImageWrites(ImageReads):
     def __init__(
         self,
         db: Database,
-        registry: Registry,
+        registry: WriteSender,
         data: DataLifecycle,
         activity: Activity,
         quotas: Quotas,
@@ -209,7 +209,7 @@ class ImageWrites(ImageReads):
         }
         if like is None:
             own = server_disks.without_inherited(properties, attributes["name"])
-            command["properties"] = rotation.in_order(txn, own, command["created_at"])
+            command["properties"] = rotation.with_order(txn, own, command["created_at"])
         is_listed_here_only = self._list_new_here if like is None else "listed_in" in like
         if is_listed_here_only:
             if not level.in_force(txn):
@@ -227,7 +227,7 @@ class ImageWrites(ImageReads):
         patch = cast("CreatePatch", overlay.patch_of(position, command["created_at"], command))
         image = self.catalogue.add_create(txn, patch)
         if like is None:
-            rotation.created(txn, image)
+            rotation.record_created(txn, image)
         if self.events:
             self.events.image_changed(txn, None, image, 0 if request.wait_s is None else position)
         self._data.delete_acknowledged(txn, uuid)  # staged data of an earlier image that left without a tombstone

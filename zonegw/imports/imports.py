@@ -20,7 +20,7 @@ from zonegw.config.imports import COPY_IMAGE, GLANCE_DIRECT, LOCATION, WEB_DOWNL
 from zonegw.data.image_data import ImageData
 from zonegw.data.store_names import StoreNames, store_name
 from zonegw.database import prefetched
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.errors import (
     BadRequest,
     Conflict,
@@ -49,7 +49,7 @@ NEEDED_STATUS = {GLANCE_DIRECT: "uploading", WEB_DOWNLOAD: "queued", COPY_IMAGE:
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class ImportRequest:
     """An import that a client requests. Without `stores` and `all_stores` the data go to this zone's default store.
     `sha512` is what the client announced."""
 
@@ -74,7 +74,7 @@ class StartImport(Step[Signature | None]):
     holder: str
     request: Request
     uuid: str
-    wanted: Wanted
+    wanted: ImportRequest
     verifies_signature: bool = False
     check: SignatureCheck | None = None
 
@@ -109,7 +109,7 @@ class Imports:
         self,
         request: Request,
         uuid: str,
-        wanted: Wanted,
+        wanted: ImportRequest,
         tokens: ClientTokens | None = None,
         *,
         within_write: bool = False,
@@ -137,7 +137,7 @@ class Imports:
             raise Conflict(f"{_NOT_COPIED}: {why}") from None
 
     async def _signature_check(
-        self, signature: Signature, wanted: Wanted, tokens: ClientTokens | None
+        self, signature: Signature, wanted: ImportRequest, tokens: ClientTokens | None
     ) -> SignatureCheck:
         """Fetch the certificate that verifies `signature`. As in Glance, a refusal fails the job and not the request.
 
@@ -180,7 +180,7 @@ class Imports:
         signature = signature_in(image["properties"])
         return None if step.check and step.check["signature"] == signature else signature
 
-    def _check_start(self, request: Request, uuid: str, wanted: Wanted) -> list[str]:
+    def _check_start(self, request: Request, uuid: str, wanted: ImportRequest) -> list[str]:
         """Check that the client may start this import now, and return the target stores that still lack the data.
 
         The list is empty if a running import already makes the wanted copies.
@@ -195,26 +195,26 @@ class Imports:
         image = images.writable(read, request.who, uuid, action)
         return [] if self._is_covered_by_running_job(image, wanted) else self._check_import(request, image, wanted)
 
-    def _is_for_clones(self, wanted: Wanted) -> bool:
+    def _is_for_clones(self, wanted: ImportRequest) -> bool:
         """Return whether the import is a copy into one Ceph store of this zone, as Nova requests for cloning."""
         if wanted.method == COPY_IMAGE and not wanted.all_stores and len(wanted.stores) <= 1:
             with suppress(BadRequest):
                 return self._stores.kind(self._stores.choose(next(iter(wanted.stores), None))) == "rbd"
         return False
 
-    def _is_covered_by_running_job(self, image: Image, wanted: Wanted) -> bool:
+    def _is_covered_by_running_job(self, image: Image, wanted: ImportRequest) -> bool:
         """Return whether a running import already makes all the wanted copies. Raises the same errors as `_targets`."""
         job = self._jobs.latest(image["uuid"])
         if wanted.method != COPY_IMAGE or image["status"] != "active" or job is None or job.done:
             return False
         return {*job.stores, *map(store_name, job.placed)}.issuperset(self._targets(image, wanted))
 
-    def check_new(self, request: Request, attributes: Attributes, wanted: Wanted) -> None:
+    def check_new(self, request: Request, attributes: Attributes, wanted: ImportRequest) -> None:
         """Check that the import would be allowed for an image that is about to be created with these attributes."""
         new = {**attributes, "uuid": "", "status": "queued", "size": None, "locations": []}
         self._check_import(request, cast("Image", new), wanted)
 
-    def _check_import(self, request: Request, image: Image, wanted: Wanted) -> list[str]:
+    def _check_import(self, request: Request, image: Image, wanted: ImportRequest) -> list[str]:
         self._check(image, wanted)
         targets = self._targets(image, wanted)
         check_locations(len(image["locations"]) + len(targets))
@@ -225,7 +225,7 @@ class Imports:
             raise Unavailable("too many imports at once (limits.imports_pending_max)")
         return targets
 
-    def _check(self, image: Image, wanted: Wanted) -> None:
+    def _check(self, image: Image, wanted: ImportRequest) -> None:
         method = wanted.method
         status = image["status"]
         downloads = wanted.uri is not None and (method != LOCATION or is_web(wanted.uri))
@@ -248,14 +248,14 @@ class Imports:
         if method == GLANCE_DIRECT and image["uuid"] not in self._staged:
             raise Conflict("the image's data are still being staged: wait for it")
 
-    def _check_quotas(self, image: Image, wanted: Wanted, copies: int) -> None:
+    def _check_quotas(self, image: Image, wanted: ImportRequest, copies: int) -> None:
         read = self._images.store.read()
         quotas = self._images.quotas
         quotas.check_size(read, image["owner"], copies * (image["size"] or 0))
         if wanted.uri is not None:
             quotas.check_uploading(read, image["owner"])
 
-    def _targets(self, image: Image, wanted: Wanted) -> list[str]:
+    def _targets(self, image: Image, wanted: ImportRequest) -> list[str]:
         """Return the import's target stores that lack the data.
 
         This zone's come first, because they need no other zone. Raises Conflict for an unknown store, or BadRequest if
@@ -310,7 +310,7 @@ class Imports:
         """Discard staged data that were not imported in time, or whose image got other data in another zone."""
         expired = self._staged.expired(self._images.catalogue.now_us())
         for uuid in [uuid for uuid in self._staged.sizes() if not self._jobs.is_busy(uuid)]:
-            with skipped(f"staged data of image {uuid}"):
+            with skip_bad_record(f"staged data of image {uuid}"):
                 read = self._images.store.read()
                 catalogue = self._images.catalogue
                 image = None if catalogue.has_uuid_collision(read, uuid) else catalogue.get(read, uuid)

@@ -42,7 +42,7 @@ class Progress(msgspec.Struct):
     staged: StoredLocation | None
 
 
-class Turn(msgspec.Struct):
+class StepId(msgspec.Struct):
     """The identity of one import step: the job's ID, the process that runs the job, and a sequence number."""
 
     job: str
@@ -54,7 +54,7 @@ class JobStep(Step[Progress]):
     patience_s: ClassVar[float] = _TIMEOUT_S
     changes_image: ClassVar[bool] = True
 
-    turn: Turn
+    turn: StepId
 
 
 class ImportBegins(JobStep):

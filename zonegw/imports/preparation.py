@@ -19,7 +19,7 @@ from zonegw.data.inspection import PACKED, SECTOR_BYTES, Inspection, check_unpac
 from zonegw.errors import BadRequest, BodyTooLarge, DataUnavailable, Unavailable
 from zonegw.imports.meter import Meter
 from zonegw.imports.worker import UNPACKERS
-from zonegw.imports.workspace import Ended, ImportEnvironment, Workspace
+from zonegw.imports.workspace import ImportEnvironment, ProcessResult, Workspace
 
 # The disk formats that are converted, with QEMU's names. An ISO is no disk, and ploop has no inspector.
 DRIVERS = {"raw": "raw", "qcow2": "qcow2", "vmdk": "vmdk", "vdi": "vdi", "vhd": "vpc", "vhdx": "vhdx"}
@@ -183,7 +183,7 @@ class Preparation:
             raise self._refusal(f"can't be converted from {disk}", ended, f"qemu-img {command}")
         return ended.output
 
-    def _refusal(self, what: str, ended: Ended, command: str) -> BadRequest:
+    def _refusal(self, what: str, ended: ProcessResult, command: str) -> BadRequest:
         complaint = "".join(filter(str.isprintable, ended.complaint.replace(str(self._path), "FILE")))[:200]
         return BadRequest(f"The data {what}: {complaint.rstrip('.')}. Try `{command}` on the file; nothing was kept")
 

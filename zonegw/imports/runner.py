@@ -15,7 +15,7 @@ from typing import cast
 
 from raftreg.listeners.request_log import CURRENT_ID
 from raftreg.service.backoff import Backoff
-from raftreg.service.logs import Outcome, request_ended
+from raftreg.service.logs import Outcome, log_request
 from zonegw.blobs.data import Data
 from zonegw.blobs.ingest import Ingest
 from zonegw.blobs.reader import Reader
@@ -117,9 +117,9 @@ class Import:
             raise NotFound("the image was deleted")
         return cast("Image", self._progress.image)
 
-    def _next_step_id(self) -> steps.Turn:
+    def _next_step_id(self) -> steps.StepId:
         self._number = max(self._number, self.job.steps) + 1
-        return steps.Turn(self.job.id, self._ingest.transfers.name, self._number)
+        return steps.StepId(self.job.id, self._ingest.transfers.name, self._number)
 
     async def _report(self, step: steps.JobStep) -> None:
         self._progress = await self._ingest.ask(step)
@@ -361,4 +361,4 @@ def is_web(uri: str) -> bool:
 def _log(job: Job, outcome: Outcome, **more: str | None) -> None:
     """Log an import's outcome under the ID of the request that started it, which got its response long ago."""
     caller = {"request_id": job.request_id, "user": job.user, "project": job.project}
-    request_ended(outcome, "import", {**caller, "image": job.uuid, "task": job.id, "import_method": job.method, **more})
+    log_request(outcome, "import", {**caller, "image": job.uuid, "task": job.id, "import_method": job.method, **more})

@@ -23,14 +23,14 @@ import aiohttp
 from aiohttp.connector import Connection
 from yarl import URL
 
-from raftreg.listeners.event_loop import Ending, keep_end
+from raftreg.listeners.event_loop import DeferredClose, deliver_before_close
 from raftreg.listeners.pace import incoming
 from raftreg.wan.outgoing import HttpConnector
 from raftreg.wan.resolver import Resolver, TooManyLookups
 from zonegw.config.imports import WebRules
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, BodyTooLarge, DataUnavailable
-from zonegw.http_client.outside import proxy_for, trusting
+from zonegw.http_client.outside import create_tls_context, proxy_for
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 DEFAULT_PORTS = {"http": 80, "https": 443}
@@ -214,7 +214,7 @@ class WebDownload:
     async def _context(self) -> ssl.SSLContext:
         async with self._loading:
             if self._tls is None:
-                self._tls = await asyncio.to_thread(trusting, None)
+                self._tls = await asyncio.to_thread(create_tls_context, None)
                 self._tls.sslobject_class = _Tls
             return self._tls
 
@@ -306,15 +306,15 @@ class _Tls(ssl.SSLObject):
 class _Connector(HttpConnector):
     """An HTTP connector whose attribute `ending` shows whether its last connection ended cleanly."""
 
-    ending: Ending
+    ending: DeferredClose
 
     async def connect(self, *arguments: Any, **options: Any) -> Connection:
         connection = await super().connect(*arguments, **options)
         if connection.transport is None or connection.transport.is_closing():
             connection.close()
             raise aiohttp.ServerDisconnectedError
-        keep_end(connection.transport)
-        self.ending = Ending.of(connection.transport)
+        deliver_before_close(connection.transport)
+        self.ending = DeferredClose.of(connection.transport)
         return connection
 
 
@@ -322,7 +322,7 @@ class _Connector(HttpConnector):
 class _Download:
     url: URL
     response: aiohttp.ClientResponse
-    ending: Ending
+    ending: DeferredClose
 
     @property
     def ends_with_connection(self) -> bool:

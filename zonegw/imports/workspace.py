@@ -54,7 +54,7 @@ class ImportEnvironment:
 
 
 @dataclass(frozen=True, slots=True)
-class Ended:
+class ProcessResult:
     """The result of a child process: its exit status, the end of its output, and the last line of its error output."""
 
     status: int
@@ -117,7 +117,7 @@ class Workspace:
             if free_bytes(directory) < wanted:
                 raise StorageFull(_NO_SPACE)
 
-    async def run(self, *arguments: str) -> Ended:
+    async def run(self, *arguments: str) -> ProcessResult:
         """Run `worker.py` with these arguments in a child process, and return its result.
 
         Raises BodyTooLarge if a file grows too large, StorageFull if the disk is full, Unavailable after the timeout,
@@ -157,7 +157,7 @@ class Workspace:
             env=kept | {"PYTHONPATH": os.pathsep.join(sys.path)},
         )
 
-    async def _watch(self, child: subprocess.Popen[bytes]) -> Ended:
+    async def _watch(self, child: subprocess.Popen[bytes]) -> ProcessResult:
         output = errors = b""
         while True:
             status = child.poll()
@@ -165,7 +165,7 @@ class Workspace:
             errors = _read_more(errors, child.stderr)
             if status is not None:
                 complaint = errors.decode(errors="replace").strip().rpartition("\n")[2]
-                return Ended(status, output, complaint or "the program ended without a message")
+                return ProcessResult(status, output, complaint or "the program ended without a message")
             self._check_free_space()
             percentages = re.findall(rb"\((\d{1,3})\.\d+/100%\)", output[-64:])
             self.meter.reach(max(map(int, percentages), default=0))

@@ -18,7 +18,7 @@ from zonegw.config.key_manager import KeyManagerConfig
 from zonegw.errors import Unavailable
 from zonegw.fair_queue import FairQueue
 from zonegw.http_client.answers import whole_body
-from zonegw.http_client.outside import refused_certificate, trusting
+from zonegw.http_client.outside import create_tls_context, refused_certificate
 from zonegw.identity.keystone import Keystone, KeystoneAway
 from zonegw.images.reads import is_uuid
 
@@ -184,7 +184,7 @@ class Barbican:
 
     def _http(self) -> aiohttp.ClientSession:
         if self._session is None:
-            connector = HttpConnector(trusting(self._config.ca_file))
+            connector = HttpConnector(create_tls_context(self._config.ca_file))
             self._session = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
         return self._session
 

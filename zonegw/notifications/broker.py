@@ -24,11 +24,11 @@ from yarl import URL
 from raftreg.service.causes import cause_of
 from raftreg.service.mistakes import warn
 from raftreg.service.settings import split_address
-from raftreg.service.typed_files import decoded
+from raftreg.service.typed_files import decode_text
 from raftreg.wan import outgoing
 from zonegw.config.notifications import OSLO_OPTIONS, NotificationRules
 from zonegw.errors import ConfigError
-from zonegw.http_client.outside import trusting
+from zonegw.http_client.outside import create_tls_context
 from zonegw.notifications.outbox import Event
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ def check(rules: NotificationRules) -> None:
 
 def _url(rules: NotificationRules) -> str:
     try:
-        return decoded(rules.transport_url_file.read_bytes(), rules.transport_url_file).strip()
+        return decode_text(rules.transport_url_file.read_bytes(), rules.transport_url_file).strip()
     except OSError as error:
         raise ConfigError(f"notifications.transport_url_file: {cause_of(error)}") from None
 
@@ -120,7 +120,7 @@ def _parsed(text: str, rules: NotificationRules) -> list[URL]:
 
 def _context(rules: NotificationRules) -> ssl.SSLContext:
     try:
-        context = trusting(rules.ca_file)
+        context = create_tls_context(rules.ca_file)
         if rules.cert_file is not None:
             context.load_cert_chain(rules.cert_file, rules.key_file, password="")
     except OSError as error:

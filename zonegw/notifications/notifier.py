@@ -51,7 +51,7 @@ class Notifier:
 
     def image_changed(self, txn: Txn, before: Image | None, after: Image | None, awaits: int = 0) -> None:
         job = None if after is None else self._activity.jobs.latest(after["uuid"])
-        self._add(txn, *payloads.of_image(before, after, job, self._now_us()), awaits=awaits)
+        self._add(txn, *payloads.image_events(before, after, job, self._now_us()), awaits=awaits)
 
     def data_arrive(self, txn: Txn, uuid: str, store: str | None) -> None:
         if (image := self._catalogue.get(txn, uuid)) is not None:
@@ -69,7 +69,7 @@ class Notifier:
 
     def import_changed(self, txn: Txn, job: Job) -> None:
         """Add the task and image events for an import job whose status has changed."""
-        self._add(txn, *payloads.of_task(job, int(self._store.limits.import_results_keep_h * HOUR_US)))
+        self._add(txn, *payloads.task_events(job, int(self._store.limits.import_results_keep_h * HOUR_US)))
         if (image := self._catalogue.get(txn, job.uuid)) is None:
             return
         if job.status == "processing":
@@ -82,7 +82,7 @@ class Notifier:
 
         Such a write has no transaction in this zone, so its events are first buffered in memory.
         """
-        for event in payloads.of_namespace(before, after, action, self._now_us()):
+        for event in payloads.namespace_events(before, after, action, self._now_us()):
             self.reports.add(*event)
 
     def _corrected(self, txn: Txn, uuid: str, before: Image | None, refused: list[int]) -> None:

@@ -91,7 +91,7 @@ def import_state(job: Job | None, reached: Iterable[str] = ()) -> Payload:
     return {"os_glance_importing_to_stores": stores, "os_glance_failed_import": failed}
 
 
-def of_image(before: Image | None, after: Image | None, job: Job | None, now_us: int) -> Described:
+def image_events(before: Image | None, after: Image | None, job: Job | None, now_us: int) -> Described:
     """Yield the events for an image's change from `before` to `after`. `job` is the image's latest import, if any."""
     if after is None:
         if before is not None:
@@ -129,7 +129,7 @@ def _member_events(before: Image, after: Image, now_us: int) -> Described:
                 yield "image.member.delete", payload | _deleted(now_us)
 
 
-def of_task(job: Job, keep_us: int) -> Described:
+def task_events(job: Job, keep_us: int) -> Described:
     """Yield the `task.*` events for an import job that has just entered its current status."""
     payload = {
         "id": job.id,
@@ -146,7 +146,7 @@ def of_task(job: Job, keep_us: int) -> Described:
         yield "task.run", payload | {"status": "pending"}
 
 
-def of_namespace(before: Metadef | None, after: Metadef | None, action: str, now_us: int) -> Described:
+def namespace_events(before: Metadef | None, after: Metadef | None, action: str, now_us: int) -> Described:
     """Yield the events for a change of a namespace of metadata definitions.
 
     `action` is the policy rule that allowed it.

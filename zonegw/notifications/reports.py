@@ -9,7 +9,7 @@ import msgspec
 
 from zonegw.access.identity import Identity
 from zonegw.access.project_map import ProjectMap
-from zonegw.blobs.steps import Ask, Step
+from zonegw.blobs.steps import SendStep, Step
 from zonegw.config.notifications import NotificationRules
 from zonegw.errors import GatewayError
 from zonegw.notifications import broker
@@ -76,7 +76,7 @@ class Reports:
             self._dropped += 1
         self._added.set()
 
-    async def run(self, ask: Ask) -> None:
+    async def run(self, ask: SendStep) -> None:
         """Forward buffered events to the leader as they arrive. Runs until cancelled."""
         while True:
             await self._added.wait()
@@ -84,13 +84,13 @@ class Reports:
                 await self._forward(ask)
             await asyncio.sleep(_PAUSE_S)
 
-    async def finish(self, ask: Ask) -> None:
+    async def finish(self, ask: SendStep) -> None:
         """Make a last, time-limited attempt to forward the buffered events to the leader before the gateway stops."""
         with suppress(GatewayError, TimeoutError):
             async with asyncio.timeout(_LAST_TRY_S):
                 await self._forward(ask)
 
-    async def _forward(self, ask: Ask) -> None:
+    async def _forward(self, ask: SendStep) -> None:
         async with self._forwarding:
             while self._waiting:
                 sizes = accumulate(len(msgspec.msgpack.encode(event)) for event in self._waiting[:_BATCH_MAX])

@@ -13,7 +13,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from raftreg.listeners.admission import Admission
-from raftreg.listeners.answers import Answers
+from raftreg.listeners.answers import ResponseSender
 from raftreg.listeners.request_log import note
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, GatewayError
@@ -28,7 +28,7 @@ class Handlers(Protocol):
 
 
 def build_operators_app(
-    routes: Iterable[web.RouteDef], limits: Limits, answers: Answers | None = None
+    routes: Iterable[web.RouteDef], limits: Limits, answers: ResponseSender | None = None
 ) -> web.Application:
     """Build the operator socket's application from `routes`.
 

@@ -30,7 +30,7 @@ from zonegw.sync.uplink import Uplink
 from zonegw.takeover import findings
 from zonegw.takeover.copies import Expected, GlanceCopies
 from zonegw.takeover.documents import Document
-from zonegw.takeover.zone import Ending, Exported, Offer, Result, Zone, for_each, namesake
+from zonegw.takeover.zone import Ending, Exported, Offer, Result, ZoneTakeover, for_each, namesake
 
 Parsed = TypeVar("Parsed")
 
@@ -77,7 +77,7 @@ class GlanceHandlers:
         reader: Reader,
         uplink: Uplink,
         reached: Callable[[Position], Awaitable[None]],
-        zone: Zone,
+        zone: ZoneTakeover,
         copies: GlanceCopies,
     ) -> None:
         self._config = config

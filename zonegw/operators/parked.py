@@ -27,8 +27,8 @@ class ParkedHandlers:
         ]
 
     async def list(self, request: web.Request) -> web.Response:
-        after = number_of(request, "after", 0)
-        limit = min(number_of(request, "limit", ROWS_MAX), ROWS_MAX)
+        after = query_integer(request, "after", 0)
+        limit = min(query_integer(request, "limit", ROWS_MAX), ROWS_MAX)
         rows = self._parked.list_after(after, limit)
         return json_response({"parked": rows, "retrying": self._parked.retries.current_job()})
 
@@ -52,7 +52,7 @@ def _position(request: web.Request) -> int:
     return min(int(request.match_info["position"][:20]), 2**63)
 
 
-def number_of(request: web.Request, name: str, default: int) -> int:
+def query_integer(request: web.Request, name: str, default: int) -> int:
     """Return the query parameter `name` as a non-negative integer, or `default` if it is absent. Raises BadRequest."""
     text: Any = request.query.get(name, str(default))
     if not text.isascii() or not text.isdigit() or len(text) > 18:

@@ -10,7 +10,7 @@ from zonegw.database.store import Store
 from zonegw.database.write_queue import WriteQueue
 from zonegw.errors import NotFound
 from zonegw.operators.app import json_response
-from zonegw.operators.parked import ROWS_MAX, number_of
+from zonegw.operators.parked import ROWS_MAX, query_integer
 from zonegw.sync.retries import Retries
 
 RENUMBERED_SHOWN = 100
@@ -34,8 +34,8 @@ class QueueHandlers:
         ]
 
     async def list(self, request: web.Request) -> web.Response:
-        after = number_of(request, "after", 0)
-        rows = min(number_of(request, "limit", ROWS_MAX), ROWS_MAX)
+        after = query_integer(request, "after", 0)
+        rows = min(query_integer(request, "limit", ROWS_MAX), ROWS_MAX)
         pending = islice(self._queue.pending(self._store.read(), after), rows)
         return json_response({"pending": [write.row() for write in pending]})
 

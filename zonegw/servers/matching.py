@@ -50,7 +50,9 @@ def read_map(file: Path) -> Map:
     with settings.in_toml(file):
         tables = settings.read_toml(file)
         if not any(tables.values()):
-            raise ConfigError(mistakes.at(file, None, "the map has no names: fill it in, or leave --map out"))
+            raise ConfigError(
+                mistakes.with_location(file, None, "the map has no names: fill it in, or leave --map out")
+            )
         for table, names in tables.items():
             if isinstance(names, dict):
                 pairs = list(_pairs(table, names))

@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from zonegw.patience import patiently
+from zonegw.patience import retry_transient
 from zonegw.stores.disk import Call, Disk
 from zonegw.stores.hashing import Digest, digested
 from zonegw.stores.interface import is_container
@@ -96,7 +96,9 @@ class FileWriter:
             self._last = disk.start(self._publish, lane=disk.syncs, max_s=disk.limits.file_sync_max_s)
             await self._wait_for(self._last)
 
-        await patiently(publish, lambda error: isinstance(error, _DirectoryMissing), disk.limits.upload_wait_max_s)
+        await retry_transient(
+            publish, lambda error: isinstance(error, _DirectoryMissing), disk.limits.upload_wait_max_s
+        )
         while self._digesting:
             await digested(*self._digesting.popleft())
 

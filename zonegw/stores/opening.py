@@ -8,7 +8,7 @@ from zonegw.stores.rbd import RbdStore
 from zonegw.stores.swift import SwiftStore
 
 
-def opened(config: StoreConfig, limits: Limits, user: str = "") -> DataStore:
+def open_data_store(config: StoreConfig, limits: Limits, user: str = "") -> DataStore:
     """Create the configured store without connecting to it: a remote store may be down when the gateway starts.
 
     `user` differs between the gateways that use the store, so that their checks don't disturb each other.

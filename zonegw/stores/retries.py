@@ -15,8 +15,8 @@ T = TypeVar("T")
 # Overload, rate limits (498 and 529 are Swift's own) and restarts: a retry may succeed.
 TRANSIENT = frozenset({408, 429, 498, 500, 502, 503, 504, 529})
 # How long a request is repeated after its first failure. A failed write loses an upload; a read may have other sources.
-WRITE_PATIENCE_S = 180
-READ_PATIENCE_S = 30
+WRITE_RETRY_MAX_S = 180
+READ_RETRY_MAX_S = 30
 # After this many consecutive attempts without a response, a read fails, as does a write to a store that is down.
 _UNANSWERED_MAX = 3
 # The longest pause, in units of the first one.
@@ -76,7 +76,7 @@ class Retries:
             except Temporary as error:
                 left -= 1
                 unanswered = unanswered + 1 if isinstance(error, Unanswered) else 0
-                deadline = min(deadline, self._clock() + (WRITE_PATIENCE_S if is_write else READ_PATIENCE_S))
+                deadline = min(deadline, self._clock() + (WRITE_RETRY_MAX_S if is_write else READ_RETRY_MAX_S))
                 delay_s = max(error.wait_s, delays.next_s() * random.uniform(0.5, 1))
                 is_late = self._clock() + delay_s > deadline
                 self._is_down = unanswered > 0 and (self._is_down or (is_write and is_late))

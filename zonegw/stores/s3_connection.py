@@ -17,11 +17,11 @@ from yarl import URL
 
 from zonegw.config.limits import Limits
 from zonegw.config.stores import S3Config
-from zonegw.http_client.outside import proxy_for, trusting
+from zonegw.http_client.outside import create_tls_context, proxy_for
 from zonegw.stores.connection import Connection, Request
-from zonegw.stores.secret import secret
+from zonegw.stores.secret import read_secret
 
-NOTHING = hashlib.sha256(b"").hexdigest()
+EMPTY_SHA256 = hashlib.sha256(b"").hexdigest()
 # The header with the digest of the body.
 SHA256 = "x-amz-content-sha256"
 # Error codes of a full bucket in Swift, Ceph and MinIO; AWS has none.
@@ -40,7 +40,7 @@ class S3Connection(Connection):
     """The HTTP client of one store for its S3 bucket. A request with a `body` must set `x-amz-content-sha256`."""
 
     def __init__(self, config: S3Config, limits: Limits) -> None:
-        tls = trusting(config.ca_file)
+        tls = create_tls_context(config.ca_file)
         if config.ca_file is not None:
             tls.load_default_certs()
         super().__init__(config.name, limits, tls)
@@ -72,7 +72,9 @@ class S3Connection(Connection):
             sha256 = (request.headers or {}).get(SHA256) or hashlib.sha256(request.data or b"").hexdigest()
             host = endpoint.host_port_subcomponent or ""
             now = datetime.now(UTC)
-            credentials = signed(request.method, host, path, request.query, config, now, sha256, request.headers)
+            credentials = signed_headers(
+                request.method, host, path, request.query, config, now, sha256, request.headers
+            )
         base = f"{endpoint.origin()}{quote(bucket)}"
         response = await self._send(request, base, credentials, proxy=proxy_for(endpoint))
         self.has_seen_marker |= response.headers.get("x-amz-delete-marker") == "true"
@@ -110,21 +112,21 @@ def _permission(method: str, query: Mapping[str, str]) -> str:
     return {"GET": "s3:GetObject", "HEAD": "s3:GetObject and s3:ListBucket"}.get(method, "s3:PutObject")
 
 
-def signed(
+def signed_headers(
     method: str,
     host: str,
     path: str,
     query: str,
     config: S3Config,
     now: datetime,
-    sha256: str = NOTHING,
+    sha256: str = EMPTY_SHA256,
     headers: Mapping[str, str] | None = None,
 ) -> dict[str, str]:
     """Return the request's headers with a version 4 signature that covers them. `sha256` is the body's digest.
 
     Amazon S3 and Ceph refuse a request whose `Content-MD5` or `Content-Type` is not signed.
     """
-    signer = S3SigV4Auth(Credentials(config.access_key, secret(config.secret_key_file)), "s3", config.region)
+    signer = S3SigV4Auth(Credentials(config.access_key, read_secret(config.secret_key_file)), "s3", config.region)
     timestamp = now.strftime(SIGV4_TIMESTAMP)
     sent = {**(headers or {}), "host": host, SHA256: sha256, "x-amz-date": timestamp}
     request = AWSRequest(method, f"//{host}{quote(path)}?{query}", sent)

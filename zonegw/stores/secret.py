@@ -2,11 +2,11 @@
 
 from pathlib import Path
 
-from raftreg.service.typed_files import decoded
+from raftreg.service.typed_files import decode_text
 from zonegw.errors import ConfigError, DataUnavailable
 
 
-def secret(path: Path | None) -> str:
+def read_secret(path: Path | None) -> str:
     """Read the secret from the file, or return "" without a path. Raises DataUnavailable.
 
     The file is read on each call, so a change needs no restart.
@@ -14,7 +14,7 @@ def secret(path: Path | None) -> str:
     if path is None:
         return ""
     try:
-        return decoded(path.read_bytes(), path).strip()
+        return decode_text(path.read_bytes(), path).strip()
     except (OSError, ConfigError) as error:
         raise DataUnavailable(
             "a data store is unavailable", cause=f"its secret in {path} can't be read: {error}"

@@ -14,7 +14,7 @@ from zonegw.config.stores import SwiftConfig
 from zonegw.errors import DataUnavailable
 from zonegw.http_client import keystone_login
 from zonegw.stores.retries import TRANSIENT, Temporary
-from zonegw.stores.secret import secret
+from zonegw.stores.secret import read_secret
 
 REFUSED = "a data store refuses this gateway's login"
 
@@ -60,7 +60,7 @@ class V1:
 
     async def __call__(self, http: aiohttp.ClientSession) -> Access:
         config = self._config
-        headers = {"X-Auth-User": config.user, "X-Auth-Key": secret(config.password_file)}
+        headers = {"X-Auth-User": config.user, "X-Auth-Key": read_secret(config.password_file)}
         async with http.get(config.auth_url, headers=headers, allow_redirects=False) as response:
             _check(response, "the login")
             url = response.headers.get("X-Storage-Url")
@@ -79,7 +79,7 @@ class V3:
 
     async def __call__(self, http: aiohttp.ClientSession) -> Access:
         config = self._config
-        password = secret(config.password_file)
+        password = read_secret(config.password_file)
         request = keystone_login.by_password(
             config.user, password, config.user_domain, config.project, config.project_domain
         )

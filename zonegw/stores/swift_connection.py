@@ -13,7 +13,7 @@ from yarl import URL
 
 from zonegw.config.limits import Limits
 from zonegw.config.stores import SwiftConfig
-from zonegw.http_client.outside import trusting
+from zonegw.http_client.outside import create_tls_context
 from zonegw.stores.connection import Connection, Request
 from zonegw.stores.swift_auth import Access, login_of
 
@@ -24,7 +24,7 @@ class SwiftConnection(Connection):
     """The HTTP client of one store for its Swift account. It logs in, and renews the token as needed."""
 
     def __init__(self, config: SwiftConfig, limits: Limits) -> None:
-        super().__init__(config.name, limits, trusting(config.ca_file))
+        super().__init__(config.name, limits, create_tls_context(config.ca_file))
         self._login = login_of(config)
         self._access: Access | None = None
         self._until = 0.0

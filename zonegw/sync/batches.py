@@ -155,13 +155,13 @@ class Batches:
             older = write.epoch not in (0, session.epoch)
             if older and write.epoch < session.epoch - _EPOCH_STEP:
                 # It is unknown what other clients changed between two recoveries.
-                base = self._catalogue.base_for(txn, write.uuid, 1, overlay.written(command))
+                base = self._catalogue.base_for(txn, write.uuid, 1, overlay.written_attributes(command))
                 return command | {"base_version": base}
             base = self._catalogue.base_for(
                 txn,
                 write.uuid,
                 command["base_version"],
-                overlay.written(command),
+                overlay.written_attributes(command),
                 older_than_revision=session.epoch_revision if older else None,
             )
             command["base_version"] = max(1, base)

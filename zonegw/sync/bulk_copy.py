@@ -21,7 +21,7 @@ from uuid import uuid4
 import msgspec
 
 from zonegw.database import listing, replicas, usage
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn, pack, u64, unpack, uuid_text
 from zonegw.database.subsystem import Database
 from zonegw.records import Image, Position
@@ -273,7 +273,7 @@ class BulkCopy:
         for image in known:
             self._merge(txn, image)
         for uuid in here:
-            with skipped(f"the data of image {uuid}"):
+            with skip_bad_record(f"the data of image {uuid}"):
                 self._data.image_arrived(txn, uuid)
 
     def _merge(self, txn: Txn, image: Image) -> None:

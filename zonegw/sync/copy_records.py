@@ -29,7 +29,7 @@ def offer(image: Image, zone: str, *, is_deleted: bool) -> dict[str, Any]:
     fields: Mapping[str, Any] = image
     copy = {name: fields[name] for name in ("number", "listed_in", "backup_of", "ownerless") if name in fields}
     if zone in replicas.of(image):
-        copy["replica"] = {"origin": recovery_points.origin(image), "keep_s": replicas.keep_s(image, zone)}
+        copy["replica"] = {"origin": recovery_points.origin(image), "keep_s": replicas.retention_s(image, zone)}
     record = {name: fields[name] for name in _RECORD_FIELDS} | {"uuid": image.get("spelling", image["uuid"])}
     return copy | {"image": record, "home": replicas.creator(image), "deleted": is_deleted}
 

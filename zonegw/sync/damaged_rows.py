@@ -27,7 +27,7 @@ from zonegw.records import Image
 logger = logging.getLogger(__name__)
 
 
-class DamagedRows:
+class CorruptRowHandler:
     """The handler that removes the corrupt rows which readers of the database report.
 
     It calls `fetch` to have the affected images fetched from the registry again.
@@ -67,7 +67,7 @@ class DamagedRows:
             elif row.table == "usage":
                 logger.error("%s: the quota of one project is not exact until its images are counted again", row)
                 txn.delete("usage", row.key)
-                usage.doubt_hashed(txn, row.key)
+                usage.schedule_recount_hashed(txn, row.key)
             else:
                 return self._quarantine.move(txn, row.table, row.key, row)
         if is_of_image:

@@ -16,11 +16,11 @@ from typing import NoReturn, Protocol, cast
 
 from raftreg.model import feature_levels
 from raftreg.service.backoff import Backoff
-from raftreg.service.logs import request_ended
+from raftreg.service.logs import log_request
 from raftreg.wan.paths import Paths
 from zonegw import errors
 from zonegw.database import overlay
-from zonegw.database.quarantine import concerns_record
+from zonegw.database.quarantine import is_caused_by_record
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.database.write_queue import PendingWrite, Session
@@ -54,7 +54,7 @@ from zonegw.sync.intake import DataLifecycle
 from zonegw.sync.own_changes import SHARED_ROWS_FACTOR, OwnChanges
 from zonegw.sync.parking import PREDECESSOR_REFUSED, has_sent_dependent
 from zonegw.sync.pauses import Pauses
-from zonegw.sync.sessions import LOST, SessionLost, Sessions, refusing_fence
+from zonegw.sync.sessions import SESSION_LOST_CODES, SessionLost, Sessions, detect_session_loss
 
 # A batch costs a request and three local commits, however few writes it has. So a continuously busy zone starts one
 # round of batches per ROUND_S, unless a client waits for the registry. As in a token bucket, a quiet zone saves up to
@@ -210,7 +210,7 @@ class Drainer:
                 self._sessions.reopen()
                 await asyncio.sleep(backoff.next_s())
             except Exception as error:
-                if not concerns_record(error) or not self._quarantine.quarantine_invalid_rows(
+                if not is_caused_by_record(error) or not self._quarantine.quarantine_invalid_rows(
                     "queue", self._batches.check_sendable
                 ):
                     raise
@@ -337,7 +337,7 @@ class Drainer:
         batch = self._in_flight.batches[0]
         writes = batch.writes
         try:
-            results = await refusing_fence(self._in_flight.take())
+            results = await detect_session_loss(self._in_flight.take())
         except RegistryFull:  # deletes free space, so they must not wait for the writes after them
             deletes = list(takewhile(lambda write: write.command["op"] == "delete_image", writes))
             if not 0 < len(deletes) < len(writes):
@@ -450,7 +450,7 @@ class Drainer:
                 with self._store.transaction() as txn:
                     self._record_acks(txn, session, chunk, self._own)
             except Exception as error:
-                if not concerns_record(error):
+                if not is_caused_by_record(error):
                     raise
                 session.acked_sequence, session.acked_hash = before
                 for write_and_result in chunk:  # the feed delivers their images, and quarantines the faulty image
@@ -461,7 +461,7 @@ class Drainer:
 
     @staticmethod
     def _raise_session_error(error: Refusal) -> NoReturn:
-        if error["code"] in LOST:
+        if error["code"] in SESSION_LOST_CODES:
             raise SessionLost(f"{error['code']}: {error['message']}")
         if error["code"] == "sequence_gap":
             raise RegistryAway(f"sequence_gap: {error['message']}")
@@ -641,4 +641,4 @@ def _log_parked(write: PendingWrite, reason: Refusal) -> None:
     actor: Mapping[str, object] = write.command["actor"]
     fields = {name: actor.get(name) for name in ("request_id", "user", "project")}
     fields |= {"image": write.uuid, "position": write.position, "code": reason["code"], "reason": reason["message"]}
-    request_ended("failed", "write parked", fields, is_error=True)
+    log_request("failed", "write parked", fields, is_error=True)

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from raftreg.service.backoff import Backoff
 from raftreg.state.image_rules import MEMBER_CHARS_MAX
-from zonegw.blobs.steps import Ask, Result, Step
+from zonegw.blobs.steps import Result, SendStep, Step
 from zonegw.database import learnt
 from zonegw.database.store import Store
 from zonegw.errors import Degraded, GatewayError, NotLeader, OutcomeUnknown, Unavailable
@@ -30,7 +30,7 @@ class HeldProjects:
     `take` runs a step on this gateway's `store`, and `ask` sends a step to the current leader.
     """
 
-    def __init__(self, store: Store, take: Ask, ask: Ask) -> None:
+    def __init__(self, store: Store, take: SendStep, ask: SendStep) -> None:
         self._store = store
         self._take = take
         self._ask = ask
@@ -40,7 +40,7 @@ class HeldProjects:
 
         A failure is ignored: the project's next request tries again.
         """
-        if self._missing_projects([project]) and not learnt.is_asked_for(self._store.committed(), project):
+        if self._missing_projects([project]) and not learnt.is_requested(self._store.committed(), project):
             with suppress(GatewayError, TimeoutError):
                 async with asyncio.timeout(_NOTE_MAX_S):
                     await self._run_at_leader(LearnProjects([project]))

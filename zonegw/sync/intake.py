@@ -12,7 +12,7 @@ from typing import Any, Protocol
 from zonegw.config.limits import Limits
 from zonegw.database import overlay
 from zonegw.database.catalogue import Catalogue, key_of
-from zonegw.database.quarantine import REGISTRY, Quarantine, concerns_record, packed
+from zonegw.database.quarantine import REGISTRY, Quarantine, is_caused_by_record, packed
 from zonegw.database.store import Store, Txn, unpack, uuid_text
 from zonegw.records import Actor, Image, ImageChange, ImageGone, Location, Position
 from zonegw.sync import registry_images
@@ -86,7 +86,7 @@ class Intake:
         try:
             self._run_in_transaction(*(partial(self._apply, change=change) for change in changes), taken(changes[-1]))
         except Exception as error:
-            if not concerns_record(error):
+            if not is_caused_by_record(error):
                 raise
             for change in changes:
                 self.apply_change(change, taken(change))
@@ -122,7 +122,7 @@ class Intake:
         try:
             self._run_in_transaction(*(partial(self._put, image=image) for image in images))
         except Exception as error:
-            if not concerns_record(error):
+            if not is_caused_by_record(error):
                 raise
             for image in images:
                 self._put_or_quarantine(image, revision)
@@ -180,7 +180,7 @@ class Intake:
                 record = {"uuid": image["uuid"], "revision": image["revision"], "changed": ["locations"]} | record
             self._run_in_transaction(lambda txn: self._apply(txn, record))
         except Exception as error:
-            if not concerns_record(error):
+            if not is_caused_by_record(error):
                 raise
             return False
         logger.info("image %s was processed and has left the quarantine", record["uuid"])
@@ -197,7 +197,7 @@ class Intake:
         try:
             return self._run_in_transaction(apply, then)
         except Exception as error:
-            if not concerns_record(error):
+            if not is_caused_by_record(error):
                 raise
             problem = error
         key = _key(uuid)
@@ -209,7 +209,7 @@ class Intake:
         try:
             return self._run_in_transaction(restrict, set_aside)
         except Exception as error:
-            if not concerns_record(error):
+            if not is_caused_by_record(error):
                 raise
         return self._run_in_transaction(lambda txn: self._catalogue.hide(txn, key), set_aside)
 

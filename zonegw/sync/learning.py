@@ -170,7 +170,7 @@ class Learning:
 
     async def _learn(self, step: LearnProjects) -> bool:
         read = self._store.read()
-        new = [project for project in step.projects if not learnt.is_asked_for(read, project)]
+        new = [project for project in step.projects if not learnt.is_requested(read, project)]
         count, size_bytes = learnt.size(read)
         free_slots = PROJECTS_MAX - self._config.limits.tenants_max - count  # some is kept for `registry.tenants`
         if new and (len(new) > free_slots or size_bytes > _PROJECTS_MAX_BYTES):
@@ -182,7 +182,7 @@ class Learning:
         return self._uplink.up
 
     def _add(self, projects: list[str]) -> None:
-        new = {project for project in projects if not learnt.is_asked_for(self._store.read(), project)}
+        new = {project for project in projects if not learnt.is_requested(self._store.read(), project)}
         if new:
             with self._store.transaction(reserved=True) as txn:
                 for project in new:

@@ -25,7 +25,7 @@ from zonegw.sync.pauses import Pauses
 # This factor times `turn_rows_max` acks share a transaction, which then takes about a millisecond.
 SHARED_ROWS_FACTOR = 8
 # The total size of the responses that wait for the feed: some ten thousand responses.
-KEPT_MAX_BYTES = 16 << 20
+BUFFER_MAX_BYTES = 16 << 20
 # How long a marker waits for a response that it has overtaken. Meanwhile it holds back other zones' changes.
 ANSWER_WAIT_MAX_S = 1.0
 # On a slow link the response takes much longer than the marker. The consumer's own timeout is longer still.
@@ -95,7 +95,7 @@ class OwnChanges:
                 self._intake.apply_own_change(txn, change, write.position)
                 reached = position
                 return True
-            if self._buffered_bytes < KEPT_MAX_BYTES and position not in self._buffered:
+            if self._buffered_bytes < BUFFER_MAX_BYTES and position not in self._buffered:
                 self._buffered[position] = pack(change)
                 self._buffered_bytes += len(self._buffered[position])
             return False

@@ -220,7 +220,7 @@ class Parking:
             return  # its base was advanced when it was sent
         if write.epoch == self._catalogue.epoch(txn):
             command["base_version"] = self._catalogue.base_for(
-                txn, write.uuid, command["base_version"], overlay.written(command)
+                txn, write.uuid, command["base_version"], overlay.written_attributes(command)
             )
 
     def _jobs(self, txn: Txn) -> list[Job]:

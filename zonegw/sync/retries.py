@@ -21,7 +21,7 @@ from zonegw.blobs.ledger import owners
 from zonegw.config.limits import Limits
 from zonegw.database import overlay
 from zonegw.database.catalogue import Catalogue
-from zonegw.database.quarantine import Quarantine, concerns_record
+from zonegw.database.quarantine import Quarantine, is_caused_by_record
 from zonegw.database.store import Store, Txn, u64, unpack
 from zonegw.database.write_queue import PARKED_BEHIND, PendingWrite, WriteQueue
 from zonegw.errors import Conflict, StorageFull
@@ -126,7 +126,7 @@ class Retries:
                 create = patch
             patches.append(patch)
             if uuid != old_uuid and command["op"] == "update_image":
-                owners.pass_on(txn, old_uuid, uuid, command["add_locations"])
+                owners.transfer_ownership(txn, old_uuid, uuid, command["add_locations"])
         positions = [row["write"]["position"] for row in rows]
         if uuid != old_uuid:
             self.catalogue.remove_patches(txn, old_uuid, positions)
@@ -181,7 +181,9 @@ class Retries:
                 try:
                     await self._step()
                 except Exception as error:
-                    if not concerns_record(error) or not self.quarantine.quarantine_invalid_rows("parked", self.check):
+                    if not is_caused_by_record(error) or not self.quarantine.quarantine_invalid_rows(
+                        "parked", self.check
+                    ):
                         raise
             await self._wake.wait()
 

@@ -8,7 +8,7 @@ import contextlib
 
 import msgspec
 
-from raftreg.credentials.holder import CHECK_S, Holder
+from raftreg.credentials.holder import CHECK_S, CertificateHolder
 from raftreg.credentials.revocations import Revocation
 from zonegw.config.limits import Limits
 from zonegw.database.store import Store, Txn
@@ -28,7 +28,7 @@ class Revocations:
     The stored revocations are in force when the constructor returns.
     """
 
-    def __init__(self, store: Store, uplink: Uplink, holder: Holder, limits: Limits) -> None:
+    def __init__(self, store: Store, uplink: Uplink, holder: CertificateHolder, limits: Limits) -> None:
         self._store = store
         self._uplink = uplink
         self._holder = holder

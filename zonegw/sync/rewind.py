@@ -144,7 +144,7 @@ class Rewind:
                     try:
                         self._put_back(txn, row["write"], row["result"])
                     except Exception as error:
-                        if quarantine.concerns_record(error):
+                        if quarantine.is_caused_by_record(error):
                             raise txn.report_corrupt("retained", key, txn.get("retained", key) or b"") from error
                         raise
                     state["writes"] += 1

@@ -27,7 +27,7 @@ logger = logging.getLogger(__name__)
 
 # Lost sessions that the status lists.
 LOSSES_MAX = 100
-LOST = ("session_diverged", "session_fenced")
+SESSION_LOST_CODES = ("session_diverged", "session_fenced")
 
 
 class SessionLost(Exception):
@@ -164,7 +164,7 @@ class Sessions:
 
     async def _handshake(self, handshake: Handshake) -> HandshakeAnswer:
         try:
-            return cast("HandshakeAnswer", await refusing_fence(self._link.open_session(handshake)))
+            return cast("HandshakeAnswer", await detect_session_loss(self._link.open_session(handshake)))
         except RegistryRefused as refused:
             if refused.code == "writes_lost":
                 self._history.record_loss()
@@ -202,7 +202,7 @@ class Sessions:
 
     async def _request_block(self, session: Session, size: int) -> None:
         """Request one ID block from the registry and add it to the pool. Raises ValueError if the block is unusable."""
-        grant = await refusing_fence(
+        grant = await detect_session_loss(
             self._link.grant_block(
                 gateway=self._config.gateway, session=session.uuid, size=size, token=session.token or 0
             )
@@ -255,11 +255,11 @@ class Sessions:
             )
 
 
-async def refusing_fence(call: Awaitable[Any]) -> Any:
+async def detect_session_loss(call: Awaitable[Any]) -> Any:
     """Await a registry call, and convert a refusal for a fenced or diverged session into SessionLost."""
     try:
         return await call
     except RegistryRefused as refused:
-        if refused.code in LOST:
+        if refused.code in SESSION_LOST_CODES:
             raise SessionLost(str(refused)) from refused
         raise

@@ -5,7 +5,7 @@ from functools import partial
 from typing import Any
 from uuid import UUID
 
-from raftreg.credentials.holder import Holder
+from raftreg.credentials.holder import CertificateHolder
 from zonegw.blobs.subsystem import Blobs
 from zonegw.database import level
 from zonegw.database.subsystem import Database
@@ -26,7 +26,7 @@ from zonegw.sync.retries import Retries
 from zonegw.sync.revocations import Revocations
 from zonegw.sync.sessions import Sessions
 from zonegw.sync.tenant_set import TenantSet
-from zonegw.sync.uplink import LINK_FIGURES, Uplink, renewed_certificate
+from zonegw.sync.uplink import LINK_FIGURES, Uplink, renew_certificate
 from zonegw.sync.zones import Zones
 
 
@@ -44,7 +44,7 @@ class Sync(Subsystem):
         blobs: Blobs,
         uplink: Uplink,
         data: DataLifecycle,
-        holder: Holder | None,
+        holder: CertificateHolder | None,
         metrics: GatewayMetrics,
         new_uuid: Callable[[], UUID],
     ) -> None:
@@ -61,7 +61,7 @@ class Sync(Subsystem):
         self.retirement = Retirement(store, uplink, limits, db.now_us)
         self.revocations = Revocations(store, uplink, holder, limits) if holder else None
         self._link_monitor = LinkMonitor(db, uplink, blobs.machine.link.client)
-        self.level = level.Keeper(store, uplink)
+        self.level = level.LevelRecorder(store, uplink)
         history = History(store, catalogue, uplink, clock=db.clock)
         pauses = Pauses(store, db.clock)
         uplink.on_position(history.compare)
@@ -83,7 +83,7 @@ class Sync(Subsystem):
         tasks = Tasks({"bulk copy": self.feed.remove_copied_files})
         holder = self._holder
         if self.revocations is not None and holder is not None:
-            tasks["renewal"] = partial(holder.run, partial(renewed_certificate, db.config, holder))
+            tasks["renewal"] = partial(holder.run, partial(renew_certificate, db.config, holder))
             update_revocations = self.revocations.run if db.store.is_writable else self.revocations.follow
             tasks |= db.writers({"revocation list": update_revocations})
         writers: Tasks = {

@@ -19,7 +19,7 @@ import msgspec
 from raftreg import errors
 from raftreg.client.client import Client, FeedFilter
 from raftreg.client.relays import Directory
-from raftreg.credentials.holder import Holder
+from raftreg.credentials.holder import CertificateHolder
 from raftreg.credentials.revocations import Revocation
 from raftreg.model.feature_levels import FEATURE_LEVEL
 from raftreg.protocol import cloud_size, wire
@@ -57,11 +57,11 @@ StatusSource = Callable[[], dict[str, Any]]
 """A function that returns the gateway's status document."""
 
 
-def _registry_client(config: Config, holder: Holder | None) -> Client:
+def _registry_client(config: Config, holder: CertificateHolder | None) -> Client:
     """Create the client for the registry that `config` names."""
     tls = config.tls
     limits = config.limits
-    context = (holder or Holder(tls)).api_client_context() if tls else None
+    context = (holder or CertificateHolder(tls)).api_client_context() if tls else None
     # Without TLS, which is possible on loopback only, the registry takes the names from headers.
     names = {wire.HEADER_ZONE: config.zone, wire.HEADER_GATEWAY: config.gateway}
     return Client(
@@ -78,7 +78,7 @@ def _registry_client(config: Config, holder: Holder | None) -> Client:
     )
 
 
-async def renewed_certificate(config: Config, holder: Holder) -> bytes:
+async def renew_certificate(config: Config, holder: CertificateHolder) -> bytes:
     """Request a renewed certificate for this gateway from the registry.
 
     Each gateway of a group renews its own copy, even while it has no uplink.
@@ -123,7 +123,12 @@ class Uplink(RegistryCalls):
     """
 
     def __init__(
-        self, config: Config, client: Client | None = None, *, holder: Holder | None = None, was_up: bool = False
+        self,
+        config: Config,
+        client: Client | None = None,
+        *,
+        holder: CertificateHolder | None = None,
+        was_up: bool = False,
     ) -> None:
         super().__init__(config, client or _registry_client(config, holder))
         self._limits = config.limits

@@ -19,7 +19,7 @@ from raftreg.client.relays import Directory
 from zonegw.config.gateway import INTERZONE_URL
 from zonegw.config.limits import Limits
 from zonegw.database import zone_end
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import DamagedRow, Store, Txn
 from zonegw.errors import RegistryAway, RegistryRefused, StorageFull
 
@@ -103,7 +103,7 @@ class Zones:
         known: dict[str, list[str]] = {}
         retired = []
         for name, zone in listed.items():
-            with skipped(f"zone {name}"):
+            with skip_bad_record(f"zone {name}"):
                 known[name] = _endpoints(zone)
                 if "retired" in zone:
                     retired.append(name)
@@ -137,7 +137,10 @@ class Zones:
 
     def apply_change(self, txn: Txn, zone: Any) -> None:
         """Store a zone's record from the changefeed. Call this in the transaction that advances the feed position."""
-        with skipped("a zone of the changefeed"), contextlib.suppress(DamagedRow):  # images don't need these rows
+        with (
+            skip_bad_record("a zone of the changefeed"),
+            contextlib.suppress(DamagedRow),
+        ):  # images don't need these rows
             name = msgspec.convert(zone["zone"], str)
             endpoints = _endpoints(zone)
             self._taken[name] = _version(zone), endpoints

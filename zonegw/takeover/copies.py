@@ -12,7 +12,7 @@ import msgspec
 from zonegw.blobs.ingest import Grant
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.ledger.arrivals import Ticket
-from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
+from zonegw.blobs.steps import FINISH_TIMEOUT_S, Handlers, Step
 from zonegw.blobs.subsystem import Blobs
 from zonegw.database.store import Store, Txn
 from zonegw.errors import BadRequest
@@ -33,7 +33,7 @@ class BeginGlanceCopy(Step[Grant]):
 
 
 class FinishGlanceCopy(Step[None]):
-    patience_s: ClassVar[float] = FINISH_PATIENCE_S
+    patience_s: ClassVar[float] = FINISH_TIMEOUT_S
 
     ticket: Ticket
     placed: StoredLocation

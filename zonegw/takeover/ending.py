@@ -6,7 +6,7 @@ from zonegw.takeover.glance import Glance
 from zonegw.takeover.importing import withdraw
 from zonegw.takeover.report import Report
 from zonegw.takeover.verifying import Verification
-from zonegw.takeover.witness import Witness
+from zonegw.takeover.witness import UnclaimedObjects
 
 FREEZE = "freeze"
 """The ID, for reports and `--waive`, of the problem that Glance still accepts writes."""
@@ -20,7 +20,7 @@ def prove_complete(glance: Glance, gateway: Gateway, report: Report) -> None:
     Verification(glance, gateway, report, is_last=True).run()
 
 
-def look_alone(gateway: Gateway, report: Report) -> None:
+def verify_without_glance(gateway: Gateway, report: Report) -> None:
     """Report the problems of the migration that this zone can detect without contacting Glance."""
     report.problem("Glance", "it was not compared, so what it got or changed since the last import is missing here")
     states = gateway.states()
@@ -30,7 +30,7 @@ def look_alone(gateway: Gateway, report: Report) -> None:
         if image["status"] in (*WITH_DATA, *UNDER_WAY) and "stores" not in image and image["size"] != 0:
             report.problem(uuid, f"it is {image['status']} without data")
         report.problem(uuid, *here.get("data_problems", ()))
-    Witness(gateway, report).check_without_glance(states)
+    UnclaimedObjects(gateway, report).check_without_glance(states)
 
 
 def finish(gateway: Gateway, report: Report, *, dry_run: bool) -> None:

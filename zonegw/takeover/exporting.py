@@ -23,7 +23,7 @@ from zonegw.takeover.documents import (
     without_wrong_hashes,
 )
 from zonegw.takeover.gateway import Gateway, GatewayRefused, batches
-from zonegw.takeover.glance import ANSWER_MAX_S, PATCH_HEADERS, Glance, GlanceError, GlanceRefused
+from zonegw.takeover.glance import PATCH_HEADERS, RESPONSE_TIMEOUT_S, Glance, GlanceError, GlanceRefused
 from zonegw.takeover.report import Report
 from zonegw.takeover.survey import check_protections
 
@@ -336,7 +336,7 @@ class Export:
                 self._glance.send("POST", f"images/{uuid}/locations", json={"url": url})
             except GlanceRefused:
                 return False
-        deadline = time.monotonic() + ANSWER_MAX_S
+        deadline = time.monotonic() + RESPONSE_TIMEOUT_S
         while (current := self._glance.get(f"images/{uuid}"))["status"] != "active":
             if "os_glance_import_task" not in current or time.monotonic() > deadline:
                 return False

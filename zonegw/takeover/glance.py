@@ -25,7 +25,7 @@ REQUESTS_MAX = 8
 # An image can have hundreds of KiB of properties.
 PAGE_IMAGES = 200
 # Glance may attach a volume before the first byte.
-ANSWER_MAX_S = 300
+RESPONSE_TIMEOUT_S = 300
 PIECE_BYTES = 1024 * 1024
 PATCH_HEADERS = {"Content-Type": "application/openstack-images-v2.1-json-patch"}
 _FREEZE_PROBES = 5

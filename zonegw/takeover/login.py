@@ -16,10 +16,12 @@ from openstack.config.loader import OpenStackConfig
 from openstack.exceptions import SDKException
 
 from zonegw.errors import ConfigError
-from zonegw.takeover.glance import ANSWER_MAX_S, Glance, GlanceError
+from zonegw.takeover.glance import RESPONSE_TIMEOUT_S, Glance, GlanceError
 
 
-def logged_in(cloud: str | None, region: str | None, endpoint: str | None, admin_role: str, ca: str | None) -> Glance:
+def connect_to_glance(
+    cloud: str | None, region: str | None, endpoint: str | None, admin_role: str, ca: str | None
+) -> Glance:
     """Log in with clouds.yaml or the OS_* variables, and return a Glance client. Raises ConfigError or GlanceError."""
     session, chosen = session_of(cloud, region, ca)
     roles = [admin_role]
@@ -68,7 +70,7 @@ def session_of(cloud: str | None, region: str | None, ca: str | None) -> tuple[S
         ) from None
     if isinstance(session.verify, str) and not os.path.exists(session.verify):
         raise ConfigError(f"{session.verify} does not exist: name the file of the cloud's CA with --os-cacert")
-    session.timeout = session.timeout or ANSWER_MAX_S
+    session.timeout = session.timeout or RESPONSE_TIMEOUT_S
     return session, chosen
 
 

@@ -20,7 +20,7 @@ from zonegw.takeover.gateway import Gateway, GatewayRefused
 from zonegw.takeover.glance import Glance
 from zonegw.takeover.report import Report
 from zonegw.takeover.survey import Found, Survey
-from zonegw.takeover.witness import Witness
+from zonegw.takeover.witness import UnclaimedObjects
 
 _AGAIN = "run `zonegw glance import`"
 _OTHER_DATA = "its data differ: check that this zone's store is the one that Glance reads, and import again"
@@ -67,7 +67,7 @@ class Verification:
             if survey.states[uuid.lower()] != "deleted":
                 report.failed(uuid, "different", f"Glance has deleted it: {_AGAIN}")
         if not self._only:
-            Witness(self._gateway, report).check_with_glance(self._glance, survey, is_last=self._is_last)
+            UnclaimedObjects(self._gateway, report).check_with_glance(self._glance, survey, is_last=self._is_last)
         for name, outcome in survey.namespaces(dry_run=True):
             report.namespaces[_COMPARED.get(outcome, outcome)] += 1
             if outcome in ("created", "replaced"):

@@ -13,7 +13,7 @@ _UNKNOWN = (
 )
 
 
-class Witness:
+class UnclaimedObjects:
     """Reports the objects in the data stores that are named like Glance's but belong to no image of the catalogue."""
 
     def __init__(self, gateway: Gateway, report: Report) -> None:

@@ -126,7 +126,7 @@ def namesake(key: str) -> str:
     return keys.name_of(key).partition("..")[0].lower()
 
 
-class Zone:
+class ZoneTakeover:
     """Carries out the gateway's side of the `zonegw glance` commands. Each method is safe to repeat.
 
     Methods can raise RegistryAway, RegistryRefused, or DataUnavailable if a data store is down.

@@ -17,7 +17,7 @@ FAULT = "fault"
 PROMISED = ("create", "upload", "update", "delete", "get", "download", "list", "share")
 
 
-def check_cut_off(operations: Iterable[Operation]) -> Check:
+def check_partitioned_zones(operations: Iterable[Operation]) -> Check:
     """Check that partitioned zones served the requests in PROMISED in time, except while their gateway was down."""
     check = Check("isolated zones serve requests", "P6")
     all_operations = list(operations)
@@ -61,8 +61,8 @@ def _check_response(check: Check, operation: Operation) -> None:
     if not operation.acknowledged:
         refused = operation.answered.get("code", "no response")
         # A refusal that the client has caused, such as for an existing UUID, shows that the gateway works.
-        check.verify(refused in config.ANSWERS_OF_HEALTH, f"{request}: {refused}", operation.number)
+        check.verify(refused in config.CLIENT_ERROR_STATUSES, f"{request}: {refused}", operation.number)
     else:
         check.verify(
-            took <= config.CUT_OFF_ANSWER_MAX_S, f"{request}: the response took {took:.1f} s", operation.number
+            took <= config.PARTITIONED_RESPONSE_MAX_S, f"{request}: the response took {took:.1f} s", operation.number
         )

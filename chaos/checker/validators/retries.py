@@ -45,8 +45,8 @@ def check_applied_once(histories: Mapping[str, ImageHistory], changes: Sequence[
     """Check that the changefeed has one change for each acknowledged write of an image, at most one for each write of
     unknown outcome, and no others.
 
-    `histories` must be of `merged` operations. Images written through a gateway are left out: a gateway may turn one
-    request into several changes.
+    `histories` must be of `merge_retries` operations. Images written through a gateway are left out: a gateway may turn
+    one request into several changes.
     """
     check = Check("writes apply exactly once", "P4")
     applied = Counter(change["uuid"] for change in changes)
@@ -65,7 +65,7 @@ def check_applied_once(histories: Mapping[str, ImageHistory], changes: Sequence[
     return check
 
 
-def merged(operations: Iterable[Operation]) -> list[Operation]:
+def merge_retries(operations: Iterable[Operation]) -> list[Operation]:
     """Merge all attempts with the same idempotency key into one operation.
 
     The merged operation lasts from the first invocation to the first acknowledgement. Operations without a key are

@@ -41,7 +41,7 @@ def check_monotonic(operations: Iterable[Operation]) -> Check:
                 operation.number,
             )
     for gateway, responses in by_gateway.items():
-        rising(check, responses, _revision, f"gateway {gateway} returned revision")
+        check_never_decreases(check, responses, _revision, f"gateway {gateway} returned revision")
     return check
 
 
@@ -49,7 +49,9 @@ def _revision(operation: Operation) -> Revision:
     return revision_of(operation.answered["revision"]) or (0, 0)
 
 
-def rising(check: Check, operations: list[Operation], value: Callable[[Operation], Any], what: str) -> None:
+def check_never_decreases(
+    check: Check, operations: list[Operation], value: Callable[[Operation], Any], what: str
+) -> None:
     """Check that each operation's `value` is at least that of every operation that completed before it began.
 
     `what` is the start of a violation's description.

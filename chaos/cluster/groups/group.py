@@ -98,7 +98,7 @@ class Group:
             found.extend(filter(None, [self.leader()]))
             return bool(found)
 
-        if not wait_until(leads, timeout_s, config.LOOK_S):
+        if not wait_until(leads, timeout_s, config.POLL_S):
             raise ClusterError(
                 f"no gateway of {self.gateway} is the leader after {timeout_s:.0f} s. {self._describe_exits()}"
             )
@@ -122,7 +122,7 @@ class Group:
         """Wait until the group is healthy (`is_healthy`). Raises ClusterError on timeout, or at once if a process
         ends.
         """
-        if not wait_until(lambda: bool(self._describe_exits()) or self.is_healthy(), timeout_s, config.LOOK_S):
+        if not wait_until(lambda: bool(self._describe_exits()) or self.is_healthy(), timeout_s, config.POLL_S):
             views = {peer: self.view(peer) for peer in self.peers}
             raise ClusterError(
                 f"group {self.gateway} is not healthy after {timeout_s:.0f} s: {views}; "
@@ -138,7 +138,7 @@ class Group:
             leader = self.data_dir(self.wait_leader())
             return disks.with_too_few_copies(leader, map(self.data_dir, self.peers), config.GROUP_COPIES)
 
-        if not wait_until(lambda: not lacking(), timeout_s, config.LOOK_S):
+        if not wait_until(lambda: not lacking(), timeout_s, config.POLL_S):
             raise ClusterError(f"data of {self.gateway} have too few copies after {timeout_s:.0f} s: {lacking()[:5]}")
 
     def _describe_exits(self) -> str:

@@ -31,7 +31,7 @@ class RemoteZone:
         while (status := self.cluster.gateway_status(process)) is None:
             if time.monotonic() > deadline or not self.cluster.processes[process].running:
                 raise ClusterError(f"{process} returns no status. {self.cluster.processes[process].ending()}")
-            time.sleep(config.LOOK_S)
+            time.sleep(config.POLL_S)
         return status
 
     def summary(self) -> str:
@@ -45,7 +45,7 @@ class RemoteZone:
     def partition(self) -> None:
         """Cut the link, and wait until the zone has noticed that."""
         self.link.cut()
-        if not wait_until(lambda: self.status()["state"] == "degraded", config.RECOVERY_MAX_S, config.LOOK_S):
+        if not wait_until(lambda: self.status()["state"] == "degraded", config.RECOVERY_MAX_S, config.POLL_S):
             raise ClusterError(f"{self.name} is not degraded {config.RECOVERY_MAX_S:.0f} s after its link was cut")
 
     def revisions_behind(self) -> int:
@@ -68,6 +68,6 @@ class RemoteZone:
     def wait_caught_up(self, timeout_s: float) -> float | None:
         """Wait until the zone has caught up, and return the seconds that this took; None after the timeout."""
         began = time.monotonic()
-        if not wait_until(self.has_caught_up, timeout_s, config.LOOK_S):
+        if not wait_until(self.has_caught_up, timeout_s, config.POLL_S):
             return None
         return time.monotonic() - began

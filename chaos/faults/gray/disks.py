@@ -12,7 +12,7 @@ from chaos.cluster.under_test import ClusterUnderTest
 from chaos.faults.gray import probes
 from chaos.faults.gray.fault import OfOneGateway, OfOneVoter
 from chaos.faults.gray.probes import Probe
-from chaos.workloads.workload import Site
+from chaos.workloads.workload import RunContext
 
 # Longer than any fault. Healing ends the syncs that wait.
 _HUNG_SYNC_MS = 3_600_000
@@ -34,7 +34,7 @@ class FullFollower(OfOneVoter):
         cluster.restart(self._victim)
         self._wait_caught_up()
 
-    async def observe(self, site: Site) -> None:
+    async def observe(self, site: RunContext) -> None:
         for left in config.FULL_DISK_BYTES_LEFT:
             await asyncio.to_thread(site.cluster.small_disks.fill, self._voters.disk_of(self._victim), left)
             await super().observe(site)
@@ -58,7 +58,7 @@ class FullFollower(OfOneVoter):
             applied = self._voters.applied_index(self._victim)
             return applied is not None and applied >= target
 
-        if not wait_until(has_caught_up, config.RECOVERY_MAX_S, config.LOOK_S):
+        if not wait_until(has_caught_up, config.RECOVERY_MAX_S, config.POLL_S):
             raise ClusterError(f"{self._victim} has not reached log index {target} in {config.RECOVERY_MAX_S:.0f} s")
 
 
@@ -78,11 +78,11 @@ class HungDisk(OfOneGateway):
     def inject(self, cluster: ClusterUnderTest) -> None:
         cluster.disturbances.set(self._victim, sync_delay_ms=_HUNG_SYNC_MS)
 
-    async def observe(self, site: Site) -> None:
+    async def observe(self, site: RunContext) -> None:
         # An idle gateway has no commit that could hang.
         await asyncio.gather(probes.creates(site, self._gateway).attempt(), super().observe(site))
 
-    def _probes(self, site: Site) -> list[Probe]:
+    def _probes(self, site: RunContext) -> list[Probe]:
         return [
             probes.lists(site, self._gateway),
             probes.write_responses(site, self._gateway),
@@ -101,7 +101,7 @@ class GroupHungDisk(HungDisk):
     # The gateway exits after `timing.turn_max_s`, 10 s. That must not coincide with the healing.
     observed_min_s = 15.0
 
-    def _probes(self, site: Site) -> list[Probe]:
+    def _probes(self, site: RunContext) -> list[Probe]:
         return [probes.creates(site, self._gateway)]
 
     def heal(self, cluster: ClusterUnderTest) -> None:
@@ -123,12 +123,12 @@ class ReadOnlyStore(OfOneGateway):
     def inject(self, cluster: ClusterUnderTest) -> None:
         cluster.small_disks.make_read_only(self._directory(cluster))
 
-    async def observe(self, site: Site) -> None:
+    async def observe(self, site: RunContext) -> None:
         # Without a failed upload, the gateway's next check of the store may be minutes away.
         await probes.uploads(site, self._gateway).attempt()
         await super().observe(site)
 
-    def _probes(self, site: Site) -> list[Probe]:
+    def _probes(self, site: RunContext) -> list[Probe]:
         return [probes.creates(site, self._gateway), probes.error_reports(site, self._victim, _STORE_ERROR)]
 
     def heal(self, cluster: ClusterUnderTest) -> None:
@@ -137,7 +137,7 @@ class ReadOnlyStore(OfOneGateway):
             return status is not None and _STORE_ERROR not in status["errors"]
 
         cluster.small_disks.make_writable(self._directory(cluster))
-        if not wait_until(has_cleared, config.RECOVERY_MAX_S, config.LOOK_S):
+        if not wait_until(has_cleared, config.RECOVERY_MAX_S, config.POLL_S):
             raise ClusterError(
                 f"{self._victim} still reports an error of its data store "
                 f"{config.RECOVERY_MAX_S:.0f} s after the store became writable"
@@ -153,5 +153,5 @@ class GroupReadOnlyStore(ReadOnlyStore):
     name = "gray-group-read-only-store"
     within_zone = True
 
-    def _probes(self, site: Site) -> list[Probe]:
+    def _probes(self, site: RunContext) -> list[Probe]:
         return [*super()._probes(site), probes.uploads(site, self._gateway)]

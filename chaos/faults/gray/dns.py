@@ -11,7 +11,7 @@ from chaos.faults.gray import probes
 from chaos.faults.gray.fault import GrayFault
 from chaos.faults.gray.probes import Probe
 from chaos.faults.gray.voters import Voters
-from chaos.workloads.workload import Site
+from chaos.workloads.workload import RunContext
 
 # With glibc's defaults, the first of two name servers costs 5 s if it is dead. If both are, a lookup fails after 20 s.
 SLOW_LOOKUP_S = 5
@@ -54,7 +54,7 @@ class DnsAndBreak(DnsFault):
         finally:
             cluster.links.heal(links)
 
-    def _probes(self, site: Site) -> list[Probe]:
+    def _probes(self, site: RunContext) -> list[Probe]:
         return [self._voters.writes(site)]
 
     def heal(self, cluster: ClusterUnderTest) -> None:
@@ -89,7 +89,7 @@ class DnsInPartition(DnsFault):
             cluster.disturbances.set(name, lookup_delay_s=FAILED_LOOKUP_S, lookups_fail=True)
         cluster.isolate(cluster.zone_of(self._gateway))
 
-    def _probes(self, site: Site) -> list[Probe]:
+    def _probes(self, site: RunContext) -> list[Probe]:
         return [probes.creates(site, self._gateway), probes.lists(site, self._gateway, new_tokens=True)]
 
     def heal(self, cluster: ClusterUnderTest) -> None:

@@ -12,7 +12,7 @@ from chaos.faults.fault import Aim, Fault
 from chaos.faults.gray.probes import Probe
 from chaos.faults.gray.voters import GroupVoters, RegistryVoters, Voters
 from chaos.faults.group import NO_GROUP
-from chaos.workloads.workload import Site
+from chaos.workloads.workload import RunContext
 
 # A fault outlasts the longest allowed pause by so much, so that a service that has stopped exceeds its limit.
 _MARGIN_S = 4.0
@@ -42,10 +42,10 @@ class GrayFault(Fault):
         return cluster.disturbances.missing
 
     @abstractmethod
-    def _probes(self, site: Site) -> list[Probe]:
+    def _probes(self, site: RunContext) -> list[Probe]:
         """Return the probes of the services that must stay available during the fault."""
 
-    async def observe(self, site: Site) -> None:
+    async def observe(self, site: RunContext) -> None:
         probes = self._probes(site)
         duration_s = max(self.observed_min_s, *(probe.pause_max_s + _MARGIN_S for probe in probes))
         await asyncio.gather(*(probe.run(site, self.name, duration_s) for probe in probes))
@@ -71,7 +71,7 @@ class OfOneVoter(GrayFault):
         self._victim = leader if self.hits_leader else follower
         return Aim(self._victim, down=cluster.affected_by(self._victim))
 
-    def _probes(self, site: Site) -> list[Probe]:
+    def _probes(self, site: RunContext) -> list[Probe]:
         return [self._voters.writes(site)]
 
 

@@ -20,7 +20,7 @@ from chaos.checker.validators.availability import EXPECTATION, PROBE
 from chaos.workloads.data import upload
 from chaos.workloads.image_set import create
 from chaos.workloads.recording import ZoneClient
-from chaos.workloads.workload import Site
+from chaos.workloads.workload import RunContext
 from raftreg.errors import RegistryError
 
 _PROCESS = "probes"
@@ -47,7 +47,7 @@ class Probe:
     pause_max_s: float = PAUSE_MAX_S
     overlaps: bool = True
 
-    async def run(self, site: Site, fault: str, duration_s: float) -> None:
+    async def run(self, site: RunContext, fault: str, duration_s: float) -> None:
         """Try the service repeatedly for `duration_s`, and record the attempts and the allowed pause in the history."""
         expected = {"fault": fault, "service": self.service, "pause_max_s": self.pause_max_s}
         expectation = site.history.invoke(_PROCESS, EXPECTATION, **expected)
@@ -61,7 +61,7 @@ class Probe:
                         await asyncio.sleep(_INTERVAL_S)
             site.history.ok(expectation)
 
-    async def _record_attempt(self, site: Site) -> None:
+    async def _record_attempt(self, site: RunContext) -> None:
         operation = site.history.invoke(_PROCESS, PROBE, service=self.service)
         try:
             has_worked = await self.attempt()
@@ -74,7 +74,7 @@ class Probe:
             site.history.fail(operation)
 
 
-def ids(site: Site) -> Probe:
+def ids(site: RunContext) -> Probe:
     """Return a probe that allocates IDs at the registry, through each voter in turn."""
     voters = itertools.cycle(site.cluster.peers)
 
@@ -86,7 +86,7 @@ def ids(site: Site) -> Probe:
     return Probe("IDs from the registry", attempt)
 
 
-def creates(site: Site, gateway: str) -> Probe:
+def creates(site: RunContext, gateway: str) -> Probe:
     async def attempt() -> bool:
         async with _client(site, gateway) as zone:
             return await _create(zone) is not None
@@ -94,7 +94,7 @@ def creates(site: Site, gateway: str) -> Probe:
     return Probe(f"creates at {gateway}", attempt)
 
 
-def uploads(site: Site, gateway: str) -> Probe:
+def uploads(site: RunContext, gateway: str) -> Probe:
     async def attempt() -> bool:
         async with _client(site, gateway) as zone:
             image = await _create(zone)
@@ -103,7 +103,7 @@ def uploads(site: Site, gateway: str) -> Probe:
     return Probe(f"uploads at {gateway}", attempt)
 
 
-def lists(site: Site, gateway: str, *, new_tokens: bool = False) -> Probe:
+def lists(site: RunContext, gateway: str, *, new_tokens: bool = False) -> Probe:
     """Return a probe that lists images. With `new_tokens`, each request makes the gateway call its Keystone."""
 
     async def attempt() -> bool:
@@ -113,7 +113,7 @@ def lists(site: Site, gateway: str, *, new_tokens: bool = False) -> Probe:
     return Probe(f"lists with {'new' if new_tokens else 'known'} tokens at {gateway}", attempt)
 
 
-def write_responses(site: Site, gateway: str) -> Probe:
+def write_responses(site: RunContext, gateway: str) -> Probe:
     """Return a probe that succeeds if a write gets any response, even a refusal or an unknown outcome."""
 
     async def attempt() -> bool:
@@ -124,7 +124,7 @@ def write_responses(site: Site, gateway: str) -> Probe:
     return Probe(f"responses to writes at {gateway}", attempt, RESPONSE_MAX_S, overlaps=False)
 
 
-def error_reports(site: Site, process: str, part: str) -> Probe:
+def error_reports(site: RunContext, process: str, part: str) -> Probe:
     """Return a probe that succeeds if the status of one gateway process reports an error under the key `part`."""
 
     async def attempt() -> bool:
@@ -134,7 +134,9 @@ def error_reports(site: Site, process: str, part: str) -> Probe:
     return Probe(f"reports of the error `{part}` by {process}", attempt, REPORT_MAX_S, overlaps=False)
 
 
-def _client(site: Site, gateway: str, token: str | None = None, timeout_s: float = config.REQUEST_MAX_S) -> ZoneClient:
+def _client(
+    site: RunContext, gateway: str, token: str | None = None, timeout_s: float = config.REQUEST_MAX_S
+) -> ZoneClient:
     return ZoneClient(site.cluster, gateway, site.history, _PROCESS, token=token, timeout_s=timeout_s)
 
 

@@ -10,7 +10,7 @@ from chaos.cluster.starvation import starved
 from chaos.cluster.under_test import ClusterUnderTest
 from chaos.faults.gray.fault import OfOneVoter
 from chaos.faults.gray.probes import Probe
-from chaos.workloads.workload import Site
+from chaos.workloads.workload import RunContext
 
 # A leader must be slow for some seconds before it transfers leadership.
 TRANSFER_MAX_S = 20.0
@@ -21,7 +21,7 @@ SYNC_DELAY_MS = 120
 class SlowLeader(OfOneVoter):
     """The base class of faults that slow down the leader. Writes must continue, and another voter must take over."""
 
-    def _probes(self, site: Site) -> list[Probe]:
+    def _probes(self, site: RunContext) -> list[Probe]:
         attempt = partial(asyncio.to_thread, self._is_replaced)
         successor = Probe(f"a leader other than {self._victim}", attempt, TRANSFER_MAX_S, overlaps=False)
         return [*super()._probes(site), successor]

@@ -9,7 +9,7 @@ from chaos.cluster.groups.group import Group
 from chaos.cluster.under_test import ClusterUnderTest
 from chaos.faults.gray import probes
 from chaos.faults.gray.probes import Probe
-from chaos.workloads.workload import Site
+from chaos.workloads.workload import RunContext
 
 
 class Voters(Protocol):
@@ -29,7 +29,7 @@ class Voters(Protocol):
         """Return the voter's data directory, under which a disk fault mounts a small file system."""
         ...
 
-    def writes(self, site: Site) -> Probe:
+    def writes(self, site: RunContext) -> Probe:
         """Return a probe that sends writes which need a majority of these voters."""
         ...
 
@@ -53,7 +53,7 @@ class RegistryVoters:
     def disk_of(self, name: str) -> Path:
         return self._cluster.store_of(name)
 
-    def writes(self, site: Site) -> Probe:
+    def writes(self, site: RunContext) -> Probe:
         return probes.ids(site)
 
 
@@ -76,5 +76,5 @@ class GroupVoters:
     def disk_of(self, name: str) -> Path:
         return self._group.data_dir(name)
 
-    def writes(self, site: Site) -> Probe:
+    def writes(self, site: RunContext) -> Probe:
         return probes.creates(site, self._group.gateway)

@@ -92,7 +92,7 @@ def patches(world: World) -> Patches:
         (uplink, "age_now", clock.now),
         (sessions, "time", SimpleNamespace(**{**vars(time), "time_ns": lambda: world.wall_us() * 1000})),
         (offline, "secrets", SimpleNamespace(**{**vars(secrets), "token_hex": lambda _bytes: "simulated"})),
-        (offline, "answering", none_answers),
+        (offline, "addresses_in_use", none_answers),
         (ingest, "mint_key", lambda: new_uuid().hex),
         (leases, "LEASE_RENEWALS", uploads.LEASE_RENEWALS),
         (Background, "_record_failure", failed),
@@ -206,7 +206,7 @@ class GroupPeer(Caller):
                 now_us=self.now_us,
                 clock=self.clock,
                 zone_rows=lambda: replica.rows,
-                own_stores=uploads.NotedStores(config, self.written),
+                own_stores=uploads.RecordingStores(config, self.written),
                 name=self.name,
                 ask=self._ask_leader,
             )
@@ -226,7 +226,7 @@ class GroupPeer(Caller):
         self.loop.create_task(replica.start())
 
     async def _ask_leader(self, step: Step[Result], /) -> Result:
-        return await leader.until_decided(step, partial(uploads.attempt, self, step))
+        return await leader.retry_until_decided(step, partial(uploads.attempt, self, step))
 
     def _new_uplink(self) -> Uplink:
         return Uplink(self.config, FollowingClient(self, self.config), was_up=self.world.random.random() < 0.5)
@@ -272,7 +272,7 @@ class GroupPeer(Caller):
         """Bootstrap a new group with this gateway as its only peer, as `zonegw group init` does."""
 
         def make(directory: Path) -> None:
-            offline.found(self._config_in(directory), self.name, self.raft_address, f"{self.name}:2")
+            offline.bootstrap_group(self._config_in(directory), self.name, self.raft_address, f"{self.name}:2")
 
         self.world.templates.copy_made(f"group-of-{self.name}", make, self.directory)
         self.is_member = True

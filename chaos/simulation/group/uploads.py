@@ -89,7 +89,7 @@ async def attempt(peer: GroupPeer, step: Step[Any]) -> leader.Verdict:
         raise OutcomeUnknown("the leader did not respond to the step") from None
 
 
-class NotedStores(OwnStores):
+class RecordingStores(OwnStores):
     """Fake data stores that store nothing. They record each complete upload in `written`, as data -> key."""
 
     def __init__(self, config: Config, written: dict[bytes, str]) -> None:

@@ -93,7 +93,7 @@ class Server:
         """A new bucket: the settings of a store that reaches it through the relay, and that relay."""
         key, relay = self._directory / "key", Relay(self._address)
         direct = f"http://{self._address}"
-        await seaweed.ask(
+        await seaweed.request_bucket(
             S3Config(name=name, endpoint=direct, bucket=name, access_key=_USER, secret_key_file=key), "PUT"
         )
         async with relay.listening() as address:

@@ -70,7 +70,7 @@ class Cluster(ABC, Generic[C]):
             while (error := await self._try_write(voter)) is not None:
                 if time.monotonic() > deadline or not voter.process.running:
                     raise ProcessError(f"{self.name} takes no writes: {error!r}. {voter.process.ending()}")
-                await asyncio.sleep(config.LOOK_S)
+                await asyncio.sleep(config.POLL_S)
 
     async def _try_write(self, voter: Voter) -> Exception | None:
         try:

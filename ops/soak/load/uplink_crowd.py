@@ -271,7 +271,7 @@ def _settings(template: config.Config, authority: certificates.Authority, number
     zone, gateway, endpoint = names_of(number)
     directory = template.data_dir / gateway
     directory.mkdir(parents=True)
-    made = certificates.make(authority, certificates.Subject(gateway, "gateway", zone), ())
+    made = certificates.create_credentials(authority, certificates.Subject(gateway, "gateway", zone), ())
     tls = replace(template.tls, cert=directory / "cert.pem", key=directory / "key.pem")
     tls.cert.write_bytes(made.pem)
     tls.key.touch(0o600)

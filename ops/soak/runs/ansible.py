@@ -32,7 +32,7 @@ from typing import Any
 from chaos.checkout import ROOT, RUN_DIR
 from chaos.cluster.cluster import Zone
 from chaos.cluster.processes import ProcessError
-from chaos.workloads.images_api import Answer, ImagesApi
+from chaos.workloads.images_api import ApiResponse, ImagesApi
 from ops.dev import keystone, setup
 from ops.dev.guide_pages import blocks_of, commands_of
 from ops.measure.driver import Pace, meanwhile, pace
@@ -65,7 +65,7 @@ AWKWARD = """pa$HOME "w' {{ o }} \\r #%d: é"""
 class _Api(ImagesApi):
     """Accepts any certificate; `openstack` is the client that checks it."""
 
-    async def request(self, method: str, path: str, **options: Any) -> Answer:
+    async def request(self, method: str, path: str, **options: Any) -> ApiResponse:
         return await super().request(method, path, ssl=False, **options)
 
 

@@ -19,7 +19,7 @@ from chaos.checkout import RUN_DIR
 from chaos.cluster.wan import namespaces
 from chaos.cluster.wan.profiles import FAST, WORST, Profile
 from chaos.cluster.wan.zone import RemoteZone
-from chaos.names import chosen
+from chaos.names import select_by_name
 from chaos.workloads import nova_backups
 from chaos.workloads.nova_backups import NovaBackup
 from ops.measure.driver import drive
@@ -69,7 +69,7 @@ async def run(count: int = 20, *, only: Sequence[str] = ()) -> Outcome:
     seed = int(os.environ.get("SEED") or secrets.randbelow(10**9))
     chance = random.Random(seed)
     known = [*_FIXED_CASES, *(random_case(f"random{number + 1}", chance) for number in range(count))]
-    cases = chosen("link", {case.name: case for case in known}, only)
+    cases = select_by_name("link", {case.name: case for case in known}, only)
     print(f'to repeat one link: SEED={seed} make soak ARGS="links --count {count} --link NAME"', flush=True)
     print(f"the logs go to {_LOGS}", flush=True)
     outcome = Outcome("links")

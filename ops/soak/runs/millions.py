@@ -109,7 +109,7 @@ async def _load(pair: Pair) -> Figures:
     async with started(pair.cluster, gateways_run=False) as cluster, cluster.client(_REQUEST_MAX_S) as registry:
         for zone in ZONES:
             await registry.register_zone(zone)
-    garbage.spare_long_lived()  # as a peer does
+    garbage.freeze_loaded_objects()  # as a peer does
     said = time.monotonic()
     with contextlib.closing(kept_backups.load(pair.cloud, config.load(cluster.wiring.peer_dir(PEER)))) as commits:
         for images, used_bytes in commits:

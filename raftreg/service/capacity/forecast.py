@@ -24,12 +24,12 @@ class Full(NamedTuple):
     in_s: int | None = None
 
 
-def described(first: str, in_s: int) -> str:
+def format_forecast(first: str, in_s: int) -> str:
     """Format a forecast as a phrase to follow the word "full", such as "in 3.0 days at the present growth (disk)"."""
     return f"in {in_s / 86_400:,.1f} days at the present growth ({first})" if in_s else f"now ({first})"
 
 
-class RoomForecast:
+class FreeSpaceForecast:
     """Samples free space, and extrapolates when it will run out.
 
     `room` returns the free bytes of each resource, by name. The process must start `run` as a task.

@@ -36,7 +36,7 @@ def keep_order(ctx: Context, image: Image, sent_us: int) -> None:
         image["properties"] = properties | {ORDER: str(after_us + 1)}
 
 
-def stamp(ctx: Context, before: Image | None, image: Image, actor: Actor) -> None:
+def set_backup_of(ctx: Context, before: Image | None, image: Image, actor: Actor) -> None:
     """Decide which server an image is a backup of, and set or remove its `backup_of` before it replaces `before`."""
     claimed = recovery_points.claimed_server(image)
     image.pop("backup_of", None)
@@ -73,7 +73,7 @@ def _accept(ctx: Context, image: Image, claimed: Server, actor: Actor) -> Backup
     is_stray_volume = "point" not in accepted and server_disks.size_in(image["properties"]) is not None
     # The nightly run reports the server itself, so a snapshot of its volumes need not stand for it.
     has_runs = recovery_points.is_of_volumes(image) and ctx.get(rows.RUNS + (image["home_zone"] or "").encode())
-    if is_temporary or is_stray_volume or has_runs or uploads.is_upload(ctx.view, image | {"backup_of": accepted}):
+    if is_temporary or is_stray_volume or has_runs or uploads.is_reupload(ctx.view, image | {"backup_of": accepted}):
         return {"server": "", "project": None}
     # Nova creates such a backup as shared. A member of the owner's project could share another one during its upload.
     is_own = actor.get("project") == image["owner"] and "visibility" not in image["attribute_versions"]

@@ -34,7 +34,7 @@ from raftreg.state.schema import (
 )
 from raftreg.state.servers import kept, rows, shares, standing, uploads, verdicts
 from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, WORK, Drill, Row
-from raftreg.state.servers.verdicts import Group, are_siblings, keepers
+from raftreg.state.servers.verdicts import Group, are_siblings, protected_holders
 from raftreg.state.tables import IMAGES, View, pack, prefix_end, unpack_row
 from raftreg.state.zones import require_zone
 
@@ -49,7 +49,7 @@ _STEP_BYTES_MAX = 512 * 1024
 _RETIRED = b"z"  # in place of a scope: the retained copies of a retired zone are to be removed
 
 
-def follow(ctx: Context, before: Image | None, image: Image | None) -> None:
+def update_backups(ctx: Context, before: Image | None, image: Image | None) -> None:
     """Update the affected servers' lists of backups after `image` has replaced `before`. None means no image."""
     old = server_of(before)
     new = server_of(image)
@@ -83,7 +83,7 @@ def _newer(backups: Iterable[Image], image: Image) -> list[Image]:
     return list(takewhile(lambda backup: order(backup) > order(image), backups))
 
 
-def deleted(ctx: Context, command: DeleteImage, image: Image) -> bool:
+def record_deletion(ctx: Context, command: DeleteImage, image: Image) -> bool:
     """Record the copies that zones retain of a just deleted image, and update its server.
 
     Return whether the delete was a backup rotation: the command says so, or the server has a newer backup.
@@ -97,7 +97,7 @@ def deleted(ctx: Context, command: DeleteImage, image: Image) -> bool:
     }
     as_active: list[Location] = [location | {"status": "active"} for location in known["locations"]]
     copy: Image = {**image, "locations": as_active}
-    zones = [zone for zone in keepers(copy) if not is_retired(ctx.view, zone)]
+    zones = [zone for zone in protected_holders(copy) if not is_retired(ctx.view, zone)]
     for zone in zones:
         if replicas[zone].get("keep_s"):
             kept.put(ctx, zone, copy, is_last=False)
@@ -106,7 +106,7 @@ def deleted(ctx: Context, command: DeleteImage, image: Image) -> bool:
     row = rows.read(ctx.view, rows.key_of(server))
     _drop_backup(row, image)
     if ctx.head.level >= recovery_points.LEVEL:
-        uploads.remember(ctx, row.key, image)
+        uploads.record_fingerprint(ctx, row.key, image)
     of_other_points = (other for other in row.images(ctx.view) if not are_siblings(image, other))
     newer = _newer(islice(of_other_points, 1), image)
     is_rotated = command.get("rotated") or newer
@@ -163,7 +163,7 @@ def _add_last(ctx: Context, row: Row, zone: str, copy: Image) -> None:
         numbers.append(copy["number"])
 
 
-def retained(ctx: Context, zone: str, copy: Image) -> None:
+def record_retained_copy(ctx: Context, zone: str, copy: Image) -> None:
     """Record a zone's copy of a deleted image. It becomes a last copy if the zone has no better one."""
     number = copy["number"]
     server = server_of(copy)
@@ -243,7 +243,7 @@ def _save_alone(ctx: Context, row: Row) -> None:
         for number in sorted({*numbers} - {*needed[zone]}):
             kept.release(ctx, zone, number)
     row.last = {zone: numbers for zone, numbers in needed.items() if numbers}
-    verdict = verdicts.judge(ctx.view, ctx.head.level, row) if row.is_listed else None
+    verdict = verdicts.evaluate(ctx.view, ctx.head.level, row) if row.is_listed else None
     place = b"" if verdict is None else verdict.place
     if row.place and place != row.place:
         _count(ctx, row, None)
@@ -360,7 +360,7 @@ def report_servers(ctx: Context, command: ReportServers) -> DoubtsSet:
         finding: ZoneFinding = {**reported, "zone": zone}
         if finding == row.finding:
             continue
-        if row.has_data and verdicts.judge(ctx.view, ctx.head.level, row).group.zone != zone:
+        if row.has_data and verdicts.evaluate(ctx.view, ctx.head.level, row).group.zone != zone:
             continue
         row.finding = finding
         changed = True
@@ -399,7 +399,7 @@ def set_doubts(ctx: Context, command: SetDoubts) -> DoubtsSet:
     new = command["doubts"]
     if get_zone(ctx.view, zone) is None:
         raise Refused("zone_not_found", f"zone {zone} is not registered", zone=zone)
-    old = rows.doubts_of(ctx.view, zone)
+    old = rows.health_report_of(ctx.view, zone)
     if new == rows.NO_DOUBTS:
         ctx.delete(rows.DOUBTS + zone.encode())
     else:
@@ -431,7 +431,7 @@ def set_places(ctx: Context, command: SetPlaces) -> DoubtsSet:
     view = ctx.view
     require_zone(ctx, zone)
     old = places.places_of(view, zone)
-    new = places.updated(old, command["places"], STORES_MAX)
+    new = places.merge_reported(old, command["places"], STORES_MAX)
     if new != old:
         ctx.put(places.PLACES + zone.encode(), pack(new))
         has_data = any(
@@ -439,7 +439,7 @@ def set_places(ctx: Context, command: SetPlaces) -> DoubtsSet:
         )
         is_relevant = has_data or any(places.sharers(view, zone, (*old.values(), *new.values())))
         if is_relevant:
-            judge_all_again(ctx)
+            reevaluate_all(ctx)
         if is_relevant and replication.rules_of(view):
             replication.begin_pass(ctx)
     return {"changed": new != old, "revision": ctx.head.revision}
@@ -448,7 +448,7 @@ def set_places(ctx: Context, command: SetPlaces) -> DoubtsSet:
 # -- work in steps ------------------------------------------------------------------------------------------------
 
 
-def judge_all_again(ctx: Context) -> None:
+def reevaluate_all(ctx: Context) -> None:
     if ctx.view.first_key(ROWS).startswith(ROWS):
         ctx.put(WORK + ALL, b"")
 
@@ -463,7 +463,10 @@ def epoch_begun(ctx: Context) -> None:
         return
     for name, zone in queries.zones(ctx.view).items():
         if zone["gateways"] and "retired" not in zone:
-            ctx.put(rows.DOUBTS + name.encode(), pack(rows.doubts_of(ctx.view, name) | {"problem": rows.NOT_COMPARED}))
+            ctx.put(
+                rows.DOUBTS + name.encode(),
+                pack(rows.health_report_of(ctx.view, name) | {"problem": rows.NOT_COMPARED}),
+            )
 
 
 def zone_retired(ctx: Context, zone: str) -> None:
@@ -478,7 +481,7 @@ def has_work(view: View) -> bool:
     return view.first_key(WORK).startswith(WORK)
 
 
-def work(ctx: Context) -> None:
+def run_work_step(ctx: Context) -> None:
     """Take one step of pending work: re-evaluate a batch of servers, or remove retained copies of a retired zone."""
     job, position = next(ctx.view.scan(WORK, prefix_end(WORK)), (b"", b""))
     scope = job.removeprefix(WORK)
@@ -514,7 +517,7 @@ def migrate(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
         images.append(unpack_image(packed))
         size += len(packed)
     for image in images:
-        follow(ctx, None, image)
+        update_backups(ctx, None, image)
     return next_key
 
 
@@ -531,7 +534,7 @@ def check_rows(view: View) -> None:
             "a server lists another server's backups"
         )
         assert images == sorted(images, key=order, reverse=True), "a server's backups are not in order"
-        verdict = verdicts.judge(view, queries.level(view), row)
+        verdict = verdicts.evaluate(view, queries.level(view), row)
         assert has_work(view) or verdict.place == row.place, "a server's state is not that of its backups"
         if not has_work(view) and queries.level(view) >= recovery_points.LEVEL:
             assert shares.holders(view, row.key) == {*verdict.shares}, "a server's shared volumes are not indexed"

@@ -42,7 +42,7 @@ def reason(view: View, row: Row, verdict: Verdict) -> str:
     finding = verdict.finding
     zones = ", ".join(group.holders)
     if group.state == "deleted" and verdict.deleted_s:
-        return f"it was deleted at {moment(int(verdict.deleted_s) * 1_000_000)}; a restore leaves it out"
+        return f"it was deleted at {format_time(int(verdict.deleted_s) * 1_000_000)}; a restore leaves it out"
     if verdict.awaited:
         return f"its shared volumes are saved with server {verdict.awaited!r:.80}, which can't restore them in {zones}"
     if group.state in ("volumes", "vtpm"):
@@ -76,7 +76,7 @@ def reason(view: View, row: Row, verdict: Verdict) -> str:
 
 def _result(finding: ZoneFinding) -> str:
     has_details = finding["reason"] and finding["result"] in ("skipped", "failed", "excluded")
-    summary = _RESULTS[finding["result"]].format(moment(finding["time"]))
+    summary = _RESULTS[finding["result"]].format(format_time(finding["time"]))
     return f"{summary}: {finding['reason']}" if has_details else summary
 
 
@@ -94,7 +94,7 @@ def _why_behind(view: View, newest: Image) -> str:
         return "no rule covers its newest backup"
     if awaited := sorted(newest["replication"]["zones"].keys() - backup.copies):
         return f"its newest backup has not arrived in {', '.join(awaited)}"
-    if shared := recovery_points.sharing_storage(newest, partial(places.unless_retired, view)):
+    if shared := recovery_points.sharing_storage(newest, partial(places.places_unless_retired, view)):
         return f"the copy of its newest backup in {', '.join(shared)} lies in its own zone's storage"
     return "its newest backup has not arrived in a further zone"
 
@@ -123,5 +123,5 @@ def notes(view: View, verdict: Verdict) -> Iterator[str]:
             yield f"no other zone has its base image {base}: after a restore, `server rescue` needs --image"
 
 
-def moment(time_us: int) -> str:
+def format_time(time_us: int) -> str:
     return datetime.datetime.fromtimestamp(time_us // 1_000_000, datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")

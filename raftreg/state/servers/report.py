@@ -80,8 +80,8 @@ class Report:
         if "retired" in zone:
             return "zone_retired", f"zone {name} is retired"
         if not zone["live"]:
-            return "zone_away", f"zone {name} has been unreachable since {reasons.moment(zone['since'])}"
-        problem = rows.doubts_of(self._view, zone["zone"])["problem"]
+            return "zone_away", f"zone {name} has been unreachable since {reasons.format_time(zone['since'])}"
+        problem = rows.health_report_of(self._view, zone["zone"])["problem"]
         source = f"zone {name}" if problem == rows.NOT_COMPARED else f"zone {name} reports"
         return None if problem is None else ("unreadable", f"{source}: {problem}")
 
@@ -231,7 +231,7 @@ class Report:
         return [_backup(row, image) for image in reversed(images)]
 
     def _describe(self, row: Row) -> ServerReport:
-        verdict = verdicts.judge(self._view, self._level, row)
+        verdict = verdicts.evaluate(self._view, self._level, row)
         state, reason = self._state(verdict.group)
         reason = reason or reasons.reason(self._view, row, verdict)
         is_left_out = state == "deleted" and verdict.deleted_s is not None
@@ -240,7 +240,7 @@ class Report:
             and verdict.point
             and all(map(self._zone_problem, verdict.group.holders))
         ):
-            older = verdicts.judge(self._view, self._level, row, lambda zone: not self._zone_problem(zone))
+            older = verdicts.evaluate(self._view, self._level, row, lambda zone: not self._zone_problem(zone))
             if older.point:
                 verdict = older
         server, project = verdict.server

@@ -75,7 +75,7 @@ def last_runs(view: View) -> list[tuple[str, int]]:
     return [(key.removeprefix(RUNS).decode(), unpack_row(row)) for key, row in view.scan(RUNS, prefix_end(RUNS))]
 
 
-def doubts_of(view: View, zone: str) -> Doubts:
+def health_report_of(view: View, zone: str) -> Doubts:
     return _decoded(view.get(DOUBTS + zone.encode()))
 
 
@@ -155,7 +155,7 @@ class Row:
 
 def intact(view: View, zone: str, last: list[Image]) -> list[Image]:
     """Return the copies in `last` that their zone has not reported as unreadable."""
-    return [image for image in last if image["number"] not in doubts_of(view, zone)["kept"]]
+    return [image for image in last if image["number"] not in health_report_of(view, zone)["kept"]]
 
 
 def read(view: View, key: bytes) -> Row:

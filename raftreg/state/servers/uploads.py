@@ -22,7 +22,7 @@ _DIGEST_BYTES = 6
 _TIME_BYTES = 3
 
 
-def is_upload(view: View, image: Image) -> bool:
+def is_reupload(view: View, image: Image) -> bool:
     """Return whether an image that has just got its data only repeats an earlier backup of its server, or part of
     one.
     """
@@ -47,7 +47,7 @@ def is_upload(view: View, image: Image) -> bool:
     return bool(mark) and any(known.startswith(mark) for known in (*map(_mark, earlier), *_marks(view, row.key)))
 
 
-def remember(ctx: Context, key: bytes, deleted: Image) -> None:
+def record_fingerprint(ctx: Context, key: bytes, deleted: Image) -> None:
     """Store the fingerprint of a deleted backup with its server, so that a re-upload is recognised."""
     if mark := _mark(deleted):
         marks = [*dict.fromkeys((mark, *_marks(ctx.view, key)))]

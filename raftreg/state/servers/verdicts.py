@@ -17,7 +17,7 @@ from raftreg.service.recovery_points import Backup, Server, backup_in, disk_of, 
 from raftreg.state import places
 from raftreg.state.schema import ExemptState, Image, ServerState, ZoneFinding
 from raftreg.state.servers import rows
-from raftreg.state.servers.rows import GROUP_BYTES, TIME_BYTES, Row, doubts_of
+from raftreg.state.servers.rows import GROUP_BYTES, TIME_BYTES, Row, health_report_of
 from raftreg.state.tables import View, hash16, pack
 
 EXEMPT: tuple[ExemptState, ...] = get_args(ExemptState)
@@ -97,7 +97,7 @@ class Verdict(NamedTuple):
         return self.newest is None or self.is_unfinished or self.newest["created_at"] < self.finding["time"]
 
 
-def keepers(image: Image) -> list[str]:
+def protected_holders(image: Image) -> list[str]:
     """Return the zones whose copy of the image a replication rule protects. Other copies are deleted with the image."""
     return [zone for zone in holders(image) if "replication" in image and zone in image["replication"]["zones"]]
 
@@ -115,11 +115,11 @@ def successors(view: View, level: int, row: Row, images: list[Image], zone: str)
         whole = recovery_points.RecoveryPoint([_backup(view, image) for image in point])
         return not whole.flaw and zone in whole.zones
 
-    in_zone = sorted((image for image in images if zone in keepers(image)), key=order, reverse=True)
+    in_zone = sorted((image for image in images if zone in protected_holders(image)), key=order, reverse=True)
     return list(filter(is_usable, recovery_points.complete_points(in_zone)))
 
 
-def judge(view: View, level: int, row: Row, can_read: Callable[[str], bool] = bool) -> Verdict:
+def evaluate(view: View, level: int, row: Row, can_read: Callable[[str], bool] = bool) -> Verdict:
     """Evaluate a server: return its state and its recovery point, including volumes that other servers' backups hold.
 
     `row.is_listed` must be true. `can_read(zone)` returns whether that zone's copies count; by default all do.
@@ -159,7 +159,7 @@ def _evaluate_alone(view: View, level: int, row: Row, can_read: Callable[[str], 
     chosen = recovery_points.choose(_copies(view, level, row, zone, images), can_read)
     point = [images[backup.id] for backup in chosen.backups] if chosen else []
     zones = chosen.zones if chosen else []
-    usable = [holder for holder in zones if server[1] not in doubts_of(view, holder)["owners"]]
+    usable = [holder for holder in zones if server[1] not in health_report_of(view, holder)["owners"]]
     group = Group(zone, "behind", usable or zones)
     finding = finding if finding and finding["zone"] == zone else None
     latest = with_siblings(newest, chain(row.recent(view), last)) if newest else []
@@ -220,7 +220,11 @@ def _state(level: int, row: Row, verdict: Verdict, can_log_in: bool) -> ServerSt
         return "volumes" if "volumes" in lacks else "vtpm"
     numbers = {image["number"] for image in verdict.point}
     is_current = newest["number"] in numbers and not any(map(row.is_last, verdict.point))
-    return "safe" if is_current and newest["status"] == "active" and all(map(keepers, verdict.point)) else "behind"
+    return (
+        "safe"
+        if is_current and newest["status"] == "active" and all(map(protected_holders, verdict.point))
+        else "behind"
+    )
 
 
 def _copies(view: View, level: int, row: Row, zone: str | None, images: dict[str, Image]) -> Iterator[Backup]:
@@ -230,7 +234,7 @@ def _copies(view: View, level: int, row: Row, zone: str | None, images: dict[str
     """
     intact = [image for holder in row.last for image in rows.intact(view, holder, row.last_in(view, holder))]
     if level < recovery_points.LEVEL:
-        intact = [image for image in intact if places.is_beyond(view, image, zone)]
+        intact = [image for image in intact if places.has_data_outside(view, image, zone)]
     intact.sort(key=order, reverse=True)
     newest_first = heapq.merge(row.images(view, copied=True), intact, key=order, reverse=True)
     for _, records in groupby(newest_first, order):
@@ -242,15 +246,19 @@ def _copies(view: View, level: int, row: Row, zone: str | None, images: dict[str
             backup = backup_in(whole)
             backup.status = "active"
             backup.by_admin = True
-            apart = {copy["zone"] for record in (image, *others) for copy in places.separate(view, record, zone)}
+            apart = {
+                copy["zone"] for record in (image, *others) for copy in places.independent_copies(view, record, zone)
+            }
         else:
             backup = _backup(view, whole)
-            apart = {copy["zone"] for copy in places.outside(view, whole, zone) if zone_of(image) == zone}
+            apart = {
+                copy["zone"] for copy in places.independent_remote_copies(view, whole, zone) if zone_of(image) == zone
+            }
         backup.copies = [holder for holder in backup.copies if holder != zone and holder in apart]
         yield backup
 
 
 def _backup(view: View, image: Image) -> Backup:
     backup = backup_in(image)
-    backup.shared = recovery_points.sharing_storage(image, partial(places.unless_retired, view))
+    backup.shared = recovery_points.sharing_storage(image, partial(places.places_unless_retired, view))
     return backup

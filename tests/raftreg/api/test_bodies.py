@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftreg import errors
-from raftreg.api.bodies import Binary, Body, checked
+from raftreg.api.bodies import Binary, Body, validate_body
 
 
 class Step(Body):
@@ -49,9 +49,9 @@ class Example(Body):
 )
 def test_a_wrong_body_is_refused_with_the_field_and_its_type(body: Any, message: str) -> None:
     with pytest.raises(errors.BadRequest) as refused:
-        checked(body, Example)
+        validate_body(body, Example)
     assert refused.value.message == message
 
 
 def test_a_field_that_is_null_counts_as_missing() -> None:
-    assert checked({"count": 1, "name": None, "force": False}, Example).given() == {"count": 1, "force": False}
+    assert validate_body({"count": 1, "name": None, "force": False}, Example).given() == {"count": 1, "force": False}

@@ -127,7 +127,7 @@ async def test_a_scrape_reads_no_more_rows_with_many_zones_and_they_are_counted_
     monkeypatch.setattr(PeerMetrics, "render", counted_render)
     await http("GET", "/metrics")
     monkeypatch.setattr(census, "STEP_ROWS", 3)
-    monkeypatch.setattr(census, "AWAY_NAMED_MAX", 4)
+    monkeypatch.setattr(census, "UNREACHABLE_NAMED_MAX", 4)
     zones = 10
     for number in range(zones):
         await client.register_zone(f"z{number}")
@@ -139,5 +139,5 @@ async def test_a_scrape_reads_no_more_rows_with_many_zones_and_they_are_counted_
         return (seen.get('raftreg_zones{state="live"}'), seen.get('raftreg_zones{state="away"}')) == (1, zones - 1)
 
     await until(are_counted)
-    assert sum(name.startswith("raftreg_zone_away_since") for name in seen) == census.AWAY_NAMED_MAX
+    assert sum(name.startswith("raftreg_zone_away_since") for name in seen) == census.UNREACHABLE_NAMED_MAX
     assert len(set(rows_read)) == 1

@@ -29,7 +29,7 @@ def life(tmp_path):
 
 
 def due(life, until_us):
-    return [one.number for one in archiving.due(life.view, 0, until_us)[0]]
+    return [one.number for one in archiving.find_due(life.view, 0, until_us)[0]]
 
 
 def test_deletions_of_earlier_levels_are_archived_and_their_numbers_and_uuids_stay_taken(life, tmp_path):
@@ -71,7 +71,7 @@ def test_what_a_release_stored_of_deleted_images_moves_to_the_archive(tmp_path, 
         assert archived.totals(life.view).images == len(before) > 0
     for number, expected in before.items():
         tombstone, acts = unpack(directory.record(directory.names()[0], number))
-        assert (tombstone["uuid"], [history.Stored._make(act)._asdict() for act in acts]) == expected
+        assert (tombstone["uuid"], [history.StoredAct._make(act)._asdict() for act in acts]) == expected
 
 
 def test_a_tombstone_stays_for_its_holders_its_import_and_the_changefeed(life):
@@ -106,7 +106,7 @@ def test_every_archived_uuid_is_found_and_takes_at_most_64_bytes(life, bits):
     uuids = [str(UUID(int=one)) for one in {0, 2**128 - 1, *(2 * chance.getrandbits(bits - 1) for _ in range(3000))}]
     chance.shuffle(uuids)
     for number, uuid in enumerate(uuids, 1 << 42):
-        archived.remember(ctx, 1 + number % 3, number, uuid, number + 1)
+        archived.record_archived(ctx, 1 + number % 3, number, uuid, number + 1)
     for number, uuid in enumerate(uuids, 1 << 42):
         assert archived.by_uuid(life.view, uuid) == (number, uuid, number + 1)
         assert archived.serial_of(life.view, number) == 1 + number % 3
@@ -118,7 +118,7 @@ def test_every_archived_uuid_is_found_and_takes_at_most_64_bytes(life, bits):
 def test_a_damaged_file_gives_the_right_record_or_an_error(tmp_path, monkeypatch):
     monkeypatch.setattr(file, "_BLOCK_BYTES", 20)
     writer, path, records = file.Writer(), tmp_path / "file", {n: b"record %d" % n for n in range(2, 16, 2)}
-    writer.add(archiving.Due(number, record, 0) for number, record in records.items())
+    writer.add(archiving.DueImage(number, record, 0) for number, record in records.items())
     path.write_bytes(data := writer.finish())
     assert [file.record_in(path, number) for number in range(17)] == [records.get(number) for number in range(17)]
     for at in range(len(data)):

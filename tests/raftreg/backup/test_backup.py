@@ -213,7 +213,7 @@ def test_a_damaged_backup_makes_no_store(tmp_path: Path, file: Path, whole: byte
     shutil.rmtree(directory / "a" / "store")
     file.write_bytes(whole[: len(whole) // 2] + bytes(8) + whole[len(whole) // 2 + 8 :])
     assert "is corrupt" in raftreg("recover", "--from-backup", file, directory / "a", "--yes", status=1)
-    configured = stored_peer.below(directory / "a")[0]
+    configured = stored_peer.load_peers(directory / "a")[0]
     with pytest.raises(BackupError, match="is corrupt"):
         recovery.from_backup(configured, file, epoch=None, id_floor=None, now_us=1)
     assert not configured.has_store

@@ -46,7 +46,7 @@ async def test_status_and_console_miss_a_backup_until_one_is_made_by_hand(cluste
         }
 
     await client.create_image(attributes={"name": "one"})
-    newest.note(cluster.configs["a"].data_dir, "another-cluster", 1 << 62)
+    newest.record_backup(cluster.configs["a"].data_dir, "another-cluster", 1 << 62)
     assert await shown() == {False}
     await command("backup", "create", tmp_path / "by hand", "--config", cluster.directory / "a")
     assert await shown() == {True}

@@ -25,11 +25,11 @@ from raftreg.backup import file as backup_file
 from raftreg.backup import retention as backup_retention
 from raftreg.backup import run as backup_run
 from raftreg.backup.create import NoRoom
-from raftreg.backup.retention import Kept, file_name
+from raftreg.backup.retention import ScheduledBackup, file_name
 from raftreg.backup.run import Job
 from raftreg.backup.schedule import BackupKeeper
 from raftreg.cli import status
-from raftreg.cli.connection import moment
+from raftreg.cli.connection import format_time
 from raftreg.client.client import Client
 from raftreg.config import MIB, BackupSchedule, ConfigError, PeerConfig
 from raftreg.offline import init as cluster_init
@@ -49,12 +49,12 @@ NOON_US = 1_800_000_000_000_000 // DAY_US * DAY_US + 12 * HOUR_US
 # -- which stay ---------------------------------------------------------------------------------------------------
 
 
-def kept_at(*hours: float) -> list[Kept]:
+def kept_at(*hours: float) -> list[ScheduledBackup]:
     """Backups so many hours after a noon."""
-    return [Kept(Path(f"{hour}"), NOON_US + int(hour * HOUR_US), 1) for hour in hours]
+    return [ScheduledBackup(Path(f"{hour}"), NOON_US + int(hour * HOUR_US), 1) for hour in hours]
 
 
-def staying(backups: list[Kept], made: Kept, *, keep: int, keep_daily: int) -> list[str]:
+def staying(backups: list[ScheduledBackup], made: ScheduledBackup, *, keep: int, keep_daily: int) -> list[str]:
     gone = backup_retention.expired(backups, made, keep=keep, keep_daily=keep_daily)
     return [one.file.name for one in [*backups, made] if one not in gone]
 
@@ -106,7 +106,7 @@ class Runs:
 
     def hours(self) -> list[float]:
         """When those that lie there are of."""
-        found = backup_retention.own(self.directory, self.cluster_id, "a")
+        found = backup_retention.list_own_backups(self.directory, self.cluster_id, "a")
         return [(one.created_us - NOON_US) / HOUR_US for one in found]
 
 
@@ -444,7 +444,7 @@ async def test_a_peer_that_serves_shows_its_backups_in_status_and_metrics(
 
     said = await restarted(scheduled(plain, tmp_path / "saved", every_s=3600.0), lambda shown: shown["last"])
     assert said["errors"] == []
-    assert moment(said["backup"]["last"]["created_us"]) in status.row_of(said)
+    assert format_time(said["backup"]["last"]["created_us"]) in status.row_of(said)
     values, last = await metrics(), said["backup"]["last"]
     (file,) = (tmp_path / "saved").iterdir()
     label, _ = backup.verify(file)

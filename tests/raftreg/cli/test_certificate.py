@@ -48,7 +48,7 @@ def test_nothing_is_made_if_one_certificate_can_not_be(directory: Path) -> None:
     before = made.read_bytes()
     assert "clients/backup/tls exists and is kept" in raftreg(*add, "--client", "backup")
     assert made.read_bytes() == before
-    ended = certificates.make(
+    ended = certificates.create_credentials(
         certificates.load_authority(directory), Subject("backup", "client"), lifetime=datetime.timedelta(seconds=-1)
     )
     no_certificates = (b"", Path(certificates.__file__).read_bytes())

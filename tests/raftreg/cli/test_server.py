@@ -6,7 +6,7 @@ import shlex
 import pytest
 
 from raftreg import errors
-from raftreg.cli.connection import AT_RISK, moment
+from raftreg.cli.connection import AT_RISK, format_time
 from raftreg.state.servers.rows import NO_DOUBTS
 from tests.harness.registry import registry, until
 from tests.harness.server_backups import BACKUPS, ODD_NAMES, back_up, deleted_server, finding, hours_ago, live_zones
@@ -69,7 +69,7 @@ async def test_from_level_6_on_list_and_show_say_when_the_store_of_the_copy_was_
         assert "unknown below feature level 6" in (await run(cluster, "server show id-1")).out
         await client.raise_level()
         await applied(client)
-        for verified, text in (({"default": 10**15}, f"verified {moment(10**15)}"), ({}, "never verified")):
+        for verified, text in (({"default": 10**15}, f"verified {format_time(10**15)}"), ({}, "never verified")):
             await client.set_doubts("fra", NO_DOUBTS, verified)
             for command in ("server list", "server show id-1"):
                 assert f"store default in fra {text}" in (await run(cluster, command)).out

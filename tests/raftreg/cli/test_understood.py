@@ -272,8 +272,10 @@ async def test_reports_name_the_zones_that_are_away(cluster, client, command):
 
 
 def test_of_thousands_of_zones_that_are_away_few_are_named_and_those_of_the_rule_first():
-    found = away.away_of({f"z{n}": {"zone": f"z{n}", "live": False, "since": n} for n in range(5000)}, {"z4000"})
-    lines = away.away_lines(found)
+    found = away.find_unreachable(
+        {f"z{n}": {"zone": f"z{n}", "live": False, "since": n} for n in range(5000)}, {"z4000"}
+    )
+    lines = away.describe_unreachable(found)
     assert (found["count"], len(found["zones"]), len(lines)) == (5000, 100, 12)
     assert lines[0].startswith("zone z4000 ")
     assert "4,990 more zones" in lines[10]

@@ -15,7 +15,7 @@ import uvloop
 from raftreg.config import ConfigError, TlsFiles
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Authority, Subject
-from raftreg.credentials.holder import Holder
+from raftreg.credentials.holder import CertificateHolder
 from raftreg.service.causes import cause_of
 
 
@@ -109,7 +109,7 @@ def test_the_end_of_a_certificate_is_announced(
     monkeypatch.setattr(certificates, "_BACKDATE", datetime.timedelta(days=-first_day))
     monkeypatch.setattr(certificates, "_CERTIFICATE_DAYS", last_day)
     files = issue(authority, tmp_path, Subject("a", "peer"))
-    holder = Holder(files)
+    holder = CertificateHolder(files)
     found = holder.problem()
     assert found is None if problem is None else problem in str(found)
     files.cert.unlink()

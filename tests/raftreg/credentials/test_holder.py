@@ -23,7 +23,7 @@ from raftreg.config import TlsFiles
 from raftreg.credentials import certificates, lineage, renewal
 from raftreg.credentials import holder as holder_module
 from raftreg.credentials.certificates import Authority, Subject
-from raftreg.credentials.holder import Holder, Loaded
+from raftreg.credentials.holder import CertificateHolder, LoadedCertificates
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.credentials.revocations import Revocation
 from tests.harness.gateway import until
@@ -51,20 +51,22 @@ def aged(authority: Authority, directory: Path, subject: Subject, days_left: int
 
 
 def issuer_of(files: TlsFiles) -> Authority:
-    issuer = Loaded.read(files).issuer
+    issuer = LoadedCertificates.read(files).issuer
     assert issuer is not None
     return issuer
 
 
-def asking(voter: TlsFiles, files: TlsFiles) -> holder_module.Ask:
+def asking(voter: TlsFiles, files: TlsFiles) -> holder_module.RequestRenewal:
     async def ask() -> bytes:
-        return renewal.sign(issuer_of(voter), Loaded.read(files).origin)
+        return renewal.sign(issuer_of(voter), LoadedCertificates.read(files).origin)
 
     return ask
 
 
 @contextlib.asynccontextmanager
-async def running(holder: Holder, ask: holder_module.Ask | None = None, *hosts: str) -> AsyncIterator[None]:
+async def running(
+    holder: CertificateHolder, ask: holder_module.RequestRenewal | None = None, *hosts: str
+) -> AsyncIterator[None]:
     task = asyncio.create_task(holder.run(ask, lambda: hosts))
     try:
         yield
@@ -81,7 +83,7 @@ async def running(holder: Holder, ask: holder_module.Ask | None = None, *hosts: 
 def test_renewal_is_due_after_a_third_of_the_life(
     authority: Authority, tmp_path: Path, days_left: int, due: bool
 ) -> None:
-    certificate = Loaded.read(aged(authority, tmp_path, GATEWAY, days_left)).certificate
+    certificate = LoadedCertificates.read(aged(authority, tmp_path, GATEWAY, days_left)).certificate
     assert renewal.is_due(certificate, "gateway", authority.certificate) == due
 
 
@@ -89,7 +91,7 @@ async def test_a_voter_whose_certificate_has_ended_renews_it_with_its_present_ad
     authority: Authority, tmp_path: Path
 ) -> None:
     files, client = aged(authority, tmp_path, VOTER, -1), issue(authority, tmp_path, Subject("app", "client"))
-    voter, key = Holder(files), files.key.read_bytes()
+    voter, key = CertificateHolder(files), files.key.read_bytes()
     listening = voter.server_context()
     with pytest.raises(ssl.SSLError, match=r"clock says [\d-]+, and the certificate of a expired on [\d-]+"):
         await greet(listening, certificates.client_context(client))
@@ -118,10 +120,10 @@ async def test_the_renewal_of_a_read_only_certificate_is_in_data_dir_until_the_o
     data_dir.mkdir()
     before, ask = files.cert.read_bytes(), asking(issue(authority, tmp_path, Subject("b", "peer")), files)
     files.cert.parent.chmod(0o500)
-    holder = Holder(WithRenewal(files, data_dir))
+    holder = CertificateHolder(WithRenewal(files, data_dir))
     first_end = holder.expiry_times()[0]
     await holder.renew(ask)
-    assert Holder(WithRenewal(files, data_dir)).expiry_times()[0] == holder.expiry_times()[0] > first_end
+    assert CertificateHolder(WithRenewal(files, data_dir)).expiry_times()[0] == holder.expiry_times()[0] > first_end
     assert (files.cert.read_bytes(), len(list(data_dir.iterdir()))) == (before, 1)
 
     files.cert.parent.chmod(0o700)
@@ -129,13 +131,13 @@ async def test_the_renewal_of_a_read_only_certificate_is_in_data_dir_until_the_o
     newer.cert.replace(files.cert)
     newer.key.replace(files.key)
     holder.reload()
-    assert holder.expiry_times() == Holder(files).expiry_times()
+    assert holder.expiry_times() == CertificateHolder(files).expiry_times()
 
 
 def forged(voter: TlsFiles, directory: Path, subject: Subject, origin: x509.Certificate | None) -> TlsFiles:
     """What a thief signs with a voter's issuing certificate. It has the voter's key."""
     issuer = issuer_of(voter)
-    model = certificates.make(certificates.create_authority("other"), subject).certificate
+    model = certificates.create_credentials(certificates.create_authority("other"), subject).certificate
     names = [*lineage.alternative_names(model), *([] if origin is None else [lineage.origin_name(origin)])]
     made = x509.CertificateBuilder(
         issuer.certificate.subject, model.subject, issuer.key.public_key(), 1, model.not_valid_before_utc,
@@ -154,16 +156,16 @@ async def test_a_stolen_voter_can_not_make_another_identity(
 ) -> None:
     stolen, honest = issue(authority, tmp_path, VOTER), issue(authority, tmp_path, Subject("c", "peer"))
     origins = {
-        "none": None, "its own": Loaded.read(stolen).origin,
-        "of the victim": certificates.make(authority, subject).certificate,
-        "forged too": Loaded.read(forged(stolen, tmp_path, subject, None)).certificate,
+        "none": None, "its own": LoadedCertificates.read(stolen).origin,
+        "of the victim": certificates.create_credentials(authority, subject).certificate,
+        "forged too": LoadedCertificates.read(forged(stolen, tmp_path, subject, None)).certificate,
     }  # fmt: skip
     thief = forged(stolen, tmp_path, subject, origins[origin])
     with pytest.raises(ENDED):
-        await greet(Holder(honest).server_context(admits_revoked=True), certificates.client_context(thief))
+        await greet(CertificateHolder(honest).server_context(admits_revoked=True), certificates.client_context(thief))
     assert "is forged" in caplog.text
     with pytest.raises(ssl.SSLError, match="is forged"):
-        await greet(certificates.server_context(thief), Holder(honest).client_context())
+        await greet(certificates.server_context(thief), CertificateHolder(honest).client_context())
 
 
 async def test_a_blocking_socket_refuses_a_forged_certificate_too(authority: Authority, tmp_path: Path) -> None:
@@ -176,7 +178,10 @@ async def test_a_blocking_socket_refuses_a_forged_certificate_too(authority: Aut
 
 
 async def test_a_peer_does_not_become_another_by_an_alternative_name(authority: Authority, tmp_path: Path) -> None:
-    witness, other = Holder(issue(authority, tmp_path, VOTER)), Holder(issue(authority, tmp_path, Subject("b", "peer")))
+    witness, other = (
+        CertificateHolder(issue(authority, tmp_path, VOTER)),
+        CertificateHolder(issue(authority, tmp_path, Subject("b", "peer"))),
+    )
     await witness.renew(None, ["127.0.0.1"])
     with pytest.raises(ssl.SSLError, match=r"not 127\.0\.0\.1"):
         await greet(witness.server_context(), other.client_context(checks_name=True))
@@ -184,17 +189,17 @@ async def test_a_peer_does_not_become_another_by_an_alternative_name(authority: 
 
 async def test_no_answer_of_a_stolen_voter_replaces_a_working_certificate(authority: Authority, tmp_path: Path) -> None:
     voter, files = issue(authority, tmp_path, VOTER), aged(authority, tmp_path, GATEWAY, 100)
-    issuer, own, before = issuer_of(voter), Loaded.read(files).certificate, files.cert.read_bytes()
+    issuer, own, before = issuer_of(voter), LoadedCertificates.read(files).certificate, files.cert.read_bytes()
     foreign = issuer_of(issue(certificates.create_authority("c1"), tmp_path, Subject("b", "peer")))
-    no_issuer = Authority(Loaded.read(voter).certificate, issuer.key)
+    no_issuer = Authority(LoadedCertificates.read(voter).certificate, issuer.key)
     answers = [
         b"", before, renewal.sign(foreign, own), renewal.sign(no_issuer, own), renewal.sign(issuer, own, ["other"]),
-        renewal.sign(issuer, certificates.make(authority, GATEWAY).certificate),
+        renewal.sign(issuer, certificates.create_credentials(authority, GATEWAY).certificate),
     ]  # fmt: skip
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(certificates, "_CERTIFICATE_DAYS", 1)
         answers.append(renewal.sign(issuer, own))
-    gateway = Holder(files)
+    gateway = CertificateHolder(files)
     for answer in answers:
         with pytest.raises(ValueError):  # noqa: PT011 - each has a reason of its own
             await gateway.renew(lambda answer=answer: asyncio.sleep(0, answer))  # type: ignore[misc]
@@ -226,7 +231,7 @@ async def test_a_renewal_that_openssl_reads_differently_locks_no_gateway_out(
     authority: Authority, tmp_path: Path, trick: str
 ) -> None:
     voter, files = issue(authority, tmp_path, VOTER), aged(authority, tmp_path, GATEWAY, 100)
-    issuer, own = issuer_of(voter), Loaded.read(files).certificate
+    issuer, own = issuer_of(voter), LoadedCertificates.read(files).certificate
     good = renewal.sign(issuer, own)
     foreign = renewal.sign(issuer_of(issue(certificates.create_authority("c2"), tmp_path / "c2", VOTER)), own)
     garbage = b"-----BEGIN TRUSTED CERTIFICATE-----\nAAAA\n-----END TRUSTED CERTIFICATE-----\n"
@@ -238,17 +243,20 @@ async def test_a_renewal_that_openssl_reads_differently_locks_no_gateway_out(
         "unused bits": signed_again(good, issuer, unused_bits=1),
     }[trick]  # fmt: skip
     with contextlib.suppress(ValueError):
-        await Holder(files).renew(lambda: asyncio.sleep(0, answer))
-    assert (await greet(certificates.server_context(voter), Holder(files).client_context()))[0] == GATEWAY
+        await CertificateHolder(files).renew(lambda: asyncio.sleep(0, answer))
+    assert (await greet(certificates.server_context(voter), CertificateHolder(files).client_context()))[0] == GATEWAY
     assert trick != "none" or files.cert.read_bytes() == answer
 
 
 async def test_a_voter_can_not_fill_the_memory_of_others_with_large_renewals_of_itself(
     authority: Authority, tmp_path: Path
 ) -> None:
-    stolen, honest = issue(authority, tmp_path, VOTER), Holder(issue(authority, tmp_path, Subject("b", "peer")))
+    stolen, honest = (
+        issue(authority, tmp_path, VOTER),
+        CertificateHolder(issue(authority, tmp_path, Subject("b", "peer"))),
+    )
     hosts = [f"{number}.{'x' * 60}" for number in range(200)]
-    stolen.cert.write_bytes(renewal.sign(issuer_of(stolen), Loaded.read(stolen).origin, hosts))
+    stolen.cert.write_bytes(renewal.sign(issuer_of(stolen), LoadedCertificates.read(stolen).origin, hosts))
     with pytest.raises(ENDED):
         await greet(honest.server_context(), certificates.client_context(stolen))
 
@@ -259,7 +267,7 @@ async def test_a_renewal_that_fails_is_shown_and_repeated(
     monkeypatch.setattr(holder_module, "_RETRY_MIN_S", 0.01)
     monkeypatch.setattr(holder_module, "_RETRY_MAX_S", 0.01)
     voter, files = issue(authority, tmp_path, VOTER), aged(authority, tmp_path, GATEWAY, 100)
-    gateway, away = Holder(files), [errors.Unreachable("the zone is cut off")]
+    gateway, away = CertificateHolder(files), [errors.Unreachable("the zone is cut off")]
     # Permissions don't keep root from writing.
     obstacle = files.cert.with_name(".cert.pem.new")
     obstacle.mkdir()
@@ -287,31 +295,31 @@ async def test_the_authority_of_an_earlier_release_goes_on_and_can_be_extended(t
     builder = certificates._with_ca_extensions(certificates._builder(name, name, public, end), public, path_length=0)
     old = Authority(builder.sign(new.key, hashes.SHA256()), new.key)
     voter, files = issue(old, tmp_path, VOTER), issue(old, tmp_path, GATEWAY)
-    assert Holder(voter).sign_renewal(Loaded.read(files).origin) is None
-    made = certificates.make(old, GATEWAY, lifetime=datetime.timedelta(days=700))
+    assert CertificateHolder(voter).sign_renewal(LoadedCertificates.read(files).origin) is None
+    made = certificates.create_credentials(old, GATEWAY, lifetime=datetime.timedelta(days=700))
     files.cert.write_bytes(made.pem)
     files.key.write_bytes(certificates.key_pem(made.key))
-    gateway = Holder(files)
-    assert await greet(Holder(voter).server_context(), gateway.client_context()) == (GATEWAY, VOTER)
+    gateway = CertificateHolder(files)
+    assert await greet(CertificateHolder(voter).server_context(), gateway.client_context()) == (GATEWAY, VOTER)
 
-    extended = Authority(certificates.extended(old), old.key)
+    extended = Authority(certificates.extend_authority(old), old.key)
     successor = issue(extended, tmp_path, Subject("b", "peer"))
-    assert (await greet(Holder(successor).server_context(), gateway.client_context()))[0] == GATEWAY
+    assert (await greet(CertificateHolder(successor).server_context(), gateway.client_context()))[0] == GATEWAY
     with pytest.raises(ValueError, match="raftreg certificate extend"):
         await gateway.renew(asking(successor, files))
     shutil.copy(successor.ca, files.ca)
     gateway.reload()
     await gateway.renew(asking(successor, files))
     assert gateway.expiry_times()[0] > end.timestamp()
-    assert (await greet(Holder(successor).server_context(), gateway.client_context()))[0] == GATEWAY
+    assert (await greet(CertificateHolder(successor).server_context(), gateway.client_context()))[0] == GATEWAY
 
 
 # -- files --------------------------------------------------------------------------------------------------------
 
 
 async def test_new_files_are_used_once_they_fit_together(authority: Authority, tmp_path: Path) -> None:
-    voter, files = Holder(issue(authority, tmp_path, VOTER)), issue(authority, tmp_path, GATEWAY)
-    gateway = Holder(files)
+    voter, files = CertificateHolder(issue(authority, tmp_path, VOTER)), issue(authority, tmp_path, GATEWAY)
+    gateway = CertificateHolder(files)
     dialling = gateway.client_context()
 
     def copy(source: TlsFiles, *names: str) -> str:
@@ -334,7 +342,9 @@ async def test_new_files_are_used_once_they_fit_together(authority: Authority, t
         await greet(voter.server_context(), dialling)
     assert copy(issue(authority, tmp_path / "new", GATEWAY), "cert", "key") == ""
     assert await greet(voter.server_context(), dialling) == (GATEWAY, VOTER)
-    assert "is of another authority than" in str(Holder(TlsFiles(files.ca, foreign.cert, foreign.key)).problem())
+    assert "is of another authority than" in str(
+        CertificateHolder(TlsFiles(files.ca, foreign.cert, foreign.key)).problem()
+    )
 
 
 # -- revocation ---------------------------------------------------------------------------------------------------
@@ -348,7 +358,7 @@ def test_no_byte_passes_an_open_connection_after_a_revocation(
     authority: Authority, tmp_path: Path, stolen: str, speaker: str, run: Callable[..., None]
 ) -> None:
     subjects = {"server": VOTER, "client": GATEWAY}
-    holders = {end: Holder(issue(authority, tmp_path, subject)) for end, subject in subjects.items()}
+    holders = {end: CertificateHolder(issue(authority, tmp_path, subject)) for end, subject in subjects.items()}
 
     async def connection() -> None:
         accepted: asyncio.Queue[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = asyncio.Queue()
@@ -375,7 +385,7 @@ def test_no_byte_passes_an_open_connection_after_a_revocation(
 
 
 async def test_a_resumed_session_does_not_outlive_a_revocation(authority: Authority, tmp_path: Path) -> None:
-    voter = Holder(issue(authority, tmp_path, VOTER))
+    voter = CertificateHolder(issue(authority, tmp_path, VOTER))
     thief = certificates.client_context(issue(authority, tmp_path, GATEWAY))
 
     def greet_again(address: tuple[str, int], session: ssl.SSLSession | None) -> tuple[ssl.SSLSession | None, bool]:
@@ -402,10 +412,13 @@ async def test_a_revocation_covers_later_renewals_and_can_be_neither_forged_nor_
     authority: Authority, tmp_path: Path
 ) -> None:
     earlier = Revocation.make(authority, "peer", "a")
-    stolen, honest = issue(authority, tmp_path, VOTER), Holder(issue(authority, tmp_path, Subject("b", "peer")))
-    thief, revocation = Holder(stolen), Revocation.make(authority, "peer", "a")
+    stolen, honest = (
+        issue(authority, tmp_path, VOTER),
+        CertificateHolder(issue(authority, tmp_path, Subject("b", "peer"))),
+    )
+    thief, revocation = CertificateHolder(stolen), Revocation.make(authority, "peer", "a")
     gateway = aged(authority, tmp_path, GATEWAY, 100)
-    await Holder(gateway).renew(asking(stolen, gateway))
+    await CertificateHolder(gateway).renew(asking(stolen, gateway))
     forgeries = [
         Revocation.make(issuer_of(stolen), "gateway", "fra-1"),
         Revocation("gateway", "fra-1", revocation.issued_until + 10**12, revocation.signature),

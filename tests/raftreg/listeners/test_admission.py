@@ -9,7 +9,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer as Server
 
 from raftreg.listeners.admission import Admission
-from raftreg.listeners.answers import Answers
+from raftreg.listeners.answers import ResponseSender
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.request_log import request_id
 from raftreg.service.listener_limits import ListenerLimits
@@ -42,7 +42,7 @@ async def test_answers_have_the_bytes_of_aiohttp_and_requests_have_uuids_of_thei
         writer.close()
         return re.sub(rb"Date: .* GMT", b"Date", text)
 
-    apps = Admission("test", Answers(Connections(limits), limits)).application(), web.Application()
+    apps = Admission("test", ResponseSender(Connections(limits), limits)).application(), web.Application()
     for app in apps:
         app.router.add_get("/{kind}", answer)
     async with Server(apps[0]) as ours, Server(apps[1]) as theirs:

@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from raftreg.listeners.answers import Answers, LongResponse
+from raftreg.listeners.answers import LongResponse, ResponseSender
 from raftreg.listeners.connections import Connections
 from raftreg.service.listener_limits import ListenerLimits
 
@@ -20,7 +20,7 @@ PIECE = 1 << 17
 async def test_answers_arrive_complete_and_other_work_runs_meanwhile(tmp_path: Path, size: int) -> None:
     body = bytes(range(256)) * (size // 256) + b"x" * (size % 256)
     limits = ListenerLimits()
-    answers = Answers(Connections(limits), limits)
+    answers = ResponseSender(Connections(limits), limits)
     iterations: list[int] = []
 
     async def answer(request: web.Request) -> web.StreamResponse:
@@ -60,7 +60,7 @@ async def test_answers_arrive_complete_and_other_work_runs_meanwhile(tmp_path: P
 
 async def test_an_idle_connection_does_not_keep_its_last_answer(tmp_path: Path) -> None:
     limits = ListenerLimits()
-    answers = Answers(Connections(limits), limits)
+    answers = ResponseSender(Connections(limits), limits)
     long = LongResponse([bytes(PIECE)] * 5, "application/octet-stream")
 
     async def answer(request: web.Request) -> web.StreamResponse:

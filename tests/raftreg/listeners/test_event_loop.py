@@ -14,7 +14,7 @@ from raftreg.listeners.event_loop import Loop
 from raftreg.service.listener_limits import ListenerLimits
 from tests.harness.closing_server import FRAMINGS, closing_server, end_tls, framed
 from tests.harness.private_ca import certified
-from zonegw.http_client.outside import trusting
+from zonegw.http_client.outside import create_tls_context
 
 DATA = random.Random(1).randbytes(1 << 20)
 
@@ -23,7 +23,7 @@ DATA = random.Random(1).randbytes(1 << 20)
 def contexts(tmp_path_factory):
     server, trusted = certified(tmp_path_factory.mktemp("tls"))
     server.num_tickets = 0  # a client that closes without reading them would reset the connection
-    return server, trusting(trusted)
+    return server, create_tls_context(trusted)
 
 
 class Hesitant(asyncio.Protocol):

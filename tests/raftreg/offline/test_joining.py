@@ -27,14 +27,14 @@ async def test_a_token_works_for_one_directory_also_if_a_voter_has_missed_its_us
     async with registry(tmp_path, "abc") as cluster, cluster.client() as operator:
         invitation = GatewayInvitation("g", "z", [], b"ca", b"cert", b"key")
         token = Token.make(certificates.load_authority(cluster.directory), cluster.urls)
-        await joining.leave(operator, token, invitation)
+        await joining.store_invitation(operator, token, invitation)
 
         def fetch(urls, directory):
             return joining.fetch(str(replace(token, urls=urls)), GatewayInvitation, "add", directory)
 
         for _ in range(2):
             assert await fetch(cluster.urls[1:], tmp_path / "first") == invitation
-        await joining.leave(operator, token, invitation)
+        await joining.store_invitation(operator, token, invitation)
         for other in (tmp_path / "second", None):
             with pytest.raises(InitError, match="used already"):
                 await fetch(cluster.urls, other)

@@ -84,7 +84,7 @@ def stopped(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def outcome(directory: Path) -> dict[str, Any]:
     """What matters of all peers, and the names of all files. Random IDs and times differ."""
     found: dict[str, Any] = {}
-    for one in [one for cluster in directory.iterdir() if cluster.is_dir() for one in stored_peer.below(cluster)]:
+    for one in [one for cluster in directory.iterdir() if cluster.is_dir() for one in stored_peer.load_peers(cluster)]:
         peer, settings = stored_peer.read(one), one.settings
         identity = peer.identity
         with stored_peer.opened(settings) as store:

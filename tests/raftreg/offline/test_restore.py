@@ -67,7 +67,7 @@ def restore(capsys: pytest.CaptureFixture[str]) -> Restore:
 
 
 def stored(directory: Path) -> StoredPeer:
-    return stored_peer.read(stored_peer.below(directory)[0])
+    return stored_peer.read(stored_peer.load_peers(directory)[0])
 
 
 def test_all_voters_are_restored_at_once_from_their_directories(directory: Path, file: Path, restore: Restore) -> None:
@@ -252,7 +252,7 @@ def test_recover_from_a_backup_is_the_same_command(directory: Path, file: Path, 
 @pytest.mark.parametrize("now_us", [10**15, 2 * 10**15])
 def test_uncertain_entries_of_a_recovered_registry_keep_their_date(directory: Path, now_us: int) -> None:
     """They were written long before the recovery, or by a wrong clock. Their epoch begins with it."""
-    survivor = stored_peer.below(directory / "a")[0]
+    survivor = stored_peer.load_peers(directory / "a")[0]
     recovery.from_survivor(survivor, id_floor=None, now_us=now_us)
     with stored_peer.opened(survivor.settings) as store:
         log = [*store.log_after(machine.applied_index(store.view()))]

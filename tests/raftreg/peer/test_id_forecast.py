@@ -8,7 +8,7 @@ import re
 import pytest
 
 from chaos.simulation.clock import Clock
-from raftreg.api.metrics import PeerMetrics, of_ids
+from raftreg.api.metrics import PeerMetrics, id_metrics
 from raftreg.cli.status import numbers_left
 from raftreg.client.client import Client
 from raftreg.peer import id_forecast
@@ -87,7 +87,7 @@ def rendered(metrics: PeerMetrics) -> dict[str, float]:
 
 def test_gauges_tell_the_same_in_seconds(life: Life, forecast: IdForecast, clock: Clock) -> None:
     metrics = PeerMetrics()
-    metrics.at_scrape(lambda: of_ids(forecast.status()))
+    metrics.at_scrape(lambda: id_metrics(forecast.status()))
     assert math.isnan(rendered(metrics)['runway_seconds{limit="int32"}'])
     forecast.sample()
     clock.now += 24 * HOUR

@@ -24,7 +24,7 @@ from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import initialise
 from raftreg.storage.snapshot_file import ChunkWriter, read_chunk, write_snapshot
 from raftreg.storage.store import Store
-from raftreg.stored_peer import readable
+from raftreg.stored_peer import require_readable
 from tests.harness.gateway import running
 from tests.harness.gateway import until as gateway_until
 from tests.harness.next_release import pretend
@@ -169,7 +169,7 @@ def written_by_the_next_release(directory: Path, *, level: int) -> None:
 
 
 def opened(directory: Path) -> Store:
-    return readable(Store(directory, map_size_bytes=1 << 26))
+    return require_readable(Store(directory, map_size_bytes=1 << 26))
 
 
 def test_before_the_level_is_raised_the_previous_release_reads_a_store_of_the_next_one(tmp_path: Path) -> None:

@@ -315,7 +315,7 @@ def test_a_recovering_voter_makes_no_majority(
     make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch, rule: bool
 ) -> None:
     """B and the recovering C agree against A, which leads: this does not make A damaged."""
-    monkeypatch.setattr(VoterRecovery, "tell_goals", lambda *_: None)  # C does not catch up within this test
+    monkeypatch.setattr(VoterRecovery, "send_goals", lambda *_: None)  # C does not catch up within this test
     cluster = with_values(make_cluster)
     cluster.nodes["C"].begin_recovery("a test says so")
     cluster.settle()
@@ -330,7 +330,7 @@ def test_a_recovering_voter_makes_no_majority(
 def test_a_recovering_voter_that_differs_from_the_majority_is_damaged_too(
     make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(VoterRecovery, "tell_goals", lambda *_: None)  # C does not catch up within this test
+    monkeypatch.setattr(VoterRecovery, "send_goals", lambda *_: None)  # C does not catch up within this test
     cluster = with_values(make_cluster)
     cluster.nodes["C"].begin_recovery("a test says so")
     cluster.settle()

@@ -105,7 +105,7 @@ def test_a_vote_is_remembered_after_a_restart(
     assert cluster.nodes["C"].is_leader is not rule
 
 
-@with_and_without((Elections, "tell_term", lambda *_: None))
+@with_and_without((Elections, "send_term", lambda *_: None))
 def test_a_voter_in_a_higher_term_is_heard_and_follows_again(cluster: Cluster, rule: bool) -> None:
     """C stood for election while no frame passed. It ignores the leader's lower term, and no voter votes for it."""
     silent = {(a, b) for a in "ABC" for b in "ABC" if a != b and "C" in (a, b)}

@@ -110,7 +110,7 @@ def goals_by_a_majority(recovery: VoterRecovery, _echoed: object) -> None:
     recovery._goals.clear()
 
 
-@with_and_without((VoterRecovery, "tell_goals", goals_by_a_majority))
+@with_and_without((VoterRecovery, "send_goals", goals_by_a_majority))
 def test_no_vote_under_way_elects_a_second_leader_beside_a_voter_that_forgot_it(
     make_cluster: MakeCluster, rule: bool
 ) -> None:

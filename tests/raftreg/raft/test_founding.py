@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from raftreg.raft.founding import Empty, Found, Join, Standing, decide
+from raftreg.raft.founding import Bootstrap, Empty, Join, Standing, decide
 from raftreg.raft.membership import Member, Membership, encode
 from raftreg.storage.identity import Identity
 from raftreg.storage.program import REGISTRY
@@ -30,11 +30,11 @@ def decided(name, own=None, **answers):
 
 def test_the_first_voter_founds_with_the_disks_of_all_unless_another_brings_data():
     found = decided("a", b=empty("b"), c=empty("c"))
-    assert isinstance(found, Found)
+    assert isinstance(found, Bootstrap)
     assert (found.identity.peers, found.identity.first_disks) == (NAMES, FIRST.first_disks)
     assert "a will bootstrap" in decided("b", a=empty("a"), c=empty("c"))
     assert "c will bootstrap" in decided("a", b=empty("b"), c=empty("c", has_data=True))
-    assert isinstance(decided("c", empty("c", has_data=True), a=empty("a"), b=empty("b")), Found)
+    assert isinstance(decided("c", empty("c", has_data=True), a=empty("a"), b=empty("b")), Bootstrap)
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import pytest
 from raftreg import config
 from raftreg.config import GIB
 from raftreg.service.capacity import defaults
-from raftreg.service.capacity.forecast import SAMPLE_PERIOD_S, Full, RoomForecast
+from raftreg.service.capacity.forecast import SAMPLE_PERIOD_S, FreeSpaceForecast, Full
 from raftreg.service.settings import ConfigError, to_toml
 
 DAY_S = 86_400
@@ -58,7 +58,7 @@ def test_a_process_with_few_addresses_counts_less_of_its_disk():
 
 def forecast_after(seconds, room):
     now = 0
-    forecast = RoomForecast(lambda: room(now), lambda: now)
+    forecast = FreeSpaceForecast(lambda: room(now), lambda: now)
     while now <= seconds:
         forecast.sample()
         now += SAMPLE_PERIOD_S

@@ -20,7 +20,7 @@ from raftreg.service.logs import (
     STATE_CHANGE,
     FloodFilter,
     RepeatFilter,
-    request_ended,
+    log_request,
 )
 
 logger = logging.getLogger("repeats")
@@ -97,7 +97,7 @@ def test_one_cause_of_exceptions_hides_no_other_one(log: Written) -> None:
 def test_lines_of_requests_are_no_repetitions(log: Written) -> None:
     with collected(log):
         for _ in range(3 * LINES_MAX):
-            request_ended("refused", "request", {"user": "alice"})
+            log_request("refused", "request", {"user": "alice"})
     assert len(log.lines) == 3 * LINES_MAX
 
 
@@ -117,11 +117,11 @@ def test_a_flood_of_refusals_is_counted_and_hides_no_line_of_another_caller(log:
     log.addFilter(floods)
     with collected(log):
         for address in range(FAILURES_MAX + 7):
-            request_ended("refused", "stranger", {"client": f"10.0.{address // 256}.{address % 256}"})
+            log_request("refused", "stranger", {"client": f"10.0.{address // 256}.{address % 256}"})
         for _ in range(FAILURES_OF_CALLER_MAX + 5):
-            request_ended("refused", "loop", {"user": "mallory", "project": "p"})
-            request_ended("changed", "write", {"user": "mallory", "project": "p"})
-        request_ended("failed", "upload", {"user": "alice", "project": "p"})
+            log_request("refused", "loop", {"user": "mallory", "project": "p"})
+            log_request("changed", "write", {"user": "mallory", "project": "p"})
+        log_request("failed", "upload", {"user": "alice", "project": "p"})
         assert Counter(log.lines) == {
             "stranger": FAILURES_MAX, "loop": FAILURES_OF_CALLER_MAX, "write": FAILURES_OF_CALLER_MAX + 5, "upload": 1,
         }  # fmt: skip
@@ -129,5 +129,5 @@ def test_a_flood_of_refusals_is_counted_and_hides_no_line_of_another_caller(log:
         log.at = FLOOD_S
         counts = [vars(record)["fields"] for record in floods.notices()]
         assert counts == [{"dropped": 7}, {"dropped": 5, "user": "mallory", "project": "p"}]
-        request_ended("refused", "later", {"user": "mallory", "project": "p"})
+        log_request("refused", "later", {"user": "mallory", "project": "p"})
     assert log.lines[-1] == "later"

@@ -12,7 +12,7 @@ import pytest
 
 from raftreg.protocol.wire import pack
 from raftreg.state import machine
-from raftreg.state.values import shown
+from raftreg.state.values import short_repr
 from tests.harness.state_life import Gateway, Life
 
 # Their results are not stored.
@@ -43,7 +43,7 @@ def refusal_of(life: Life, payload: bytes) -> str:
     ],
 )
 def test_a_value_is_quoted_in_the_same_words_by_every_release(life: Life, value: Any, words: str) -> None:
-    assert shown(value) == words
+    assert short_repr(value) == words
     assert refusal_of(life, pack({"op": "delete_image", "image": {"number": value}})).endswith(f"not {words}")
 
 

@@ -11,7 +11,7 @@ import pytest
 from raftreg import config
 from raftreg.offline import joining
 from raftreg.offline.init import InitError
-from raftreg.storage.directories import filled, is_vacant, move_aside
+from raftreg.storage.directories import fill_directory, is_vacant, move_aside
 from raftreg.storage.identity import read_identity
 from tests.raftreg.cli.test_main import peer_arguments, raftreg
 from zonegw.group.directory import PeerDirectory, PeerRecord
@@ -97,7 +97,7 @@ def test_a_directory_is_complete_or_can_be_filled_again_after_an_interruption(tm
     names, rename = ("a/key", "last", "z"), os.rename
 
     def fill(path, text):
-        with filled(path, "last") as unfinished:
+        with fill_directory(path, "last") as unfinished:
             (unfinished / "a").mkdir()
             for name in names:
                 (unfinished / name).write_text(text)

@@ -16,7 +16,7 @@ from tests.harness.registry import Registry
 from tests.harness.uploads import HeldUpload
 from zonegw.access.identity import Identity
 from zonegw.api import v2
-from zonegw.api.context import images_text
+from zonegw.api.context import encode_image_list
 from zonegw.images.images import Images
 from zonegw.images.pages import Page, read_page
 from zonegw.images.query import ListQuery
@@ -237,12 +237,12 @@ async def test_only_a_few_lists_of_a_project_are_in_memory_at_a_time(
         **others: str,
     ) -> list[bytes]:  # fmt: skip
         nonlocal held
-        response = await images_text(request, turns, encode, images, **others)
+        response = await encode_image_list(request, turns, encode, images, **others)
         held -= 1
         return response
 
     monkeypatch.setattr(v2, "read_page", read)
-    monkeypatch.setattr(v2, "images_text", encoded)
+    monkeypatch.setattr(v2, "encode_image_list", encoded)
     async with running(tmp_path, lists_running_max=2, list_turn_max_s=1e-9) as zone:
         for _ in range(10):
             await zone.create(name="n")

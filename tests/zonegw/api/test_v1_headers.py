@@ -16,9 +16,9 @@ from zonegw.api.v1_headers import (
     encode_name,
     encode_value,
     from_headers,
-    named,
     new_image,
     plain,
+    stored_property_names,
     to_headers,
 )
 from zonegw.database import overlay
@@ -76,7 +76,7 @@ def test_an_update_with_the_headers_of_an_answer_changes_nothing(
 def test_only_properties_that_v1_can_name_are_purged(properties: dict[str, str]) -> None:
     shown = image(properties=properties)
     purged = changes(from_headers([]), shown, purge=True).unset
-    assert sorted(purged) == sorted(f"properties.{name}" for name in named(properties).values())
+    assert sorted(purged) == sorted(f"properties.{name}" for name in stored_property_names(properties).values())
 
 
 def test_reserved_property_names_are_neither_accepted_nor_purged() -> None:

@@ -19,7 +19,7 @@ BAD = DATA[:-1] + bytes([DATA[-1] ^ 1])
 
 @pytest.fixture(autouse=True)
 def quick_looks(monkeypatch):
-    monkeypatch.setattr(scrub, "LOOK_S", 0.02)
+    monkeypatch.setattr(scrub, "POLL_S", 0.02)
 
 
 def file_of(zone, image):

@@ -24,8 +24,8 @@ SIZE = 600_000
 
 @pytest.fixture(autouse=True)
 def quick_and_small(monkeypatch):
-    monkeypatch.setattr(scrub, "LOOK_S", 0.02)
-    monkeypatch.setattr(upkeep, "LOOK_S", 0.02)
+    monkeypatch.setattr(scrub, "POLL_S", 0.02)
+    monkeypatch.setattr(upkeep, "POLL_S", 0.02)
     monkeypatch.setattr(upkeep, "_RETRY_S", 0.1)
     monkeypatch.setattr(upkeep, "_REST", 0)
     monkeypatch.setattr(writer, "PACK_BYTES", 250_000)

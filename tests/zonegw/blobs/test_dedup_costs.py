@@ -22,7 +22,7 @@ from tests.zonegw.blobs.test_dedup import (  # noqa: F401
     upgraded,
 )
 from zonegw.blobs.dedup import chunks, matching, sweep
-from zonegw.blobs.dedup.kept import KeptStore
+from zonegw.blobs.dedup.kept import MaintainedStore
 from zonegw.blobs.dedup.layout import Span
 from zonegw.blobs.dedup.pack_store import Copy
 from zonegw.blobs.ledger import manifests
@@ -84,12 +84,12 @@ async def backups_of(zone, servers):
 async def test_a_delete_reads_only_the_backups_of_its_server_also_after_a_restart(
     tmp_path, cluster, reads, monkeypatch
 ):
-    keys, read = set(), KeptStore.manifest
+    keys, read = set(), MaintainedStore.manifest
     async with running(tmp_path, registry=cluster, more=STORE) as zone:
         oldest = await backups_of(zone, 6)
         await zone.drained()
         await swept(zone.gateway, 18)
-    monkeypatch.setattr(KeptStore, "manifest", lambda store, key: keys.add(key) or read(store, key))
+    monkeypatch.setattr(MaintainedStore, "manifest", lambda store, key: keys.add(key) or read(store, key))
     async with running(tmp_path, registry=cluster, more=STORE) as zone:
         await zone.drained()
         await swept(zone.gateway, 18)

@@ -16,7 +16,7 @@ from blake3 import blake3
 from tests.harness.seeds import SEED
 from zonegw.blobs.dedup import chunks, layout, packs, pages, writer
 from zonegw.blobs.dedup.full_pass import FullPass
-from zonegw.blobs.dedup.kept import KeptStore
+from zonegw.blobs.dedup.kept import MaintainedStore
 from zonegw.blobs.dedup.manifest import Manifest
 from zonegw.blobs.dedup.pack_store import Copy, PackStore
 from zonegw.blobs.dedup.parents import family_of
@@ -208,7 +208,7 @@ class World:
         async def note_checkpoint(begun, uploads):
             with self.database.transaction() as txn:
                 if txn.get("uploads", key.encode()):
-                    manifests.written(txn, "s", begun, 0, 0)
+                    manifests.note_written(txn, "s", begun, 0, 0)
                     if manifests.is_written(txn, "s", begun):
                         manifests.index(txn, begun, family, uploads)
                         manifests.set_checkpoint(txn, "s", description.server, manifests.Checkpoint(begun, 0))
@@ -218,7 +218,7 @@ class World:
         done = await writer.write(rng.choice(self.gateways), self.directory, description, parents, body, options)
         with self.database.transaction() as txn:
             if txn.delete("uploads", key.encode()):
-                manifests.written(txn, "s", key, done.size, done.stored_bytes)
+                manifests.note_written(txn, "s", key, done.size, done.stored_bytes)
                 if rng.random() < 0.7:
                     manifests.index(txn, key, family, done.uploads)
                 owners.record(txn, key, [{"key": key, "sha512": done.sha512}])
@@ -261,7 +261,7 @@ class World:
         self.sweep(is_full=True)
 
     def kept(self, term):
-        return KeptStore(term, self.rng.choice(self.gateways), self.directory, "fra", "s")
+        return MaintainedStore(term, self.rng.choice(self.gateways), self.directory, "fra", "s")
 
     async def _sweep(self, term, is_full):
         sweep = Sweep(store := self.kept(term))
@@ -670,7 +670,7 @@ async def test_no_change_of_an_object_gives_wrong_bytes_or_passes_a_check(tmp_pa
 async def test_a_sweep_leaves_the_packs_of_others_who_use_its_bucket(tmp_path, store, zone, name, is_freed):
     disk = await stored(tmp_path, b"x")
     del disk.objects[f"{KEY}.manifest"]
-    kept = KeptStore(store, PackStore.at(disk), tmp_path, zone, name)
+    kept = MaintainedStore(store, PackStore.at(disk), tmp_path, zone, name)
     await FullPass(kept, Sweep(kept), no_pause, doubts_listing=False).run()
     assert (not disk.objects) == is_freed
 

@@ -110,7 +110,7 @@ def test_samples_are_few_and_cover_each_large_source_of_a_disk():
 async def test_a_restored_servers_backup_outlives_a_parent_that_is_deleted_during_its_upload(
     tmp_path, cluster, monkeypatch
 ):
-    monkeypatch.setattr(upkeep, "LOOK_S", 0.02)
+    monkeypatch.setattr(upkeep, "POLL_S", 0.02)
     monkeypatch.setattr(upkeep, "_REST", 0)
     monkeypatch.setattr(writer, "_BATCH_MAX_BYTES", 128 << 10)
     async with group(tmp_path, registry=cluster, more=STORE) as zone:

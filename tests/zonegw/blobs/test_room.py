@@ -32,7 +32,7 @@ async def test_objects_that_a_store_refuses_to_delete_hold_up_no_others_and_are_
 @pytest.mark.parametrize("by", ["command", "setting"])
 @pytest.mark.slow
 async def test_a_cut_off_zone_releases_last_copies_only_if_the_operator_says_so(tmp_path, cluster, monkeypatch, by):
-    monkeypatch.setattr(unconfirmed_deletes, "LOOK_S", 0.02)
+    monkeypatch.setattr(unconfirmed_deletes, "POLL_S", 0.02)
     async with (
         running(tmp_path / "fra", registry=cluster) as zone,
         running(tmp_path / "ams", registry=cluster, zone="ams") as ams,

@@ -31,7 +31,7 @@ DAY_US = 86_400_000_000
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
-    monkeypatch.setattr(scrub, "LOOK_S", 0.02)
+    monkeypatch.setattr(scrub, "POLL_S", 0.02)
     monkeypatch.setattr(scrub, "_STORE_WAIT_S", 0)
     monkeypatch.setattr(scrub_report, "_REST", 0)
     monkeypatch.setattr(doubts, "_POLL_S", 0.02)

@@ -11,7 +11,7 @@ from tests.harness.gateway import FORMATS, OCTETS, running
 from tests.harness.guide import Guide
 from tests.system.test_first_gateway import file, registry, said, token, zonegw
 from zonegw.access.identity import Identity
-from zonegw.cli.from_glance.translation import translated
+from zonegw.cli.from_glance.translation import translate_config
 from zonegw.config.gateway import load
 
 __all__ = ["file", "registry", "token"]
@@ -88,7 +88,7 @@ def test_a_single_store_takes_its_account_from_the_file_of_references(tmp_path):
         "[glance_store]\nstores = glance.store.swift.Store\ndefault_store = swift+config\nswift_store_config_file = s"
     )
     account = "[ref1]\nauth_version = 1\nauth_address = http://swift.example/auth/v1.0\nuser = a:b\nkey = '100%%'"
-    carried = translated([written(tmp_path, text, {"s": account})])
+    carried = translate_config([written(tmp_path, text, {"s": account})])
     (store,) = carried.values["stores"]
     assert (store["auth"], store["user"], carried.files[store["password_file"]]) == ("v1", "a:b", b"100%")
 
@@ -99,7 +99,7 @@ def test_what_cannot_be_translated_allows_nothing(tmp_path):
         "protections": "[.*]\ncreate = either\nread = default\nupdate = both\ndelete = unknown",
         "policy.yaml": "either: role:a or rule:context_is_admin\nboth: role:a and role:b",
     }
-    carried = translated([written(tmp_path, text, beside)])
+    carried = translate_config([written(tmp_path, text, beside)])
     assert [*carried.values["property_protections"][0].values()] == [".*", ["a", "admin"], ["@"], ["!"], ["!"]]
     assert (len(carried.left_out), carried.values["import"]["methods"]) == (3, ["glance-direct", "copy-image"])
 
@@ -119,13 +119,13 @@ def test_files_override_each_other_in_glances_order(tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     (tmp_path / "home/.glance/glance.conf.d").mkdir(parents=True)
     (tmp_path / "home/.glance/glance.conf.d/a.conf").write_text("[DEFAULT]\napi_limit_max = 9")
-    assert translated([written(tmp_path, "[a]\nb = c")]).values["limits"]["page_images_max"] == 9
+    assert translate_config([written(tmp_path, "[a]\nb = c")]).values["limits"]["page_images_max"] == 9
     order = ["glance.conf", "glance-image-import.conf", "glance-api.conf", "glance.conf.d/10.conf"]
     order += ["glance.conf.d/9.conf", "glance-api.conf.d/0.conf"]
     ignored = dict.fromkeys(("glance.conf.d/.a.conf", "glance.conf.d/z.conf.old", "own.conf"), "broken")
     conf = written(tmp_path, "", {name: f"[DEFAULT]\napi_limit_max = {n}" for n, name in enumerate(order)} | ignored)
     for given in (conf, tmp_path):
-        carried = translated([given])
+        carried = translate_config([given])
         assert (carried.read, carried.values["limits"]["page_images_max"]) == ([tmp_path / one for one in order], 5)
         assert "own.conf, add it" in carried.report()
 
@@ -137,7 +137,7 @@ def test_a_glance_may_have_only_a_directory_of_files(tmp_path):
         one.write_text("[DEFAULT]\nworkers = 1")
     (tmp_path / "policy.yaml").write_text("{}")
     for given in (tmp_path, files[0].parent, files[1]):
-        carried = translated([given])
+        carried = translate_config([given])
         assert (carried.read, carried.values["policy"]) == (files, {"file": "policy.yaml"})
 
 
@@ -148,7 +148,7 @@ def test_a_glance_may_have_only_a_directory_of_files(tmp_path):
      ("[DEFAULT]\na = 1\n[image_format]\ndisk_formats = $a${cors.b}$$a\\$a$1", "[CORS]\nb = ${a}2", "112$a$a$1")],
 )  # fmt: skip
 def test_deprecated_names_and_variables_mean_what_they_do_in_oslo(text, later, expected, tmp_path):
-    carried = translated([written(tmp_path, text, {"glance.conf.d/a.conf": later})])
+    carried = translate_config([written(tmp_path, text, {"glance.conf.d/a.conf": later})])
     assert carried.values["images"]["disk_formats"] == [expected]
 
 
@@ -159,7 +159,10 @@ def test_an_empty_file_is_refused_also_beside_that_for_imports(tmp_path):
 
 def test_the_delay_of_deletion_is_the_scrubbers(tmp_path):
     scrubber = {"glance-scrubber.conf": "[DEFAULT]\nscrub_time = 7200"}
-    assert translated([written(tmp_path, "[DEFAULT]\ndelayed_delete = 1", scrubber)]).values["deletion"]["delay_h"] == 2
+    assert (
+        translate_config([written(tmp_path, "[DEFAULT]\ndelayed_delete = 1", scrubber)]).values["deletion"]["delay_h"]
+        == 2
+    )
 
 
 PASTE = """[composite:glance-api]
@@ -211,7 +214,7 @@ def test_a_problem_makes_the_exit_status_1_and_lost_protections_allow_nothing(to
 
 def test_the_paste_file_overrides_options_and_switches_cors_off(tmp_path):
     paste = f"{PASTE}keystonemiddleware.auth_token:filter_factory\npassword = a$b"
-    carried = translated([written(tmp_path, SAMPLE, {"glance-api-paste.ini": paste})])
+    carried = translate_config([written(tmp_path, SAMPLE, {"glance-api-paste.ini": paste})])
     assert (carried.files["keystone-password"], carried.values.get("cors")) == (b"a$b", None)
     assert "[cors] allowed_origin" in carried.left_out
 
@@ -219,7 +222,9 @@ def test_the_paste_file_overrides_options_and_switches_cors_off(tmp_path):
 @pytest.mark.parametrize(("query", "port", "ca"), [("?ssl=0", "", None), ("", ":5672", "rabbit-ca.pem")])
 def test_rabbitmq_is_reached_with_tls_only_if_glance_does_so(query, port, ca, tmp_path):
     text = f"[oslo_messaging_notifications]\ndriver = messaging\ntransport_url = rabbit://a:1@host/{query}\n"
-    carried = translated([written(tmp_path, f"{text}[oslo_messaging_rabbit]\nssl = 1\nssl_ca_file = ca", {"ca": "a"})])
+    carried = translate_config(
+        [written(tmp_path, f"{text}[oslo_messaging_rabbit]\nssl = 1\nssl_ca_file = ca", {"ca": "a"})]
+    )
     assert carried.files["transport-url"].decode() == f"rabbit://a:1@host{port}/"
     assert carried.values["notifications"].get("ca_file") == ca
 

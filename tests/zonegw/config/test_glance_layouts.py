@@ -18,7 +18,7 @@ from tests.harness.gateway import FORMATS, running
 from tests.harness.guide import Guide
 from zonegw.access.identity import Identity, Scope
 from zonegw.access.policy_defaults import DEFAULTS
-from zonegw.cli.from_glance.translation import translated
+from zonegw.cli.from_glance.translation import translate_config
 from zonegw.config.gateway import _policy
 from zonegw.errors import ConfigError
 from zonegw.identity.static_tokens import create_token
@@ -67,12 +67,12 @@ def witness(tmp_path_factory):
 
 def with_option(conf, section, name, text):
     (more := conf.parents[1] / "more.conf").write_text(f"[{section}]\n{name} = {text}\n")
-    return translated([conf, more])
+    return translate_config([conf, more])
 
 
 def is_accounted_for(conf, section, name, value, kind):
     """Whether an option is listed, or another value of it gives the gateway another configuration."""
-    before = translated([conf])
+    before = translate_config([conf])
     numbers = [value - 1, 1 << 21] if isinstance(value, int) and value > 0 else [7, 0]
     for other in [not value] if kind == "Boolean" else [*numbers, "a:b", "[1]", "policies", "virtual", "/other"]:
         try:
@@ -95,7 +95,7 @@ def as_text(value):
 @pytest.mark.parametrize("tool", TOOLS)
 def test_each_option_that_glance_reads_is_carried_over_with_its_value_or_listed(tool, witness, tmp_path):
     conf, options = laid_out(tool, tmp_path / "files"), witness["sites"][tool]["options"]
-    carried = translated([conf])
+    carried = translate_config([conf])
     assert len(options) > 15
     assert "SECRET" not in carried.report() + to_toml(carried.values)
     lost = [
@@ -107,7 +107,7 @@ def test_each_option_that_glance_reads_is_carried_over_with_its_value_or_listed(
     # The values as Glance has them, in one file that overrides all others, change nothing.
     again = tmp_path / "again.conf"
     again.write_text("".join(f"[{section}]\n{name} = {as_text(value)}\n" for section, name, value in options))
-    flat = translated([conf, again])
+    flat = translate_config([conf, again])
     assert flat.values == carried.values
     assert set(flat.files.values()) == set(carried.files.values())
     # An option is listed under the name in the file, which may be a deprecated one.
@@ -128,7 +128,7 @@ def test_no_option_that_glance_knows_vanishes(witness, tmp_path):
 @pytest.mark.needs("glance")
 @pytest.mark.parametrize("tool", TOOLS)
 def test_the_translated_policy_decides_as_glances(tool, witness, tmp_path):
-    written_out(carried := translated([laid_out(tool, tmp_path / "files")]), tmp_path)
+    written_out(carried := translate_config([laid_out(tool, tmp_path / "files")]), tmp_path)
     policy, theirs = _policy(carried.values.get("policy", {}), "policy", tmp_path), witness["sites"][tool]["decisions"]
     for action in DEFAULTS.keys() - {"operate_zone", "copy_image_for_clones"}:
         for (roles, owner, visibility), allowed in zip(QUESTIONS, theirs[action], strict=True):
@@ -182,7 +182,7 @@ async def test_with_the_earlier_defaults_users_can_do_what_they_could_in_glance(
             (server.directory / "policy.d").mkdir()
             (server.directory / "policy.d/own.yaml").write_text("communitize_image: role:admin")
             outcomes = use(lambda user, *request: server.ask(*request, token=f"{user}:{user}:{roles[user]}"))
-            return outcomes, translated([server.conf])
+            return outcomes, translate_config([server.conf])
 
     theirs, carried = await asyncio.to_thread(use_glance)
     written_out(carried, tmp_path / "fra")
@@ -199,12 +199,12 @@ async def test_with_the_earlier_defaults_users_can_do_what_they_could_in_glance(
 
 @pytest.mark.parametrize("tool", TOOLS)
 def test_usual_configurations_have_no_problem_but_the_scope_of_tokens(tool, tmp_path):
-    problems = translated([laid_out(tool, tmp_path)]).problems
+    problems = translate_config([laid_out(tool, tmp_path)]).problems
     assert [text.partition(":")[0] for text in problems] == (["[oslo_policy] enforce_scope"] if tool == "charm" else [])
 
 
 def test_the_files_of_a_container_are_found_and_copied(tmp_path):
-    kolla, ansible, helm = (translated([laid_out(tool, tmp_path / tool)]) for tool in TOOLS[:3])
+    kolla, ansible, helm = (translate_config([laid_out(tool, tmp_path / tool)]) for tool in TOOLS[:3])
     assert kolla.values["property_protections"][0]["pattern"] == "^x_"
     assert kolla.files[kolla.values["images"]["tls_cert"]] == b"certificate\n"
     for site in (kolla, helm):

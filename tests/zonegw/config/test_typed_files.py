@@ -9,7 +9,7 @@ from zonegw.cli.main import main
 from zonegw.config import gateway as config
 from zonegw.errors import ConfigError
 from zonegw.identity.static_tokens import TokenFile, digest, list_tokens, read_tokens, revoke_token, static_identity
-from zonegw.stores.secret import secret
+from zonegw.stores.secret import read_secret
 
 TOML = """zone = "fra"  # Zürich
 gateway = "fra-1"
@@ -51,7 +51,7 @@ def test_the_way_of_saving_changes_nothing(load, tmp_path, encoding, end):
     assert [loaded.policy.allows("delete_image", who, IMAGE) for who in (GUEST, ADMIN)] == [False, True]
     assert TokenFile(loaded.auth.tokens_file).find("t").user == "u"
     (tmp_path / "password").write_bytes(saved("geheim-ä\n"))
-    assert secret(tmp_path / "password") == "geheim-ä"
+    assert read_secret(tmp_path / "password") == "geheim-ä"
 
 
 def test_no_break_spaces_are_accepted_and_named(load):

@@ -21,7 +21,7 @@ TRASH = "[deletion]\ndelay_h = 1\n"
 def small_batches(monkeypatch):
     """Real images have many batches, and a late match must show."""
     monkeypatch.setattr(writer, "_BATCH_MAX_BYTES", 128 << 10)
-    monkeypatch.setattr(upkeep, "LOOK_S", 0.02)
+    monkeypatch.setattr(upkeep, "POLL_S", 0.02)
 
 
 def build(system, number=0):

@@ -56,7 +56,7 @@ async def test_an_invalid_frame_is_refused(kind):
 def test_invalid_lists_are_refused():
     for rows in (b"", b"short", *(struct.pack(">32sI", b"", size) for size in (0, 101, 1 << 31))):
         with pytest.raises(DataUnavailable):
-            chunk_lists.parsed(rows, 100)
+            chunk_lists.parse_list(rows, 100)
     for wanted in ([(-1, 5)], [(5, 5)], [(0, 101)], [(0, 10), (9, 20)]):
         with pytest.raises(BadRequest):
             ranges.check(wanted, 100)

@@ -21,8 +21,8 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
-    monkeypatch.setattr(scrub, "LOOK_S", 0.02)
-    monkeypatch.setattr(upkeep, "LOOK_S", 0.02)
+    monkeypatch.setattr(scrub, "POLL_S", 0.02)
+    monkeypatch.setattr(upkeep, "POLL_S", 0.02)
 
 
 def is_listed(zone, image):

@@ -20,7 +20,7 @@ from tests.zonegw.imports.test_imports import files, imported
 from tests.zonegw.stores.s3_servers import seaweed
 from tests.zonegw.stores.test_contract import NEEDS, pieces
 from tests.zonegw.stores.test_in_gateways import entry
-from zonegw.blobs.dedup.known import Known
+from zonegw.blobs.dedup.known import ChunkIndex
 from zonegw.blobs.remote import client
 from zonegw.errors import DataUnavailable, StorageFull
 from zonegw.stores.interface import mint_key
@@ -283,7 +283,7 @@ async def test_a_download_does_not_need_the_store_of_its_own_zone(cloud_with, mo
 
     async with cloud_with(DEDUP, fetch_idle_max_s=2) as cloud:
         await cloud.rule(await cloud.image(backup(0), instance_uuid="server"))
-        monkeypatch.setattr(Known, method, broken)
+        monkeypatch.setattr(ChunkIndex, method, broken)
         assert await cloud.read(await cloud.image(backup(1), instance_uuid="server")) == backup(1)
         assert cloud.cost > 0.8 * len(DATA)
 

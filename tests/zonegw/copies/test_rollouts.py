@@ -20,7 +20,7 @@ ZONES = {
 
 @pytest.fixture(autouse=True)
 def prompt(monkeypatch):
-    monkeypatch.setattr(rollouts, "LOOK_S", 0.02)
+    monkeypatch.setattr(rollouts, "POLL_S", 0.02)
 
 
 @pytest.mark.parametrize("zone", [pytest.param(zone, marks=[pytest.mark.release] * (zone != "new")) for zone in ZONES])

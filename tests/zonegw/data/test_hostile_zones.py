@@ -19,7 +19,7 @@ from tests.harness.gateway import FORMATS, OCTETS, Zone
 from tests.harness.registry import Registry
 from tests.zonegw.data.test_owners import evil, location
 from tests.zonegw.imports.test_imports import files
-from zonegw.blobs.remote.client import ANSWER_BYTES_MAX, STORE_NAMES_MAX
+from zonegw.blobs.remote.client import RESPONSE_BYTES_MAX, STORE_NAMES_MAX
 from zonegw.database import usage
 from zonegw.errors import DataUnavailable, StorageFull
 from zonegw.stores.interface import mint_key
@@ -97,7 +97,7 @@ async def test_invalid_answers_make_a_zone_unreachable_and_nothing_else(fra: Zon
     await attacker.answer(handler)
     stores = (b"5", b"[5]", b'["a\\r\\nb"]', b'["\xff"]', b'["%s"]' % (b"a" * 100))
     invalid = [b"", b"[]", b"{", b'{"x":' + b"[" * 60_000, *(b'{"zone":"ams","stores":%s}' % one for one in stores)]
-    for answers["GET"] in [*invalid, READY.encode() + b" " * ANSWER_BYTES_MAX]:
+    for answers["GET"] in [*invalid, READY.encode() + b" " * RESPONSE_BYTES_MAX]:
         assert not await fra.gateway.machine.blobs.link.client.reaches("ams"), answers["GET"][:40]
     assert await fra.status("GET", "/v2/info/stores") == 200
     await fra.create(name="n")

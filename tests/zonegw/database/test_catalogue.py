@@ -388,11 +388,11 @@ def test_a_restored_patch_comes_before_later_ones_and_adds_no_location_twice(sid
 
 def test_index_places_sort_as_their_values() -> None:
     names = [None, "", "a", "a\x01", "aa", "b", "ä"]
-    places = [listing.place(image(name=name), "name") for name in names]
+    places = [listing.sort_position(image(name=name), "name") for name in names]
     assert places == sorted(places)
     sizes = [None, 0, 1, 255, 256, 2**40]
-    assert [listing.place(image(size=s), "size") for s in sizes] == sorted(
-        listing.place(image(size=s), "size") for s in sizes
+    assert [listing.sort_position(image(size=s), "size") for s in sizes] == sorted(
+        listing.sort_position(image(size=s), "size") for s in sizes
     )
     assert all(len(key) < 511 for key in listing.keys(image(name="ä" * 255, owner="x" * 255)))
 

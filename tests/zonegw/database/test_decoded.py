@@ -7,7 +7,7 @@ import orjson
 
 from tests.harness.gateway import FORMATS, Zone, running, until
 from tests.harness.uploads import HeldUpload
-from zonegw.database.decoded import DecodedImages, text_of
+from zonegw.database.decoded import DecodedImages, encode_cached
 
 PROTECTED = """
 [[property_protections]]
@@ -56,9 +56,9 @@ def test_a_text_is_made_once_for_each_form_and_never_used_for_a_changed_copy() -
         return orjson.dumps([image["name"], form])
 
     kept = DecodedImages().keep(b"key", (b"one", None), IMAGE)
-    assert [text_of(kept, encode, form) for form in "xyx"] == [b'["a","x"]', b'["a","y"]', b'["a","x"]']
+    assert [encode_cached(kept, encode, form) for form in "xyx"] == [b'["a","x"]', b'["a","y"]', b'["a","x"]']
     assert made == ["x", "y"]
-    assert text_of(kept | {"name": "b"}, encode, "x") == b'["b","x"]'
+    assert encode_cached(kept | {"name": "b"}, encode, "x") == b'["b","x"]'
 
 
 async def test_each_client_gets_its_own_view_whoever_has_read_the_image_before(tmp_path: Path) -> None:

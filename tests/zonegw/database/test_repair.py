@@ -17,7 +17,7 @@ OWNERS = ("p", "q", None)
 
 
 def is_repaired(txn):
-    return not repair.is_due(txn) and not usage.is_doubted(txn)
+    return not repair.is_due(txn) and not usage.is_recount_due(txn)
 
 
 @pytest.mark.slow
@@ -50,7 +50,7 @@ def test_lists_are_right_during_a_repair_and_all_rows_after_it(store, log, tmp_p
                     catalogue.drop_corrupt(txn, "catalogue", key_of(uuid))
             else:
                 repair.step(txn, catalogue.get, "fra")
-            scopes = listing.of_all_zones([listing.owner_scope("p")])
+            scopes = listing.with_unlisted([listing.owner_scope("p")])
             listed = [uuid for _, uuid in catalogue.walk(txn, scopes, "name", reverse=False, after=None)]
             assert listed == [uuid for _, uuid in sorted((i["name"], u) for u, i in shown.items() if i["owner"] == "p")]
             if is_repaired(txn):

@@ -7,10 +7,10 @@ import pytest
 from zonegw.blobs.ledger.arrivals import Ticket
 from zonegw.errors import OutcomeUnknown, Unavailable
 from zonegw.group import leader
-from zonegw.group.leader import Refusal, Verdict, until_decided
-from zonegw.imports.job_steps import BeginImportData, ImportRegisters, Turn
+from zonegw.group.leader import Refusal, Verdict, retry_until_decided
+from zonegw.imports.job_steps import BeginImportData, ImportRegisters, StepId
 
-REGISTERS = ImportRegisters(Turn("job", "a/1", 1))
+REGISTERS = ImportRegisters(StepId("job", "a/1", 1))
 
 
 def attempts(*outcomes):
@@ -27,12 +27,14 @@ def attempts(*outcomes):
 @pytest.mark.parametrize("step", [REGISTERS, BeginImportData(Ticket("key", "a/1"), "job", None)])
 async def test_an_import_outlasts_days_without_a_leader(monkeypatch, step):
     monkeypatch.setattr(leader, "now", count(step=86_400).__next__)
-    assert await until_decided(step, attempts(Unavailable("none"), Unavailable("none"), Verdict("taken"))) == "taken"
+    assert (
+        await retry_until_decided(step, attempts(Unavailable("none"), Unavailable("none"), Verdict("taken"))) == "taken"
+    )
 
 
 async def test_a_leader_of_an_earlier_release_cannot_deny_what_the_last_one_may_have_done():
     old = Verdict(refusal=Refusal.of(Unavailable("upgrading")), is_unknown_step=True)
     with pytest.raises(OutcomeUnknown):
-        await until_decided(REGISTERS, attempts(OutcomeUnknown("no answer"), old))
+        await retry_until_decided(REGISTERS, attempts(OutcomeUnknown("no answer"), old))
     with pytest.raises(Unavailable, match="upgrading"):
-        await until_decided(REGISTERS, attempts(old))
+        await retry_until_decided(REGISTERS, attempts(old))

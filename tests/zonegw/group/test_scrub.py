@@ -76,8 +76,8 @@ def test_a_scrub_under_writes_makes_the_digest_that_an_older_release_has_dropped
         lambda view, key, row: view.put(key, row + b"!"),
         lambda view, key, row: view.put(key, b""),
         lambda view, key, row: view.delete(key),
-        lambda view, key, row: view.put(key, state.sealed(key, b"an earlier value")),
-        lambda view, key, row: view.put(key + b"x", state.sealed(key + b"x", b"deleted long ago")),
+        lambda view, key, row: view.put(key, state.with_checksum(key, b"an earlier value")),
+        lambda view, key, row: view.put(key + b"x", state.with_checksum(key + b"x", b"deleted long ago")),
     ],
 )
 def test_scrubs_and_snapshots_find_changed_lost_and_outdated_rows(view, damage):

@@ -26,7 +26,7 @@ OF_FRA = "0b7e54a1d3c84e6e9a2f61c08d4b93f5"
 
 @pytest.fixture
 def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Keystone]:
-    monkeypatch.setattr(copy_owners, "LOOK_S", 0.05)
+    monkeypatch.setattr(copy_owners, "POLL_S", 0.05)
     monkeypatch.setattr(copy_owners, "AGAIN_S", 1)
     with keystone(tmp_path / "server") as server:
         yield server

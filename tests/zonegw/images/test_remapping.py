@@ -19,7 +19,7 @@ LOCAL, SHARED = "5d1f0c6be2a94c0f8f3b7a41c9e0d277", "0b7e54a1d3c84e6e9a2f61c08d4
 
 @pytest.fixture(autouse=True)
 def prompt(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(remapping, "LOOK_S", 0.05)
+    monkeypatch.setattr(remapping, "POLL_S", 0.05)
     monkeypatch.setattr(remapping, "_RETRY_S", 0.05)
     monkeypatch.setattr(scan, "_IMAGES_AT_ONCE", 2)
 

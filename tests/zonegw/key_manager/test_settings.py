@@ -9,7 +9,7 @@ from tests.harness.gateway import NOWHERE, running, settings
 from tests.harness.signing import Signer
 from zonegw.access.certificate_map import CertificateMap
 from zonegw.cli.config import require_valid
-from zonegw.cli.from_glance.translation import translated
+from zonegw.cli.from_glance.translation import translate_config
 from zonegw.errors import ConfigError
 from zonegw.records import CERTIFICATE_PROPERTY
 
@@ -66,7 +66,7 @@ def test_a_missing_library_is_named_with_its_extra(tmp_path, monkeypatch):
 def test_glances_key_manager_is_carried_over_or_is_a_problem(tmp_path, text, table, problems):
     (tmp_path / "glance-api.conf").write_text(text)
     (tmp_path / "ca.pem").write_text("authority")
-    carried = translated([tmp_path / "glance-api.conf"], with_keystone=False)
+    carried = translate_config([tmp_path / "glance-api.conf"], with_keystone=False)
     assert (carried.values.get("key_manager"), len(carried.problems)) == (table, problems)
 
 

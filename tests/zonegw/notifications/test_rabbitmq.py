@@ -21,7 +21,7 @@ from tests.harness.gateway import FORMATS, WAIT_S, running, until
 from tests.harness.group import group
 from tests.harness.rabbitmq import rabbitmq
 from tests.zonegw.notifications.test_outbox import table
-from zonegw.cli.from_glance.translation import translated
+from zonegw.cli.from_glance.translation import translate_config
 from zonegw.notifications import broker
 
 pytestmark = [pytest.mark.needs("glance", "rabbitmq"), pytest.mark.timeout(400)]
@@ -169,7 +169,7 @@ async def test_a_listener_with_glances_options_can_use_the_queue(way, tmp_path, 
     )
     more = table(tmp_path, url, f'exchange = "{way}"\ntopics = ["{way}"]')
     if way == "translated":
-        carried = translated([conf])
+        carried = translate_config([conf])
         for name, content in carried.files.items():
             (tmp_path / name).write_bytes(content)
         more = to_toml({"notifications": carried.values["notifications"]})

@@ -11,7 +11,7 @@ import pytest
 from aiohttp import web
 
 from tests.harness.gateway import running
-from zonegw.cli.connection import ask
+from zonegw.cli.connection import call_gateway
 from zonegw.config.limits import Limits
 from zonegw.errors import Conflict
 from zonegw.operators.app import build_operators_app, json_object, json_response
@@ -45,7 +45,7 @@ async def said(directory: Path, method: str, path: str, **body: object) -> objec
         'zone = "fra"\ngateway = "fra-1"\ndata_dir = "."\n[images]\nlisten = "127.0.0.1:0"\n'
         '[registry]\nendpoints = ["http://127.0.0.1:1"]\n[auth]\nmethods = ["none"]\n'
     )
-    return await asyncio.to_thread(ask, argparse.Namespace(config=settings), method, path, **body)
+    return await asyncio.to_thread(call_gateway, argparse.Namespace(config=settings), method, path, **body)
 
 
 @pytest.fixture(params=["short", "l" * 120], ids=["short path", "long path"])

@@ -114,7 +114,7 @@ class History:
         shared = {name: places.places_of(view, name) for name in places.all_sharers(view)}
         images = [(image, None) for image in self.live()]
         for image in kept.page(view, zone, 0, 1000)[0]:
-            lost = {"locations": []} if image["number"] in rows.doubts_of(view, zone)["kept"] else {}
+            lost = {"locations": []} if image["number"] in rows.health_report_of(view, zone)["kept"] else {}
             images.append((image | lost, "last" if kept.is_last(view, zone, image["number"]) else "delay"))
         found = [
             row_of(image, image["properties"], shared) | {"kept": how}

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from chaos.cluster.seaweed import ask, configure, names
+from chaos.cluster.seaweed import configure, names, request_bucket
 from tests.harness.registry import free_ports
 from tests.harness.web_servers import serving
 from tests.zonegw.stores.swift_server import ACCOUNT, KEY, READER, USER
@@ -23,7 +23,7 @@ class S3Server:
         return S3Config(name="test", endpoint=self.url, bucket=bucket, **keys)
 
     async def ask(self, method: str, bucket: str, **params: str) -> str:
-        return await ask(self._config(bucket), method, **params)
+        return await request_bucket(self._config(bucket), method, **params)
 
     async def names(self, bucket: str) -> list[str]:
         """The names of all objects and unfinished uploads."""

@@ -21,7 +21,7 @@ from zonegw.config.limits import Limits
 from zonegw.config.stores import FilesystemConfig, RbdConfig, S3Config, StoreConfig, SwiftConfig
 from zonegw.errors import BadRequest, BodyTooLarge, DataUnavailable, NotFound
 from zonegw.stores.interface import DataStore, mint_key
-from zonegw.stores.opening import opened
+from zonegw.stores.opening import open_data_store
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 MIB = 1 << 20
@@ -135,7 +135,7 @@ async def kind(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[
 
 @contextlib.asynccontextmanager
 async def store_of(kind: Kind, limits: Limits = LIMITS, **options: object) -> AsyncIterator[DataStore]:
-    store = opened(kind.config(**options), limits)
+    store = open_data_store(kind.config(**options), limits)
     try:
         yield store
     finally:
@@ -281,7 +281,7 @@ class TestElsewhere:
 
     async def test_an_image_with_too_many_parts_is_refused(self, kind: Kind) -> None:
         few = Limits(swift_segment_bytes=MIB, swift_segments_max=2, s3_part_bytes=5 * MIB, s3_parts_max=1)
-        store = opened(kind.config(), few)
+        store = open_data_store(kind.config(), few)
         key = mint_key()
         with pytest.raises(BodyTooLarge, match="limits"):
             await store.write(key, pieces(LARGE))

@@ -19,8 +19,8 @@ from zonegw.config.limits import Limits
 from zonegw.config.stores import S3Config, StoreConfig, SwiftConfig
 from zonegw.errors import BadRequest, DataUnavailable, GatewayError, StorageFull
 from zonegw.stores.interface import DataStore, mint_key
-from zonegw.stores.opening import opened
-from zonegw.stores.s3_connection import signed
+from zonegw.stores.opening import open_data_store
+from zonegw.stores.s3_connection import signed_headers
 
 LIMITS = Limits(
     store_attempts_max=2, store_retry_delay_s=0.01, store_idle_max_s=0.5, store_put_wait_max_s=0.5,
@@ -81,7 +81,7 @@ async def store(kind: str, server: Server, tmp_path: Path) -> AsyncIterator[Data
     if kind == "swift":
         url = f"{server.url}/auth"
         config = SwiftConfig(name="s", container="c", auth="v1", auth_url=url, user="u", password_file=file)
-    store = opened(config, LIMITS)
+    store = open_data_store(config, LIMITS)
     yield store
     await store.close()
 
@@ -192,7 +192,7 @@ def test_a_signature_is_the_one_that_amazon_publishes(tmp_path: Path) -> None:
         access_key="AKIAIOSFODNN7EXAMPLE", secret_key_file=file,
     )  # fmt: skip
     at, query = datetime(2013, 5, 24, tzinfo=UTC), "max-keys=2&prefix=J"
-    headers = signed("GET", "examplebucket.s3.amazonaws.com", "/", query, config, at)
+    headers = signed_headers("GET", "examplebucket.s3.amazonaws.com", "/", query, config, at)
     wanted = "34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7"
     assert headers["Authorization"].endswith(f"Signature={wanted}")
 
@@ -217,7 +217,7 @@ async def test_the_key_of_a_login_does_not_follow_a_redirect(server: Server, tmp
     server.answer = {"status": 307, "headers": {"Location": "/auth"}}
     (file := tmp_path / "secret").write_text("s")
     config = SwiftConfig(name="s", container="c", auth="v1", auth_url=f"{server.url}/old", user="u", password_file=file)
-    store = opened(config, LIMITS)
+    store = open_data_store(config, LIMITS)
     assert not await store.reachable()
     await store.close()
     assert server.logins == 0
@@ -260,7 +260,7 @@ async def test_a_deletion_ends_although_the_server_confirms_that_of_any_segment(
     (file := tmp_path / "secret").write_text("s")
     url = f"{server.url}/auth"
     config = SwiftConfig(name="s", container="c", auth="v1", auth_url=url, user="u", password_file=file)
-    store = opened(config, Limits(swift_segments_max=5))
+    store = open_data_store(config, Limits(swift_segments_max=5))
     await store.delete(mint_key())
     await store.close()
     assert sum(asked.startswith("DELETE") for asked in server.asked) == 1 + 5

@@ -20,7 +20,7 @@ from tests.zonegw.stores.swift_server import ACCOUNT, USER
 from tests.zonegw.stores.test_contract import pieces
 from tests.zonegw.stores.test_locations_in_ceph import add, with_nova_of_alice
 from zonegw.blobs import keys
-from zonegw.cli.from_glance.translation import translated
+from zonegw.cli.from_glance.translation import translate_config
 from zonegw.stores.interface import mint_key
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -324,7 +324,7 @@ async def test_a_central_and_an_edge_site_take_over_one_glance_by_the_guide(tmp_
     stores = {name: ("file", {"filesystem_store_datadir": tmp_path / name}) for name in ("central", "edge")}
     with contextlib.closing(glance.Glance(tmp_path / "glance", stores=stores)) as old:
         old.process.start()
-        carried = translated([old.conf]).values["stores"]
+        carried = translate_config([old.conf]).values["stores"]
         async with registry(tmp_path, level=5) as cluster, contextlib.AsyncExitStack() as stack:
             zones = {}
             for zone, own, other in (("ams", "central", "fra"), ("fra", "edge", "ams")):
@@ -368,7 +368,7 @@ async def test_two_zones_that_keep_glances_pool_as_their_own_cannot_remove_its_o
     pool = ceph.new_pool()
     stores = {"central": ("rbd", {"rbd_store_pool": pool, "rbd_store_user": pool, "rbd_store_ceph_conf": ceph.conf})}
     with glance.glance(tmp_path, stores=stores) as old:
-        uuid, [entry] = old.add(DATA), translated([old.conf]).values["stores"]
+        uuid, [entry] = old.add(DATA), translate_config([old.conf]).values["stores"]
         async with sites(tmp_path, entry, entry) as both:
             await asyncio.to_thread(follow_guide, old, tmp_path)
             assert await both.holders(uuid) == ["ams"]

@@ -26,7 +26,7 @@ from zonegw.errors import BadRequest, ConfigError, DataUnavailable, NotFound
 from zonegw.stores import checks
 from zonegw.stores.interface import mint_key
 from zonegw.stores.rbd import RbdStore, library
-from zonegw.stores.rbd.image import opened
+from zonegw.stores.rbd.image import open_image
 
 pytestmark = [pytest.mark.needs("ceph"), pytest.mark.timeout(300)]
 DATA = random.Random(1).randbytes(9 * MIB + 3)
@@ -204,7 +204,7 @@ async def test_data_that_another_service_destroys_end_the_download_with_an_error
 
 async def test_a_handle_that_is_not_told_of_the_removal_gives_no_zeros(ceph, pool, store):
     key = await written(store)
-    with opened(await store._ceph.pool(), key, "snap") as image:
+    with open_image(await store._ceph.pool(), key, "snap") as image:
         await store.delete(key)
         with pytest.raises(FileNotFoundError):
             image.read(0, 100)

@@ -10,7 +10,7 @@ from tests.zonegw.stores import test_contract
 from tests.zonegw.stores.link import Answer
 from tests.zonegw.stores.test_contract import LARGE, LIMITS, SMALL, broken, pieces, read
 from zonegw.errors import BadRequest, DataUnavailable
-from zonegw.stores.opening import opened
+from zonegw.stores.opening import open_data_store
 
 pytestmark = test_contract.at("s3", "seaweed", "rgw")
 kind, store = test_contract.kind, test_contract.store
@@ -76,7 +76,7 @@ async def test_nothing_piles_up_in_a_bucket_that_refuses_aborts(kind, store):
 
 async def test_the_checks_of_several_gateways_do_not_disturb_each_other(kind):
     async with AsyncExitStack() as stack:
-        stores = [opened(kind.config(), LIMITS, user) for user in "abc"]
+        stores = [open_data_store(kind.config(), LIMITS, user) for user in "abc"]
         for one in stores:
             stack.push_async_callback(one.close)
         for _ in range(5):

@@ -31,7 +31,7 @@ from tests.zonegw.stores.both_sides import about, rename, set_policy
 from tests.zonegw.stores.glance_records import SECRET, TWIN, WEB_DATA, awkward, data_of, regional
 from tests.zonegw.stores.swift_server import ACCOUNT, KEY, USER
 from zonegw.blobs import keys
-from zonegw.cli.from_glance.translation import translated
+from zonegw.cli.from_glance.translation import translate_config
 
 pytestmark = [pytest.mark.needs("ceph", "glance", "openstack", "weed"), pytest.mark.timeout(600)]
 
@@ -92,7 +92,7 @@ def site(tmp_path_factory, ceph, users, swift_server, seaweed_server):
 
 def stores_of(server, directory):
     """As `zonegw init --from-glance` writes them."""
-    carried = translated([server.conf])
+    carried = translate_config([server.conf])
     directory.mkdir(exist_ok=True)
     for name, content in carried.files.items():
         (directory / name).write_bytes(content)

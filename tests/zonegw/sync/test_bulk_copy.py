@@ -192,7 +192,7 @@ async def test_a_copy_from_an_earlier_epoch_is_read_again(cluster, client, tmp_p
     async with running(tmp_path / "fra", registry=cluster, retry_delay_max_s=0.2) as zone:
         await hold.reached.wait()
         await cluster.stop("a")
-        recovery.from_survivor(stored_peer.below(cluster.directory / "a")[0], id_floor=None, now_us=1)
+        recovery.from_survivor(stored_peer.load_peers(cluster.directory / "a")[0], id_floor=None, now_us=1)
         await cluster.start("a")
         await cluster.leader()
         await client.delete_image(uuids[0])

@@ -40,7 +40,7 @@ def set_aside(zone: Zone) -> list[tuple[str, bytes]]:
 
 async def repaired(zone):
     read = zone.gateway.store.read
-    await until(lambda: not repair.is_due(read()) and not usage.is_doubted(read()), "the end of the repair")
+    await until(lambda: not repair.is_due(read()) and not usage.is_recount_due(read()), "the end of the repair")
 
 
 @pytest.mark.slow

@@ -98,7 +98,7 @@ async def test_an_administrators_list_of_an_owner_without_images_teaches_the_zon
     async with running(tmp_path / "fra", registry=cluster, learns=True) as zone:
         await zone.drained()
         assert await zone.names("?owner=dmeo", user="root") == []
-        assert not learnt.is_asked_for(zone.gateway.store.committed(), "dmeo")
+        assert not learnt.is_requested(zone.gateway.store.committed(), "dmeo")
         await register(client, "first", "dmeo")
         assert await zone.names("?owner=dmeo", user="root") == ["first"]
 
@@ -123,7 +123,7 @@ async def test_cut_off_an_unknown_project_boots_and_backs_up_but_gets_no_list(cl
         assert [await zone.status("GET", "/v2/images", user=user) for user in ("bob", "root")] == [503, 200]
         assert await zone.names("?instance_uuid=server", user="root") == ["backup"]
         assert await zone.names("?name=public", user="root") == ["public"]
-        recovery.from_survivor(stored_peer.below(cluster.directory / "a")[0], id_floor=None, now_us=1)
+        recovery.from_survivor(stored_peer.load_peers(cluster.directory / "a")[0], id_floor=None, now_us=1)
         await cluster.start("a")
         await zone.drained()
         assert await held(zone) == ["backup", "of alice", "of bob", "public"]

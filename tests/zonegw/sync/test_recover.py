@@ -30,7 +30,7 @@ async def test_writes_acknowledged_during_a_recovery_from_a_survivor_are_drained
     await cluster.stop("a")
     await fra.cut_off()
     meanwhile = await fra.create_active(BLOB, name="meanwhile")
-    recovery.from_survivor(stored_peer.below(cluster.directory / "a")[0], id_floor=None, now_us=1)
+    recovery.from_survivor(stored_peer.load_peers(cluster.directory / "a")[0], id_floor=None, now_us=1)
     await cluster.start("a")
     await in_epoch(fra, 3)
     await fra.drained()
@@ -78,7 +78,7 @@ async def test_a_registry_whose_disks_were_put_back_gets_no_writes_before_a_new_
     with pytest.raises(RegistryAway, match="lacks changes up to"):
         await fra.gateway.sync.sessions.perform_handshake(Session(str(uuid4()), 1))
     await cluster.stop("a")
-    recovery.from_survivor(stored_peer.below(cluster.directory / "a")[0], id_floor=None, now_us=1)
+    recovery.from_survivor(stored_peer.load_peers(cluster.directory / "a")[0], id_floor=None, now_us=1)
     await cluster.start("a")
     await in_epoch(fra, 3)
     async with cluster.client() as client:
@@ -113,7 +113,7 @@ async def test_a_zone_that_was_away_meanwhile_notices_it_as_well(tmp_path: Path,
         assert zone.gateway.status.document()["sessions_lost"] == []
         await until(lambda: not zone.gateway.db.feed_state.is_current, "the feed to stop")
         await cluster.stop("a")
-        recovery.from_survivor(stored_peer.below(cluster.directory / "a")[0], id_floor=None, now_us=1)
+        recovery.from_survivor(stored_peer.load_peers(cluster.directory / "a")[0], id_floor=None, now_us=1)
         await cluster.start("a")
         await in_epoch(zone, 3)
         assert "after the snapshot" in await zone.names()
@@ -170,7 +170,7 @@ async def test_a_peer_that_has_not_applied_the_beginning_of_the_epoch_gives_no_i
     monkeypatch.setattr(fra.gateway.uplink, "bootstrap", lagging)
     await cluster.stop("a")
     await fra.cut_off()
-    recovery.from_survivor(stored_peer.below(cluster.directory / "a")[0], id_floor=None, now_us=1)
+    recovery.from_survivor(stored_peer.load_peers(cluster.directory / "a")[0], id_floor=None, now_us=1)
     await cluster.start("a")
     await until(lambda: "this zone knows changes" in (fra.gateway.sync.feed.last_error or ""), "the peer to be refused")
     assert await fra.data(image) == BLOB

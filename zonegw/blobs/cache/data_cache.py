@@ -20,8 +20,8 @@ from pathlib import Path
 
 from zonegw.blobs.cache.cached_images import CachedImages
 from zonegw.blobs.cache.fetch import FETCHES_MAX, Receiver
-from zonegw.blobs.cache.incoming import Fetch, Part, found_parts, remove
-from zonegw.blobs.cache.passing import Passing
+from zonegw.blobs.cache.incoming import Fetch, Part, recover_parts, remove
+from zonegw.blobs.cache.passing import UncachedDownload
 from zonegw.blobs.data import Stream
 from zonegw.blobs.remote.expected import INCOMING, Expected, WrongData, expected_of, is_plain_key
 from zonegw.config.limits import Limits
@@ -52,7 +52,7 @@ class DataCache:
         self._fetches: dict[str, Fetch] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._incoming.mkdir(parents=True, exist_ok=True)
-        self._parts = found_parts(self._incoming)
+        self._parts = recover_parts(self._incoming)
         self._files = self._scan_directory()
         images.reconcile(self._files.keys())
         self._hits: Counter[str] = Counter()
@@ -144,7 +144,7 @@ class DataCache:
             raise DataUnavailable(
                 "the data cache has no free space for the image: see limits.data_cache_max_bytes and its disk"
             )
-        return Passing(expected, self._receiver, self._passing, partial(self.begin, expected), self._report)
+        return UncachedDownload(expected, self._receiver, self._passing, partial(self.begin, expected), self._report)
 
     def begin(self, expected: Expected, *, wanted: bool = True) -> File | Fetch | None:
         """Return the cached file with the expected data, or a running fetch of them, which is started if necessary.

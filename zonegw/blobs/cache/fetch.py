@@ -136,7 +136,7 @@ class Receiver:
         store = min(own.deduplicating, key=lambda name: (name != own.default, name), default=None)
         is_of_server = image is not None and "instance_uuid" in image["properties"]
         chunks = own.known(store, image) if store and image and is_of_server and needs_all else nullcontext()
-        body = delta.rest(pull, chunks, progress.offset, self._link.limits.fetch_idle_max_s)
+        body = delta.read_from(pull, chunks, progress.offset, self._link.limits.fetch_idle_max_s)
         async with aclosing(_counted(progress, body)) as pieces:
             async for piece in pieces:
                 yield piece

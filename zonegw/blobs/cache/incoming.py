@@ -41,7 +41,7 @@ class Part:
         return self.directory / f"{self.uuid}.{self.fingerprint}.{self.synced}"
 
 
-def found_parts(directory: Path) -> dict[str, Part]:
+def recover_parts(directory: Path) -> dict[str, Part]:
     """Return the partial files that earlier fetches have left, by image UUID, and delete all other files.
 
     Call this only at startup.

@@ -14,7 +14,7 @@ from zonegw.stores.disk import File
 
 
 @dataclass(frozen=True, slots=True)
-class Passing:
+class UncachedDownload:
     """A download from another zone that bypasses the cache, because the cache can't take the data.
 
     `cached` tries the cache again, which may have free space once the reader has waited for its turn. `report` is

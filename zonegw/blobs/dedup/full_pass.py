@@ -9,7 +9,7 @@ from contextlib import aclosing, closing
 
 from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.census import Census
-from zonegw.blobs.dedup.kept import KeptStore
+from zonegw.blobs.dedup.kept import MaintainedStore
 from zonegw.blobs.dedup.pack_store import in_groups
 from zonegw.blobs.dedup.packs import Counted
 from zonegw.blobs.dedup.sweep import Sweep
@@ -27,7 +27,7 @@ class FullPass:
     """
 
     def __init__(
-        self, store: KeptStore, sweep: Sweep, pace: Callable[[int], Awaitable[None]], *, doubts_listing: bool
+        self, store: MaintainedStore, sweep: Sweep, pace: Callable[[int], Awaitable[None]], *, doubts_listing: bool
     ) -> None:
         self._store = store
         self._sweep = sweep

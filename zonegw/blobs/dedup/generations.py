@@ -5,7 +5,7 @@ complete (they have every live chunk), or if both have the same slots. The leade
 """
 
 from zonegw.blobs.dedup.chunks import Damaged
-from zonegw.blobs.dedup.kept import KeptStore
+from zonegw.blobs.dedup.kept import MaintainedStore
 from zonegw.blobs.dedup.layout import GENERATIONS, Slots
 from zonegw.database.store import Txn
 
@@ -13,11 +13,11 @@ COMPLETE: Slots = -1
 _LAST = GENERATIONS - 1
 
 
-def _key(store: KeptStore, pack: bytes) -> bytes:
+def _key(store: MaintainedStore, pack: bytes) -> bytes:
     return f"dedup.generation.{store.name}.{pack.hex()}".encode()
 
 
-async def reserve(store: KeptStore, pack: bytes, lowest: int, slots: Slots) -> int:
+async def reserve(store: MaintainedStore, pack: bytes, lowest: int, slots: Slots) -> int:
     """Durably reserve and return the generation (version number) under which to rewrite `pack`.
 
     `slots` are the chunks to write, or COMPLETE for all that are in use. A retry gets the same generation. Raises
@@ -36,7 +36,7 @@ async def reserve(store: KeptStore, pack: bytes, lowest: int, slots: Slots) -> i
     return generation
 
 
-def release(txn: Txn, store: KeptStore, pack: bytes, stored: int | None) -> None:
+def release(txn: Txn, store: MaintainedStore, pack: bytes, stored: int | None) -> None:
     """Delete the pack's reserved generation number if the complete generation `stored` supersedes it.
 
     Pass None if the pack was deleted.

@@ -9,14 +9,14 @@ from typing import NamedTuple
 from zonegw.blobs.dedup.chunks import Damaged
 from zonegw.blobs.dedup.layout import Description, Slots
 from zonegw.blobs.dedup.manifest import Manifest
-from zonegw.blobs.dedup.pack_store import PackStore, in_groups, together
+from zonegw.blobs.dedup.pack_store import PackStore, gather_all, in_groups
 from zonegw.blobs.ledger.manifests import Marks
 from zonegw.database.store import Store, Txn
 
 _ROWS_AT_ONCE = 128
 
 
-class Read(NamedTuple):
+class ManifestRead(NamedTuple):
     """The result of reading a manifest. `used` has the chunk slots that it refers to, by pack.
 
     `description` is None if the manifest is missing or corrupt; `is_damaged` is set if it is corrupt.
@@ -29,7 +29,7 @@ class Read(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class KeptStore:
+class MaintainedStore:
     """A deduplicating store together with the zone's database, as the leader's garbage collection and repair need them.
 
     Use it only within `database.writer`. Temporary files go to `directory`.
@@ -72,16 +72,16 @@ class KeptStore:
                         remove.remove(txn, self.name, container)
             await self.database.pause()
 
-    async def manifests(self, keys: Iterable[str]) -> AsyncGenerator[Read]:
+    async def manifests(self, keys: Iterable[str]) -> AsyncGenerator[ManifestRead]:
         """Read the manifests with these keys, several at a time, and yield the results. Raises DataUnavailable."""
         for group in in_groups(keys):
-            for read in await together(map(self.manifest, group)):
+            for read in await gather_all(map(self.manifest, group)):
                 yield read
 
-    async def manifest(self, key: str) -> Read:
+    async def manifest(self, key: str) -> ManifestRead:
         if (manifest := await Manifest.open(self.pack_store, key)) is None:
-            return Read(key, None, {}, is_damaged=bool(await self.pack_store.copies(bytes.fromhex(key))))
+            return ManifestRead(key, None, {}, is_damaged=bool(await self.pack_store.copies(bytes.fromhex(key))))
         try:
-            return Read(key, manifest.description, await manifest.all_used())
+            return ManifestRead(key, manifest.description, await manifest.all_used())
         except Damaged:
-            return Read(key, None, {}, is_damaged=True)
+            return ManifestRead(key, None, {}, is_damaged=True)

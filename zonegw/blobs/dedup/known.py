@@ -12,7 +12,7 @@ from zonegw.blobs.dedup.chunks import Entry, in_thread
 from zonegw.blobs.dedup.layout import ROW, Index, Slots, Span
 from zonegw.blobs.dedup.manifest import Manifest, chunks_of
 from zonegw.blobs.dedup.matching import Entries, Part, Source, parts_of
-from zonegw.blobs.dedup.pack_store import PackStore, in_groups, together
+from zonegw.blobs.dedup.pack_store import PackStore, gather_all, in_groups
 from zonegw.blobs.dedup.samples import SAMPLE_BYTES, split
 from zonegw.blobs.dedup.scratch import Tables, on_disk
 from zonegw.blobs.dedup.trust import Trust
@@ -75,7 +75,7 @@ class Relatives(NamedTuple):
     admit: Callable[[str, str], Awaitable[bool]]
 
 
-class Known:
+class ChunkIndex:
     """An on-disk index of the stored chunks that one new image can reuse. Only one task may use it at a time.
 
     Unreadable parts of earlier images are left out. Packs that `trust` doesn't cover are verified before their reuse.
@@ -189,7 +189,9 @@ class Known:
         used = await in_thread(layout.used_by, page)
         for group in in_groups(pack for pack, slots in used.items() if slots & ~self._listed.get(pack, 0)):
             # A pack that is missing now must not be built on, whatever this gateway has seen of it before.
-            indexes = await together(self._pack_store.index(pack, is_fresh=pack not in self._listed) for pack in group)
+            indexes = await gather_all(
+                self._pack_store.index(pack, is_fresh=pack not in self._listed) for pack in group
+            )
             new = []
             for pack, index in zip(group, indexes, strict=True):
                 listed = self._listed.pop(pack, 0)
@@ -208,7 +210,7 @@ class Known:
         project's.
         """
         for pack, index, slots in new:
-            for first, end in layout.stretches(slots & index.filled):
+            for first, end in layout.slot_ranges(slots & index.filled):
                 self._add_spans(pack, first, index.rows_of(first, end - first))
 
     def _add_spans(self, pack: bytes, first: int, rows: bytes) -> None:
@@ -278,7 +280,7 @@ class Known:
         return parts
 
     async def _are_readable(self, parts: list[Part]) -> bool:
-        await together(map(self._verify, self._unverified(parts)))
+        await gather_all(map(self._verify, self._unverified(parts)))
         return not any(
             layout.consecutive(part.first, len(part.sizes)) & ~readable
             for part in parts
@@ -321,17 +323,17 @@ class Known:
 
 
 @asynccontextmanager
-async def known_from(
+async def open_chunk_index(
     pack_store: PackStore,
     directory: Path,
     parents: Iterable[str],
     relatives: Relatives | None = None,
     trust: Trust | None = None,
-) -> AsyncIterator[Known]:
+) -> AsyncIterator[ChunkIndex]:
     """Yield an index of the chunks of the manifests with the keys `parents`. Its temporary file is in `directory`."""
     tables = Tables(directory, _SCHEMA)
     try:
-        known = Known(pack_store, tables, relatives, trust)
+        known = ChunkIndex(pack_store, tables, relatives, trust)
         for key in parents:
             await known.add_parent(key)
         await known.learn_relatives()

@@ -185,12 +185,12 @@ def unite(total: dict[bytes, Slots], used: dict[bytes, Slots]) -> None:
         total[pack] = total.get(pack, 0) | slots
 
 
-def stretches(slots: Slots) -> list[tuple[int, int]]:
+def slot_ranges(slots: Slots) -> list[tuple[int, int]]:
     """Return the ranges of consecutive set bits in `slots`, as (first, end) pairs with an exclusive end."""
     return [match.span() for match in re.finditer("1+", f"{slots:b}"[::-1])]
 
 
-def each(slots: Slots) -> list[int]:
+def slot_numbers(slots: Slots) -> list[int]:
     return [slot for slot, bit in enumerate(reversed(f"{slots:b}")) if bit == "1"]
 
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.chunks import CHUNK_MAX_BYTES, ZEROS, Damaged, Entry, in_thread
 from zonegw.blobs.dedup.layout import HOLE, Description, Run, Slots, Span
-from zonegw.blobs.dedup.pack_store import PackStore, in_groups, together
+from zonegw.blobs.dedup.pack_store import PackStore, gather_all, in_groups
 from zonegw.blobs.dedup.samples import BuildSampler
 
 # A download reads in batches (windows), and holds two. All downloads share a budget, but each gets the minimum.
@@ -230,7 +230,7 @@ async def chunks_of(pack_store: PackStore, spans: Iterable[Span]) -> dict[bytes,
     for span in spans:
         if span.pack != HOLE:
             wanted.setdefault(span.pack, []).extend(span.slots)
-    return dict(zip(wanted, await together(map(pack_store.chunks, wanted, wanted.values())), strict=True))
+    return dict(zip(wanted, await gather_all(map(pack_store.chunks, wanted, wanted.values())), strict=True))
 
 
 def _record_or_raise_gap(gap: Gap, gaps: list[Gap] | None) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.chunks import Damaged
 from zonegw.blobs.dedup.manifest import Gap, Manifest
-from zonegw.blobs.dedup.pack_store import PackStore, in_groups, together
+from zonegw.blobs.dedup.pack_store import PackStore, gather_all, in_groups
 from zonegw.config.limits import MIB, Limits
 from zonegw.errors import Forbidden
 from zonegw.stores.disk import Disk, File
@@ -69,11 +69,11 @@ async def manifests_in(pack_store: PackStore) -> dict[str, Manifest | None]:
                 keys.add(container.hex())
     manifests: dict[str, Manifest | None] = {}
     for group in in_groups(sorted(keys), _AT_ONCE):
-        manifests.update(zip(group, await together(Manifest.open(pack_store, key) for key in group), strict=True))
+        manifests.update(zip(group, await gather_all(Manifest.open(pack_store, key) for key in group), strict=True))
     return {key: manifest for key, manifest in manifests.items() if manifest is None or manifest.description.sha512}
 
 
-async def what_is_left(manifest: Manifest, gaps: list[Gap]) -> AsyncGenerator[bytes]:
+async def read_with_gaps(manifest: Manifest, gaps: list[Gap]) -> AsyncGenerator[bytes]:
     """Yield the image's data with zeros in place of lost ranges, and append these ranges to `gaps`.
 
     Raises Damaged after the last piece if nothing was lost, but the sha512 is wrong.

@@ -270,7 +270,7 @@ class PackStore:
         return found
 
 
-async def together(work: Iterable[Awaitable[Result]]) -> list[Result]:
+async def gather_all(work: Iterable[Awaitable[Result]]) -> list[Result]:
     """Run `work` concurrently, and return the results. Unlike `asyncio.gather`, raise only after all have ended."""
     results = []
     for result in await asyncio.gather(*work, return_exceptions=True):
@@ -281,7 +281,7 @@ async def together(work: Iterable[Awaitable[Result]]) -> list[Result]:
 
 
 def in_groups(items: Iterable[Result], count: int = _WHOLE_MAX) -> Iterator[list[Result]]:
-    """Iterate over `items` in lists of up to `count`, such as for concurrent processing with `together`."""
+    """Iterate over `items` in lists of up to `count`, such as for concurrent processing with `gather_all`."""
     rest = iter(items)
     return iter(lambda: list(islice(rest, count)), [])
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from zonegw.blobs.dedup import generations, layout
 from zonegw.blobs.dedup.chunks import ZEROS, Damaged, Entry, compress, in_thread
 from zonegw.blobs.dedup.generations import COMPLETE
-from zonegw.blobs.dedup.kept import KeptStore
+from zonegw.blobs.dedup.kept import MaintainedStore
 from zonegw.blobs.dedup.layout import GENERATIONS, Description, Index, Slots
 from zonegw.blobs.dedup.pack_store import PackStore, in_groups
 from zonegw.blobs.dedup.scratch import Draft, on_disk
@@ -49,7 +49,7 @@ def has_shrunk(before: Slots, after: Slots) -> bool:
 
 
 def _is_wasteful(index: Index, live: Slots, generation: int) -> bool:
-    dead_bytes = index.offsets[-1] - sum(map(index.stored_bytes, layout.each(live)))
+    dead_bytes = index.offsets[-1] - sum(map(index.stored_bytes, layout.slot_numbers(live)))
     part = _DEAD_PART if generation < GENERATIONS - 6 else _LATE_DEAD_PART
     return generation + 1 < GENERATIONS and dead_bytes >= part * index.offsets[-1]
 
@@ -58,7 +58,7 @@ async def _sizes(pack_store: PackStore, pack: bytes) -> dict[str, int]:
     return {copy.name: copy.size for copy in await pack_store.copies(pack)}
 
 
-async def tend(store: KeptStore, pack: Counted, is_damaged: bool) -> int:
+async def collect_pack(store: MaintainedStore, pack: Counted, is_damaged: bool) -> int:
     """Delete the pack if none of its chunks is in use, or rewrite it if it wastes much space or is corrupt.
 
     Return the change of the store's size in bytes. Raises Damaged if a used chunk can't be read, StorageFull,
@@ -103,7 +103,7 @@ async def tend(store: KeptStore, pack: Counted, is_damaged: bool) -> int:
 
 
 def _entries(index: Index, slots: Slots = -1) -> dict[int, Entry]:
-    return {slot: index.entry(slot) for slot in layout.each(slots & index.listed)}
+    return {slot: index.entry(slot) for slot in layout.slot_numbers(slots & index.listed)}
 
 
 async def entries_of(pack_store: PackStore, pack: bytes) -> dict[int, Entry]:
@@ -128,7 +128,9 @@ async def readable_of(pack_store: PackStore, pack: bytes) -> Slots:
     return sum([1 << slot async for chunks in _readable(pack_store, pack, slots) for slot in chunks])
 
 
-async def heal(store: KeptStore, pack: bytes, readable: Slots, recovered: Mapping[int, bytes], lacked: Slots) -> int:
+async def repair_pack(
+    store: MaintainedStore, pack: bytes, readable: Slots, recovered: Mapping[int, bytes], lacked: Slots
+) -> int:
     """Repair a pack by writing a new generation with its `readable` chunks and the recovered data in `recovered`.
 
     `lacked` are the lost slots that images need. The corrupt generation stays until no image needs what it lists.
@@ -170,18 +172,18 @@ async def _fill(
             draft.add(*rows[slot], compress(chunks[slot]) if slot in chunks else b"")
         draft.flush()
 
-    for group in in_groups(sorted({*rows, *layout.each(slots)}), _SLOTS_AT_ONCE):
+    for group in in_groups(sorted({*rows, *layout.slot_numbers(slots)}), _SLOTS_AT_ONCE):
         chunks = await pack_store.chunks(
             draft.id, (slot for slot in group if slots >> slot & 1 and slot not in recovered)
         )
         await on_disk(add, group, {**chunks, **recovered})
 
 
-async def _write(store: KeptStore, draft: Draft, generation: int) -> int:
+async def _write(store: MaintainedStore, draft: Draft, generation: int) -> int:
     return await draft.store(store.pack_store, Description(draft.id.hex(), store.zone, store.name), generation)
 
 
-async def mend(pack_store: PackStore, container: bytes) -> tuple[int, bool]:
+async def replace_corrupt_copies(pack_store: PackStore, container: bytes) -> tuple[int, bool]:
     """Overwrite the corrupt copies of a pack or manifest with an intact copy, where one exists.
 
     Return the number of corrupt copies found, and whether all were replaced and no chunk is lost.

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 
 from zonegw.blobs.dedup import layout, packs
 from zonegw.blobs.dedup.chunks import Damaged
-from zonegw.blobs.dedup.kept import KeptStore
+from zonegw.blobs.dedup.kept import MaintainedStore
 from zonegw.blobs.dedup.layout import Slots, Span
-from zonegw.blobs.dedup.pack_store import in_groups, together
+from zonegw.blobs.dedup.pack_store import gather_all, in_groups
 from zonegw.blobs.ledger import manifests, owners, users
 from zonegw.blobs.ledger.manifests import DAMAGED, DUE, UNINDEXED
 from zonegw.errors import NotFound
@@ -38,7 +38,7 @@ class Repair:
     those that it clears again (`released`). Set `is_stale` to have all corruption examined again.
     """
 
-    def __init__(self, store: KeptStore) -> None:
+    def __init__(self, store: MaintainedStore) -> None:
         self._store = store
         self._database = store.database
         self._name = store.name
@@ -96,14 +96,14 @@ class Repair:
             self._lost.clear()
             self._searched.clear()
         for group in in_groups(suspect for suspect in suspects if suspect not in self._damage):
-            self._damage |= zip(group, await together(map(self._examine_container, group)), strict=True)
+            self._damage |= zip(group, await gather_all(map(self._examine_container, group)), strict=True)
 
     async def _examine_container(self, container: bytes) -> _Damage:
         pack_store = self._store.pack_store
         try:
-            count, is_sound = await packs.mend(pack_store, container)
+            count, is_sound = await packs.replace_corrupt_copies(pack_store, container)
         except NotFound:  # a sweep has just rewritten it
-            count, is_sound = await packs.mend(pack_store, container)
+            count, is_sound = await packs.replace_corrupt_copies(pack_store, container)
         self.damaged_copies += count
         readable = await packs.readable_of(pack_store, container) if layout.is_pack(container) else 0
         return _Damage(is_sound, readable, time.monotonic() + self._database.limits.lost_data_check_s)
@@ -174,7 +174,7 @@ class Repair:
         for pack in filter(layout.is_pack, lost):
             if slots := lost[pack] & ~self._lacks[latest].get(pack, 0):
                 entries = await packs.entries_of(pack_store, pack)
-                for slot in entries.keys() & layout.each(slots):
+                for slot in entries.keys() & layout.slot_numbers(slots):
                     wanted[entries[slot].digest].append((pack, slot))
         replacements = await self._find_replacements(latest, wanted) if wanted else {}
         lacked: dict[bytes, Slots] = {}
@@ -187,7 +187,7 @@ class Repair:
                 for data in (await pack_store.chunks(*source)).values():
                     recovered[slot] = data
             try:
-                change = await packs.heal(
+                change = await packs.repair_pack(
                     self._store, pack, self._damage[pack].readable, recovered, lacked.get(pack, 0)
                 )
             except Damaged:
@@ -209,7 +209,7 @@ class Repair:
         replacements: dict[bytes, dict[int, tuple[bytes, list[int]]]] = defaultdict(dict)
         used = (await self._store.manifest(key)).used
         for group in in_groups(used):
-            for source, index in zip(group, await together(map(self._store.pack_store.index, group)), strict=True):
+            for source, index in zip(group, await gather_all(map(self._store.pack_store.index, group)), strict=True):
                 digests = () if index is None else Span.of(source, 0, index.rows).digests
                 for digest in wanted.keys() & digests:
                     source_slot = digests.index(digest)

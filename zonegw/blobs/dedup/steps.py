@@ -11,7 +11,7 @@ from zonegw.blobs.dedup.pack_store import PackStore
 from zonegw.blobs.dedup.parents import entries_of, family_of, index_build, may_build_on, parents_of
 from zonegw.blobs.ledger import arrivals, manifests, series
 from zonegw.blobs.ledger.arrivals import Ticket
-from zonegw.blobs.steps import FINISH_PATIENCE_S, Ask, Handlers, Step
+from zonegw.blobs.steps import FINISH_TIMEOUT_S, Handlers, SendStep, Step
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store, Txn
 from zonegw.errors import GatewayError, LeaseLost
@@ -36,7 +36,7 @@ class BeginManifest(Step[Plan | None]):
     The result is None if the data must be stored as one object instead.
     """
 
-    patience_s: ClassVar[float] = FINISH_PATIENCE_S
+    patience_s: ClassVar[float] = FINISH_TIMEOUT_S
 
     ticket: Ticket
     store: str
@@ -54,7 +54,7 @@ class AddParent(Step[bool]):
     key: str
 
 
-async def add_parent(ask: Ask, ticket: Ticket, store: str, uuid: str, key: str) -> bool:
+async def add_parent(ask: SendStep, ticket: Ticket, store: str, uuid: str, key: str) -> bool:
     """Ask the leader to let a running upload reuse the chunks of another image, and return whether it may.
 
     Returns False if there is no leader, or one of an earlier release; the upload then continues without that image.
@@ -71,7 +71,7 @@ class FinishManifest(Step[None]):
     `uploads` are the keys of the uploads whose packs it uses. If None, garbage collection reads them from the manifest.
     """
 
-    patience_s: ClassVar[float] = FINISH_PATIENCE_S
+    patience_s: ClassVar[float] = FINISH_TIMEOUT_S
 
     ticket: Ticket
     store: str
@@ -154,7 +154,7 @@ class ManifestSteps:
     async def _finish(self, step: FinishManifest) -> None:
         with self._store.transaction() as txn:
             arrival = _held(txn, step.ticket)
-            manifests.written(txn, step.store, step.ticket.key, step.size, step.stored_bytes)
+            manifests.note_written(txn, step.store, step.ticket.key, step.size, step.stored_bytes)
             if not manifests.is_written(txn, step.store, step.ticket.key):
                 raise LeaseLost
             key = step.ticket.key
@@ -173,7 +173,7 @@ class ManifestSteps:
         with self._store.transaction() as txn:
             uuid = _held(txn, step.ticket)["uuid"]
             row = manifests.get(txn, step.ticket.key)
-            manifests.written(txn, step.store, step.key, 0, 0)
+            manifests.note_written(txn, step.store, step.key, 0, 0)
             if manifests.is_written(txn, step.store, step.key):  # unless a full pass has taken it for a remnant
                 manifests.change(txn, step.key, verified_us=step.verified_us)
                 if row is not None and row.family:

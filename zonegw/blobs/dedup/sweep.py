@@ -13,7 +13,7 @@ from itertools import groupby, islice, repeat
 
 from zonegw.blobs.dedup import layout, packs
 from zonegw.blobs.dedup.chunks import Damaged
-from zonegw.blobs.dedup.kept import KeptStore, Read
+from zonegw.blobs.dedup.kept import MaintainedStore, ManifestRead
 from zonegw.blobs.dedup.layout import Slots
 from zonegw.blobs.dedup.pack_store import in_groups
 from zonegw.blobs.dedup.parents import entries_of, family_of
@@ -38,7 +38,7 @@ class Sweep:
     OSError.
     """
 
-    def __init__(self, store: KeptStore) -> None:
+    def __init__(self, store: MaintainedStore) -> None:
         self._store = store
         self._database = store.database
         self._name = store.name
@@ -113,7 +113,7 @@ class Sweep:
                     return True
         return False
 
-    async def _remove(self, first: Read) -> None:
+    async def _remove(self, first: ManifestRead) -> None:
         """Remove the deleted manifest `first`, and the other removable deleted manifests of the same server or
         image.
         """
@@ -169,11 +169,11 @@ class Sweep:
             else:
                 change = -size
             manifests.count(txn, self._name, stored_bytes=change)
-            manifests.removed(txn, self._name, key)
+            manifests.note_removed(txn, self._name, key)
             if (last := manifests.last_pass(txn, self._name)) is not None:
                 manifests.set_pass(txn, self._name, last._replace(removals=last.removals + 1))
 
-    def record(self, read: Read) -> None:
+    def record(self, read: ManifestRead) -> None:
         """Create the missing database rows for a manifest that was read, if this store has written it."""
         if read.description is None or not self._store.has_written(read.description):
             return
@@ -183,19 +183,19 @@ class Sweep:
         rows = self._database.read()
         row = manifests.get(rows, key)
         uploads = set(map(layout.upload_of, read.used))
-        if row and row.size is not None and row.is_indexed and not users.lacking(rows, family, key, uploads):
+        if row and row.size is not None and row.is_indexed and not users.missing_rows(rows, family, key, uploads):
             return
         with self._database.transaction() as txn:
             is_writing = row is not None and manifests.is_writing(txn, key, row)
             if row is None and not description.sha512:  # a checkpoint that no copy will look for
                 manifests.delete(txn, self._name, key)
             elif not is_writing:
-                manifests.written(txn, self._name, key, description.size, None, entries_of(description))
+                manifests.note_written(txn, self._name, key, description.size, None, entries_of(description))
             manifests.index(txn, key, family, uploads)
             if is_writing:  # only according to an older database, perhaps
                 UNINDEXED.add(txn, self._name, bytes.fromhex(key))
 
-    def blocks_collection(self, read: Read) -> bool:
+    def blocks_collection(self, read: ManifestRead) -> bool:
         """Return whether this manifest blocks garbage collection, and update `unreadable` accordingly.
 
         It does if it can't be read but might be restored, because then any chunk may belong to it.
@@ -237,7 +237,7 @@ class Sweep:
                 if self.blocks_collection(await self._store.manifest(key)):
                     return
             with self._database.transaction() as txn:
-                manifests.want_pass(txn, self._name)
+                manifests.request_full_pass(txn, self._name)
 
     async def _index(self) -> bool:
         """Add the unindexed manifests to the pack reference index. Return False if an unreadable one prevents that."""
@@ -313,7 +313,7 @@ class Sweep:
         total = 0
         for group in in_groups(sorted(counted, key=lambda pack: bool(pack.live))):  # delete first, to free space
             are_damaged = [DAMAGED.has(self._database.read(), self._name, pack.id) for pack in group]
-            tending = map(self._database.writer, repeat(partial(packs.tend, self._store)), group, are_damaged)
+            tending = map(self._database.writer, repeat(partial(packs.collect_pack, self._store)), group, are_damaged)
             results = await asyncio.gather(*tending, return_exceptions=True)
             with self._database.transaction() as txn:
                 for pack, is_damaged, result in zip(group, are_damaged, results, strict=True):

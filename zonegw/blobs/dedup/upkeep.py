@@ -9,7 +9,7 @@ from contextlib import aclosing, suppress
 from raftreg.service.backoff import Backoff
 from zonegw.blobs.checks import Findings
 from zonegw.blobs.dedup.full_pass import FullPass
-from zonegw.blobs.dedup.kept import KeptStore
+from zonegw.blobs.dedup.kept import MaintainedStore
 from zonegw.blobs.dedup.manifest import Manifest
 from zonegw.blobs.dedup.parents import index_build, is_unsampled_build
 from zonegw.blobs.dedup.repair import Repair
@@ -18,7 +18,7 @@ from zonegw.blobs.dedup.sweep import Sweep
 from zonegw.blobs.deletions import Deletions
 from zonegw.blobs.ledger import manifests
 from zonegw.blobs.remote.journal import KEEP_S
-from zonegw.blobs.steps import Ask
+from zonegw.blobs.steps import SendStep
 from zonegw.blobs.stores import OwnStores
 from zonegw.database.subsystem import Database
 from zonegw.errors import DataUnavailable, GatewayError
@@ -26,7 +26,7 @@ from zonegw.stores.interface import is_container, is_key
 
 logger = logging.getLogger(__name__)
 
-LOOK_S = 1.0
+POLL_S = 1.0
 # After a full pass, or a round of repair, pause for this many times its duration.
 _REST = 4
 _REST_MAX_S = 3600.0
@@ -56,7 +56,7 @@ class Upkeep:
         db: Database,
         own: OwnStores,
         findings: Findings,
-        ask: Ask,
+        ask: SendStep,
         has_rivals: Callable[[], bool],
         deletions: Deletions,
     ) -> None:
@@ -99,7 +99,7 @@ class Upkeep:
             for name in self._own.pack_stores:
                 group.create_task(self._lead(name) if self._database.is_writable else self._follow(name))
             while True:
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
                 await self._report()
 
     async def _report(self) -> None:
@@ -124,9 +124,9 @@ class Upkeep:
         The follower's replica is then complete too, for as long as this process runs.
         """
         pack_store = self._own.pack_stores[name]
-        backoff = Backoff(LOOK_S, _RETRY_MAX_S)
+        backoff = Backoff(POLL_S, _RETRY_MAX_S)
         while not pack_store.is_accounted:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             if self._own.deduplicates(name) or name in manifests.usage(self._database.committed()):
                 with suppress(GatewayError):
                     pack_store.is_accounted = await self._ask(IsAccounted(name))
@@ -136,7 +136,7 @@ class Upkeep:
         await self._until_used(name)
         own = self._own
         writer = self._database.writer
-        store = KeptStore(self._database, own.pack_stores[name], own.scratch, own.zone, name)
+        store = MaintainedStore(self._database, own.pack_stores[name], own.scratch, own.zone, name)
         repair = Repair(store)
         async with asyncio.TaskGroup() as group:
             group.create_task(writer(self._repair, store, repair))
@@ -146,7 +146,7 @@ class Upkeep:
     async def _until_used(self, name: str) -> None:
         list_at = time.monotonic() + _DISCOVER_S
         while not self._own.may_have_manifests(name):
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             if time.monotonic() > list_at:
                 list_at += _DISCOVER_S
                 with suppress(GatewayError, OSError):
@@ -156,7 +156,7 @@ class Upkeep:
                                 return
                     list_at = float("inf")
 
-    async def _repair(self, store: KeptStore, repair: Repair) -> None:
+    async def _repair(self, store: MaintainedStore, repair: Repair) -> None:
         """Run rounds of repair for the store, with pauses between them, until cancelled.
 
         New corruption ends a pause, because downloads fail midway until their images are marked corrupt.
@@ -165,7 +165,7 @@ class Upkeep:
         backoff = Backoff(_RETRY_S, _RETRY_MAX_S)
         due_at = 0.0
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             began = time.monotonic()
             if began < due_at and not repair.has_news():
                 continue
@@ -189,7 +189,7 @@ class Upkeep:
                 self._findings.damaged += repair.damaged_copies
                 repair.withheld = repair.released = repair.damaged_copies = 0
 
-    async def _sweep(self, store: KeptStore, repair: Repair) -> None:
+    async def _sweep(self, store: MaintainedStore, repair: Repair) -> None:
         sweeper = _Sweeper(self._db, store, repair, self._own, self._deletions)
         backoff = Backoff(_RETRY_S, _RETRY_MAX_S)
         name = store.name
@@ -197,7 +197,7 @@ class Upkeep:
         due_at = 0.0
         has_more = False
         while True:
-            await asyncio.sleep(0 if has_more else LOOK_S)
+            await asyncio.sleep(0 if has_more else POLL_S)
             chores = manifests.usage(self._database.read()).get(name, manifests.Usage()).chores
             if chores == seen and time.monotonic() < due_at:
                 continue
@@ -220,12 +220,12 @@ class Upkeep:
             self._done[name] = -1 if seen is None else seen
             due_at = time.monotonic() + self._database.limits.lost_data_check_s
 
-    async def _sample(self, store: KeptStore) -> None:
+    async def _sample(self, store: MaintainedStore) -> None:
         """Periodically index the sampled digests of builds that lack them, until cancelled.
 
         An earlier release has stored these builds, or a full garbage collection pass has restored their rows.
         """
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
         while True:
             async for key in store.keys(manifests.keys):
                 if is_key(key) and is_unsampled_build(self._database.read(), store.name, key):
@@ -250,7 +250,9 @@ class Upkeep:
 class _Sweeper:
     """Schedules the incremental and the full garbage collection of one store, during one leader's term."""
 
-    def __init__(self, db: Database, store: KeptStore, repair: Repair, own: OwnStores, deletions: Deletions) -> None:
+    def __init__(
+        self, db: Database, store: MaintainedStore, repair: Repair, own: OwnStores, deletions: Deletions
+    ) -> None:
         self._deletions = deletions
         self._db = db
         self._store = store

@@ -14,7 +14,7 @@ from blake3 import blake3
 
 from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.chunks import CHUNK_MAX_BYTES, ZEROS, Chunk, Damaged, Entry, compress
-from zonegw.blobs.dedup.known import Known, Relatives, known_from
+from zonegw.blobs.dedup.known import ChunkIndex, Relatives, open_chunk_index
 from zonegw.blobs.dedup.layout import Description, Span
 from zonegw.blobs.dedup.matching import Bytes, Entries, Part, size_of
 from zonegw.blobs.dedup.pack_store import PackStore
@@ -57,7 +57,7 @@ class Written(NamedTuple):
     uploads: list[bytes]
 
 
-class Listed(NamedTuple):
+class ChunkListSource(NamedTuple):
     """An image in another zone that is copied by its chunk lists, so that only missing chunks are transferred.
 
     `chunks(offset)` returns the next list, and `read(ranges)` streams bytes, as in `Pull`. `md5` and `sha512` are
@@ -97,7 +97,7 @@ async def write(
     directory: Path,
     description: Description,
     parents: list[str],
-    body: AsyncIterator[bytes] | Listed,
+    body: AsyncIterator[bytes] | ChunkListSource,
     options: Options = _PLAIN,
 ) -> Written:
     """Store `body` as a deduplicated image under the key `description.id`, reusing the chunks of `parents`.
@@ -105,11 +105,11 @@ async def write(
     These manifests must be kept until this returns. Temporary files go to `directory`. Garbage collection removes what
     a failure leaves. Raises StorageFull, DataUnavailable, NotAsListed, and errors of `body`.
     """
-    async with known_from(pack_store, directory, parents, options.relatives, options.trust) as known:
+    async with open_chunk_index(pack_store, directory, parents, options.relatives, options.trust) as known:
         writer = _Writer(pack_store, directory, description, known, options)
         pack_store.writers += 1
         try:
-            return await (writer.assemble(body) if isinstance(body, Listed) else writer.write(body))
+            return await (writer.assemble(body) if isinstance(body, ChunkListSource) else writer.write(body))
         finally:
             pack_store.writers -= 1
             await writer.close()
@@ -127,7 +127,7 @@ async def _sharing_zeros(body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
 
 class _Writer:
     def __init__(
-        self, pack_store: PackStore, directory: Path, description: Description, known: Known, options: Options
+        self, pack_store: PackStore, directory: Path, description: Description, known: ChunkIndex, options: Options
     ) -> None:
         self._pack_store = pack_store
         self._directory = directory
@@ -194,7 +194,8 @@ class _Writer:
     def _match(self, batch: list[bytes]) -> tuple[bytes, list[Part]] | None:
         """Match the batch against the stored chunks, append it, and return None.
 
-        If the match must first be finalized by `Known.settle`, append nothing, and return the data and their parts.
+        If the match must first be finalized by `ChunkIndex.settle`, append nothing, and return the data and their
+        parts.
         """
         data = b"".join([self._tail, *batch])
         parts = self._known.parts(Bytes(data, is_last=not batch))
@@ -209,7 +210,7 @@ class _Writer:
 
     # From lists.
 
-    async def assemble(self, image: Listed) -> Written:
+    async def assemble(self, image: ChunkListSource) -> Written:
         offset = 0
         while offset < image.size:
             if not (entries := await image.chunks(offset)):
@@ -224,7 +225,7 @@ class _Writer:
             raise NotAsListed("the received chunk list doesn't match the digest recorded at the upload")
         return await self._complete(image.md5, image.sha512)
 
-    async def _fetch(self, image: Listed, offset: int, parts: list[Part]) -> None:
+    async def _fetch(self, image: ChunkListSource, offset: int, parts: list[Part]) -> None:
         """Append `parts`, which start at `offset` in the image, and fetch each new chunk once from the other zone."""
         wanted: list[tuple[int, int]] = []
         first: dict[bytes, int] = {}

@@ -19,7 +19,7 @@ def forget_unseen(txn: Txn, uuid: str) -> None:
     txn.delete("unseen", UUID(uuid).bytes)
 
 
-def owe_confirmation(txn: Txn, number: int, revocable: str | None = None) -> None:
+def queue_confirmation(txn: Txn, number: int, revocable: str | None = None) -> None:
     """Queue the confirmation to the registry that the data of the deleted image `number` are gone.
 
     `revocable` is the image's UUID if the data were removed only because they were not a last copy.
@@ -40,7 +40,7 @@ def undeleted_as(txn: Txn, row_key: bytes) -> str | None:
     return uuid
 
 
-def confirmed(txn: Txn, row_key: bytes) -> None:
+def forget_confirmation(txn: Txn, row_key: bytes) -> None:
     txn.delete("confirmations", row_key)
     if undeleted_as(txn, row_key):
         txn.delete("meta", _UNDELETED + row_key)

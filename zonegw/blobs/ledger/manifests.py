@@ -74,7 +74,7 @@ class Marks:
         return self.prefix + f"{store}.{container.hex()}".encode()
 
     def of(self, txn: Txn, store: str, after: bytes = b"") -> Iterator[bytes]:
-        return map(bytes.fromhex, users.below(txn, self._key(store, b""), after.hex()))
+        return map(bytes.fromhex, users.keys_below(txn, self._key(store, b""), after.hex()))
 
     def has(self, txn: Txn, store: str, container: bytes) -> bool:
         return txn.get("meta", self._key(store, container)) is not None
@@ -116,7 +116,7 @@ def change(txn: Txn, key: str, **fields: object) -> None:
 
 
 def keys(txn: Txn, after: str) -> Iterator[str]:
-    return users.below(txn, _ROWS, after)
+    return users.keys_below(txn, _ROWS, after)
 
 
 def is_written(txn: Txn, store: str, key: str) -> bool:
@@ -157,7 +157,9 @@ def add_parent(txn: Txn, key: str, parent: str) -> bool:
     return True
 
 
-def written(txn: Txn, store: str, key: str, size: int, stored_bytes: int | None, entries: Sequence[str] = ()) -> None:
+def note_written(
+    txn: Txn, store: str, key: str, size: int, stored_bytes: int | None, entries: Sequence[str] = ()
+) -> None:
     """Record that the manifest is durable, and add it to the store's totals.
 
     Garbage collection passes `stored_bytes=None` for a manifest that it has discovered in the store. It then counts the
@@ -207,7 +209,7 @@ def undelete(txn: Txn, key: str) -> None:
         count(txn, row.store, images=0 if row.size is None else 1, uploaded_bytes=row.size or 0)
 
 
-def removed(txn: Txn, store: str, key: str) -> None:
+def note_removed(txn: Txn, store: str, key: str) -> None:
     if (row := get(txn, key)) is not None:
         users.remove_member(txn, row.family, key)
         txn.delete("meta", _ROWS + key.encode())
@@ -230,7 +232,7 @@ def checkpoint(txn: Txn, store: str, uuid: str) -> Checkpoint | None:
 
 def with_checkpoints(txn: Txn, store: str) -> list[str]:
     """Return the UUIDs of the images that have a checkpoint of an unfinished copy in `store`."""
-    return list(users.below(txn, _CHECKPOINTS + f"{store}.".encode()))
+    return list(users.keys_below(txn, _CHECKPOINTS + f"{store}.".encode()))
 
 
 def set_checkpoint(txn: Txn, store: str, uuid: str, new: Checkpoint | None) -> None:
@@ -250,7 +252,8 @@ def set_checkpoint(txn: Txn, store: str, uuid: str, new: Checkpoint | None) -> N
 def usage(txn: Txn) -> dict[str, Usage]:
     """Return the totals of each store that has or had deduplicated data, by store name."""
     return {
-        store: msgspec.convert(txn.row("meta", _TOTALS + store.encode()), Usage) for store in users.below(txn, _TOTALS)
+        store: msgspec.convert(txn.row("meta", _TOTALS + store.encode()), Usage)
+        for store in users.keys_below(txn, _TOTALS)
     }
 
 
@@ -282,6 +285,6 @@ def set_pass(txn: Txn, store: str, last: Pass) -> None:
     txn.put_row("meta", _PASSES + store.encode(), list(last))
 
 
-def want_pass(txn: Txn, store: str) -> None:
+def request_full_pass(txn: Txn, store: str) -> None:
     txn.delete("meta", _PASSES + store.encode())
     count(txn, store, chores=1)

@@ -66,7 +66,7 @@ def note_checked(txn: Txn, key: str, sha512: str, *, is_damaged: bool) -> None:
         txn.put_row(TABLE, key.encode(), row | {"sha512": row["sha512"] or sha512})
 
 
-def expect(txn: Txn, key: str, sha512: str | None) -> None:
+def replace_sha512(txn: Txn, key: str, sha512: str | None) -> None:
     """Overwrite the recorded sha512 of data that were adopted from another service.
 
     A check may have recorded a digest of corrupt data, before they were compared with the hashes of their image.
@@ -115,7 +115,7 @@ def describes(txn: Txn, location: Location, deposit: Mapping[str, Any]) -> bool:
     return has_store and sha512 in (None, location["sha512"]) and deposit.get("size", 0) in (0, location["size"])
 
 
-def pass_on(txn: Txn, uuid: str, heir: str, locations: Iterable[Location]) -> None:
+def transfer_ownership(txn: Txn, uuid: str, heir: str, locations: Iterable[Location]) -> None:
     """Transfer the data at these locations to the image `heir`, as far as the image `uuid` owns them."""
     record(txn, heir, [location for location in locations if owner(txn, location["key"]) == uuid])
 

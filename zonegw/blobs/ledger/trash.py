@@ -10,7 +10,7 @@ from zonegw.blobs.ledger import manifests
 from zonegw.blobs.retention import Evidence, reasons
 from zonegw.config.deletion import DeletionRules
 from zonegw.database import former_names, level, listing, replicas
-from zonegw.database.quarantine import skipped
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.running_clock import RunningClock
 from zonegw.database.store import Txn, u64, unpack
 from zonegw.records import Image, Location, Standing, TrashRow
@@ -21,7 +21,7 @@ _LOST_ZONES = b"kept.lost_zones"
 _REVOKED = b"kept.revoked"
 
 
-class Kept(NamedTuple):
+class RetainedUsage(NamedTuple):
     """The totals of a project's retained copies. `last_bytes` is the part of `stored_bytes` that last copies take."""
 
     images: int = 0
@@ -54,7 +54,7 @@ class Trash:
         starts over as `undecided`. `by_stranger` selects the period `DeletionRules.strangers_delay_h`, if it is longer.
         """
         is_replica = self._zone in replicas.of(image)
-        keep_ms = replicas.keep_s(image, self._zone) * 1000
+        keep_ms = replicas.retention_s(image, self._zone) * 1000
         delay_ms = max(self._strangers_delay_ms if by_stranger else self._delay_ms, keep_ms)
         may_be_last = replicas.may_be_last(image, self._zone)
         evidence = Evidence("undecided" if may_be_last else "deleted", delay_ms / 1000)
@@ -89,7 +89,7 @@ class Trash:
         new = trashed | {"standing": standing, "locations": examined["locations"]}
         new["image"] = trashed["image"] | {"number": examined["number"]}
         if standing in ("last", "unrecorded"):
-            left_ms = max(left_ms, replicas.keep_s(examined, self._zone) * 1000)
+            left_ms = max(left_ms, replicas.retention_s(examined, self._zone) * 1000)
         if reasons(Evidence(standing)):
             new["due_ms"] = _NEVER_MS
             new["delay_ms"] = left_ms
@@ -126,7 +126,7 @@ class Trash:
         """Yield the rows of the actual and possible last copies in UUID order, starting after the UUID `after`."""
         for key, _ in txn.scan("graves_due", u64(_NEVER_MS) + bytes.fromhex(after.replace("-", "")) + b"\x00"):
             trashed = None
-            with skipped("a last copy"):
+            with skip_bad_record("a last copy"):
                 trashed = self.get_by_due_key(txn, key)
             if trashed is not None:
                 yield trashed
@@ -194,7 +194,7 @@ def note_found(txn: Txn, uuid: str, *, is_there: bool) -> None:
         txn.put_row("graves", UUID(uuid).bytes, trashed | {"locations": locations})
 
 
-def lend(txn: Txn, trashed: TrashRow, until_us: int) -> None:
+def grant_temporary_access(txn: Txn, trashed: TrashRow, until_us: int) -> None:
     """Grant temporary access to a retained copy, until the time `until_us`."""
     txn.put_row("graves", UUID(trashed["image"]["uuid"]).bytes, trashed | {"lent_until_us": until_us})
 
@@ -230,8 +230,8 @@ def set_lost_zones(txn: Txn, zones: list[str]) -> None:
     txn.put_row("meta", _LOST_ZONES, zones)
 
 
-def kept_by(txn: Txn, project: str | None) -> Kept:
-    return Kept(*txn.row("meta", _sums_key(project)) or ())
+def retained_usage(txn: Txn, project: str | None) -> RetainedUsage:
+    return RetainedUsage(*txn.row("meta", _sums_key(project)) or ())
 
 
 def _sums_key(project: str | None) -> bytes:
@@ -253,8 +253,8 @@ def _count(txn: Txn, trashed: TrashRow, sign: int) -> None:
     if (size := trashed.get("kept_bytes")) is None:
         return
     owner = trashed["image"]["owner"]
-    share = Kept(1, size, size if is_last(trashed) else 0)
-    sums = [had + sign * more for had, more in zip(kept_by(txn, owner), share, strict=True)]
+    share = RetainedUsage(1, size, size if is_last(trashed) else 0)
+    sums = [had + sign * more for had, more in zip(retained_usage(txn, owner), share, strict=True)]
     if sums[0] > 0:
         txn.put_row("meta", _sums_key(owner), sums)
     else:

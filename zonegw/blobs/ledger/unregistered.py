@@ -182,7 +182,9 @@ class Unregistered:
             fields = cast("dict[str, Any]", record)
             data_fields = {name: fields[name] for name in (*_DATA_FIELDS, "backup_of") if name in fields}
             image = cast("Image", {**image, **data_fields})
-        is_protected = zone in replicas.of(image) and replicas.keep_s(image, zone) >= replicas.keep_s(record, zone)
+        is_protected = zone in replicas.of(image) and replicas.retention_s(image, zone) >= replicas.retention_s(
+            record, zone
+        )
         if zone in replicas.of(record) and not is_protected:
             zones = replicas.of(image) | {zone: replicas.of(record)[zone]}
             image["replication"] = image.get("replication", record["replication"]) | {"zones": zones}

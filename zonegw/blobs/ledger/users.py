@@ -13,7 +13,7 @@ _USES = b"dedup.used."
 _MEMBERS = b"dedup.family."
 
 
-def below(txn: Txn, prefix: bytes, after: str = "") -> Iterator[str]:
+def keys_below(txn: Txn, prefix: bytes, after: str = "") -> Iterator[str]:
     """Iterate over the `meta` keys that start with `prefix`, without that prefix, starting after the suffix `after`."""
     rows = txn.scan("meta", prefix + after.encode() + b"\x00", prefix + b"\xff")
     return (key.removeprefix(prefix).decode() for key, _ in rows)
@@ -27,7 +27,7 @@ def _member(family: str, key: str) -> bytes:
     return _MEMBERS + f"{family}.{key}".encode()
 
 
-def lacking(txn: Txn, family: str, key: str, uploads: Iterable[bytes]) -> list[bytes]:
+def missing_rows(txn: Txn, family: str, key: str, uploads: Iterable[bytes]) -> list[bytes]:
     """Return the keys of the index rows that are still missing for this manifest, and that `add` would write."""
     rows = _member(family, key), *(_use(upload, family) for upload in uploads)
     return [row for row in rows if txn.get("meta", row) is None]
@@ -35,7 +35,7 @@ def lacking(txn: Txn, family: str, key: str, uploads: Iterable[bytes]) -> list[b
 
 def add(txn: Txn, family: str, key: str, uploads: Iterable[bytes]) -> None:
     """Record that the manifest `key` belongs to `family`, and refers to packs that these `uploads` have written."""
-    for row in lacking(txn, family, key, uploads):
+    for row in missing_rows(txn, family, key, uploads):
         txn.put_row("meta", row, True)
 
 
@@ -48,7 +48,7 @@ def remove_use(txn: Txn, upload: bytes, family: str) -> None:
 
 
 def families(txn: Txn, upload: bytes) -> Iterator[str]:
-    return below(txn, _use(upload, ""))
+    return keys_below(txn, _use(upload, ""))
 
 
 def members(txn: Txn, family: str) -> list[str]:
@@ -56,16 +56,16 @@ def members(txn: Txn, family: str) -> list[str]:
 
     The list may include removed manifests, which a leader of release 0.2.0 leaves behind.
     """
-    return list(below(txn, _member(family, "")))
+    return list(keys_below(txn, _member(family, "")))
 
 
 def all_uses(txn: Txn, after: str) -> Iterator[str]:
     """Iterate over the index rows "UPLOAD.FAMILY" after `after`. Each means that a group of manifests (a family) uses
     packs of that upload.
     """
-    return below(txn, _USES, after)
+    return keys_below(txn, _USES, after)
 
 
 def all_members(txn: Txn, after: str) -> Iterator[str]:
     """Iterate over the index rows "FAMILY.KEY" after `after`. Each assigns a manifest to its group (its family)."""
-    return below(txn, _MEMBERS, after)
+    return keys_below(txn, _MEMBERS, after)

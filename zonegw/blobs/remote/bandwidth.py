@@ -5,7 +5,7 @@ import time
 from collections.abc import Awaitable, Callable
 
 # How often a fetch without a waiting client checks whether it may continue.
-LOOK_S = 0.05
+POLL_S = 0.05
 
 
 class Unpacked(bytes):
@@ -48,7 +48,7 @@ class Bandwidth:
         while not urgent():
             if not self._urgent and self._left_s() <= 0:
                 return self._charge(size)
-            await self._sleep(max(LOOK_S, min(self._left_s(), 1)))
+            await self._sleep(max(POLL_S, min(self._left_s(), 1)))
         self._urgent += 1
         try:
             while (left_s := self._left_s()) > 0:

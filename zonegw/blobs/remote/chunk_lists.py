@@ -30,7 +30,7 @@ class Summary(msgspec.Struct):
     chunks_blake3: str
 
 
-async def listed(data: Data, start: int, chunk_bytes: int) -> AsyncGenerator[bytes]:
+async def encode_list(data: Data, start: int, chunk_bytes: int) -> AsyncGenerator[bytes]:
     """Yield the encoded chunk list for about `PAGE_BYTES` of the image from offset `start`, in several pieces."""
     left = PAGE_BYTES
     async with aclosing(_entries(data, start, chunk_bytes)) as batches:
@@ -55,7 +55,7 @@ async def _entries(data: Data, start: int, chunk_bytes: int) -> AsyncGenerator[l
             yield [Entry(chunk.digest, chunk.size) for chunk in chunks]
 
 
-def parsed(rows: bytes, rest_bytes: int) -> list[Entry]:
+def parse_list(rows: bytes, rest_bytes: int) -> list[Entry]:
     """Decode and validate a chunk list from another zone, which may cover at most `rest_bytes` of the image.
 
     Raises DataUnavailable if it is invalid.

@@ -17,7 +17,7 @@ import aiohttp
 import msgspec
 from aiohttp.connector import Connection
 
-from raftreg.credentials.holder import Holder
+from raftreg.credentials.holder import CertificateHolder
 from raftreg.listeners import request_log
 from raftreg.listeners.pace import incoming
 from raftreg.service.causes import cause_of
@@ -50,7 +50,7 @@ from zonegw.stores.interface import DEFAULT_STORE, Digests, Stored
 T = TypeVar("T")
 
 # The size limit of a response that is not image data.
-ANSWER_BYTES_MAX = 65_536
+RESPONSE_BYTES_MAX = 65_536
 # The response to an `order` grows by a byte each second.
 _ORDER_BYTES_MAX = 1 << 20
 # The most characters of another zone's message that an error or log line quotes.
@@ -105,7 +105,7 @@ class _UploadResult(msgspec.Struct):
 class InterzoneClient:
     """The HTTP client that reads image data from other zones, and uploads to them. `endpoints(zone)` returns URLs."""
 
-    def __init__(self, endpoints: Callable[[str], list[str]], holder: Holder | None, limits: Limits) -> None:
+    def __init__(self, endpoints: Callable[[str], list[str]], holder: CertificateHolder | None, limits: Limits) -> None:
         self.endpoints = endpoints
         self._limits = limits
         self._ssl = holder.client_context() if holder else None
@@ -151,7 +151,7 @@ class InterzoneClient:
         """
         content = b""
         async with aclosing(self._read(zone, f"{CHUNKS_PATH}/{key}")) as pieces:
-            while len(content) <= ANSWER_BYTES_MAX and (piece := await anext(pieces, None)):
+            while len(content) <= RESPONSE_BYTES_MAX and (piece := await anext(pieces, None)):
                 content += piece
         return _decoded(zone, content, Summary)
 
@@ -192,7 +192,7 @@ class InterzoneClient:
         self.traffic.count_sent(zone, len(body or b""))
         if response.status >= 500:
             async with response:
-                text = _text(await whole_body(response, ANSWER_BYTES_MAX))
+                text = _text(await whole_body(response, RESPONSE_BYTES_MAX))
             kind = ZoneBusy if text == BUSY else ZoneFails
             raise kind(f"the other gateway returned HTTP {response.status}: {text}")
         if response.status not in (200, 206) or (offset and response.status != 206):
@@ -326,7 +326,7 @@ class InterzoneClient:
     async def _request_short(self, zone: str, method: str, url: str, **options: Any) -> tuple[int, bytes]:
         """Send a request that has a short response, and return the response's status and body."""
         async with await self._request(zone, method, url, **options) as response:
-            return response.status, await whole_body(response, ANSWER_BYTES_MAX)
+            return response.status, await whole_body(response, RESPONSE_BYTES_MAX)
 
     async def _request(self, zone: str, method: str, url: str, **options: Any) -> aiohttp.ClientResponse:
         if (request_id := request_log.CURRENT_ID.get()) is not None:

@@ -12,7 +12,7 @@ from itertools import accumulate, pairwise
 from typing import TypeVar
 
 from zonegw.blobs.dedup.chunks import ZEROS, Entry
-from zonegw.blobs.dedup.known import Known
+from zonegw.blobs.dedup.known import ChunkIndex
 from zonegw.blobs.remote.pull import Pull
 from zonegw.errors import GatewayError
 
@@ -36,8 +36,8 @@ class _NoChunks(Exception):
     """Local chunks can't be used, because this zone's store, or the disk with the chunk index, fails or is too slow."""
 
 
-async def rest(
-    pull: Pull, chunks: AbstractAsyncContextManager[Known | None], offset: int = 0, timeout_s: float | None = None
+async def read_from(
+    pull: Pull, chunks: AbstractAsyncContextManager[ChunkIndex | None], offset: int = 0, timeout_s: float | None = None
 ) -> AsyncGenerator[bytes]:
     """Yield the image's data from `offset` on, fetching only what the local index `chunks` lacks.
 

@@ -117,7 +117,7 @@ class Pull:
             if source.zone in link.shared and link.was_slow(source.zone):
                 return []
             try:
-                entries = chunk_lists.parsed(await self._read_list(source, start), self.size - start)
+                entries = chunk_lists.parse_list(await self._read_list(source, start), self.size - start)
             except DataUnavailable as error:
                 if source.zone in link.shared and not isinstance(error, ZoneBusy):
                     return []

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from raftreg.service.mistakes import ConfigError, at, collected
+from raftreg.service.mistakes import ConfigError, collected, with_location
 from zonegw.access import policy_files
 from zonegw.access.policy_defaults import defaults
 from zonegw.access.policy_rules import Rules
@@ -46,7 +46,7 @@ _FIXED = {
 }
 
 
-def v3(url: str) -> str:
+def keystone_v3_url(url: str) -> str:
     """Return a Keystone URL that ends in /v3. Glance discovers the API version, so its URL may have another version or
     none.
     """
@@ -66,7 +66,7 @@ def domains(value_of: Callable[[str], str | None], section: Section, carried: Ca
     return settings
 
 
-def fixed(options: Options, carried: Carried) -> None:
+def check_fixed_options(options: Options, carried: Carried) -> None:
     """Check the Glance options whose behaviour is fixed in a gateway, and report a problem for each value that differs
     from it.
     """
@@ -81,7 +81,7 @@ def fixed(options: Options, carried: Carried) -> None:
             carried.report_problem(section, name, difference)
 
 
-def keystone(options: Options, carried: Carried, *, with_account: bool) -> None:
+def translate_keystone(options: Options, carried: Carried, *, with_account: bool) -> None:
     """Translate Glance's [keystone_authtoken] into [auth.keystone]. Without `with_account`, skip the service account,
     and translate only the options for validating tokens.
     """
@@ -131,7 +131,7 @@ def _translate_account(middleware: Section, carried: Carried) -> bool:
     carried.set("auth", methods=["tokens", "keystone"])
     carried.set(
         "auth.keystone",
-        url=v3(url),
+        url=keystone_v3_url(url),
         **login,
         **domains(account.text, account, carried),
         ca_file=carried.copy("keystone-ca.pem", middleware, "cafile"),
@@ -139,7 +139,7 @@ def _translate_account(middleware: Section, carried: Carried) -> bool:
     return True
 
 
-def policy(options: Options, carried: Carried) -> None:
+def translate_policy(options: Options, carried: Carried) -> None:
     """Carry over Glance's policy files and property protections.
 
     The policy files are copied instead of shared, because the cut-over makes Glance read-only by changing its policy.
@@ -208,7 +208,7 @@ def _translate_protections(section: Section, rules: Mapping[str, Any], carried: 
         rows.append(row)
         for name in OPERATIONS:
             if (text := operations.get(name)) is None:
-                raise ConfigError(at(file, None, f"[{pattern}] needs all of {', '.join(OPERATIONS)}"))
+                raise ConfigError(with_location(file, None, f"[{pattern}] needs all of {', '.join(OPERATIONS)}"))
             roles = [role.strip() for role in text.split(",") if role.strip()]
             allowed = _roles(f"rule:{text}", rules) if by_policy and text not in ("", EVERYONE, NOBODY) else roles
             if allowed is None:
@@ -238,7 +238,7 @@ def _roles(rule: Any, rules: Mapping[str, Any]) -> list[str] | None:
     return roles
 
 
-def schema(options: Options, carried: Carried) -> None:
+def check_schema(options: Options, carried: Carried) -> None:
     """Report where Glance's schema-image.json differs from a gateway's built-in schema.
 
     Glance refuses images that don't match that file, whereas a gateway knows only its standard content.
@@ -263,7 +263,7 @@ def schema(options: Options, carried: Carried) -> None:
         demanded = sorted({*own, *(required or ())})
         more = sorted(properties.keys() - USUAL_PROPERTIES.keys())
     except (ValueError, TypeError, AttributeError):
-        raise ConfigError(at(file, None, "this is not JSON with a schema for each property")) from None
+        raise ConfigError(with_location(file, None, "this is not JSON with a schema for each property")) from None
     if demanded:
         remedy = "restrict who sets them with [[property_protections]]"
         carried.problems.append(f"{file}: a gateway doesn't check its rules for {', '.join(demanded)}: {remedy}")

@@ -27,7 +27,7 @@ class Carried:
 
     def set(self, table: str, **values: Any) -> None:
         """Set keys in a table of zonegw.toml, such as "auth.keystone". Values that are None are skipped."""
-        if found := given(**values):
+        if found := without_none(**values):
             target = self.values
             for name in table.split("."):
                 target = target.setdefault(name, {})
@@ -76,5 +76,5 @@ class Carried:
         return "\n".join([*lines, *(f"problem: {text}" for text in self.problems)])
 
 
-def given(**values: Any) -> dict[str, Any]:
+def without_none(**values: Any) -> dict[str, Any]:
     return {name: value for name, value in values.items() if value is not None}

@@ -11,7 +11,7 @@ from oslo_config import cfg
 
 from raftreg.service import typed_files
 from raftreg.service.causes import cause_of
-from raftreg.service.mistakes import ConfigError, at
+from raftreg.service.mistakes import ConfigError, with_location
 
 _USUAL = Path("/etc/glance")
 _MAIN = "glance-api.conf"
@@ -21,7 +21,7 @@ _OF_OTHER_PROGRAMS = ("glance-cache", "glance-manage", "glance-scrubber", "glanc
 def text_of(file: Path) -> str:
     """Read one of Glance's files as text. Raises ConfigError."""
     try:
-        return typed_files.decoded(file.read_bytes(), file)
+        return typed_files.decode_text(file.read_bytes(), file)
     except OSError as error:
         raise ConfigError(f"a file of Glance can't be read: {cause_of(error)}") from None
 
@@ -48,7 +48,7 @@ def sections_in(file: Path, parser: configparser.RawConfigParser | None = None) 
     except configparser.Error as error:
         line = getattr(error, "lineno", None) or getattr(error, "errors", [[None]])[0][0]
         problem = "write each [SECTION] and each NAME = VALUE once, and %% for a percent sign"
-        raise ConfigError(at(file, line, problem)) from None
+        raise ConfigError(with_location(file, line, problem)) from None
 
 
 class Files:

@@ -13,7 +13,7 @@ from typing import Any
 from oslo_config import cfg, iniparser, types
 
 from raftreg.service import typed_files
-from raftreg.service.mistakes import ConfigError, at
+from raftreg.service.mistakes import ConfigError, with_location
 from zonegw.cli.from_glance.files import Files, text_of
 
 _NOTIFICATIONS = "oslo_messaging_notifications"
@@ -57,7 +57,7 @@ class Assignment:
         return moved or (self.section, _RENAMED.get(self.name, self.name))
 
     def error(self, problem: str) -> ConfigError:
-        return ConfigError(at(self.file, self.line, f"[{self.section}] {self.name} {problem}"))
+        return ConfigError(with_location(self.file, self.line, f"[{self.section}] {self.name} {problem}"))
 
 
 class _Parser(iniparser.BaseParser):
@@ -78,7 +78,7 @@ class _Parser(iniparser.BaseParser):
     def assignment(self, key: str, value: list[str]) -> None:
         line = self.lineno - len(value)
         if not self._section:
-            raise ConfigError(at(self._file, line, "an option appears before the first [SECTION]"))
+            raise ConfigError(with_location(self._file, line, "an option appears before the first [SECTION]"))
         self.found.append(Assignment(self._section, key, "\n".join(value), self._file, line))
 
 

@@ -19,7 +19,7 @@ _USUAL = re.compile(
 )
 
 
-def pipeline(options: Options, carried: Carried) -> None:
+def apply_pipeline(options: Options, carried: Carried) -> None:
     """Apply the options that Glance's paste pipeline sets, and report the middleware that a gateway lacks.
 
     Call this before [keystone_authtoken] and [cors] are read, because it changes them.

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from raftreg.service.mistakes import ConfigError
-from zonegw.cli.from_glance.access import domains, v3
-from zonegw.cli.from_glance.carried import MISSING, Carried, given
+from zonegw.cli.from_glance.access import domains, keystone_v3_url
+from zonegw.cli.from_glance.carried import MISSING, Carried, without_none
 from zonegw.cli.from_glance.files import sections_in, text_of
 from zonegw.cli.from_glance.options import Options, Section
 from zonegw.config.stores import STAGING
@@ -21,7 +21,7 @@ class _Unusable(Exception):
     """A Glance store has no equivalent in a gateway. The message gives the reason."""
 
 
-def stores(options: Options, carried: Carried) -> None:
+def translate_stores(options: Options, carried: Carried) -> None:
     main = options.section("DEFAULT")
     common = options.section("glance_store")
     if several := main.pairs("enabled_backends"):
@@ -42,7 +42,7 @@ def stores(options: Options, carried: Carried) -> None:
             where, option = (main, "enabled_backends") if several else (common, "stores")
             carried.leave_out(where, f"{option}: {old}", f"{reason}; its data are copied into the default store")
             continue
-        entries.append(given(name=name, aliases=[old], default=True if old == default else None, **entry))
+        entries.append(without_none(name=name, aliases=[old], default=True if old == default else None, **entry))
     if entries:
         carried.values["stores"] = entries
     if not any(entry.get("default") for entry in entries):
@@ -107,7 +107,7 @@ def _rbd(name: str, section: Section, carried: Carried) -> Entry:
 def _swift(name: str, section: Section, carried: Carried) -> Entry:
     if section.flag("swift_store_multi_tenant"):
         raise _Unusable("a gateway keeps no data in the Swift accounts of tenants")
-    account = given(
+    account = without_none(
         **{key: section.secret(f"swift_store_{key}") for key in ("auth_address", "auth_version", "user", "key")}
     )
     if named := section.text("swift_store_config_file"):
@@ -124,7 +124,7 @@ def _swift(name: str, section: Section, carried: Carried) -> Entry:
     login: Entry = {"auth": "v1", "auth_url": url, "user": account["user"]}
     if account.get("auth_version") not in ("1", "1.0"):
         interface = (section.text("swift_store_endpoint_type") or "").removesuffix("URL") or None
-        login = {"auth_url": v3(url), "user": user, "project": project, "interface": interface}
+        login = {"auth_url": keystone_v3_url(url), "user": user, "project": project, "interface": interface}
         login |= {"region": section.text("swift_store_region"), **domains(account.get, section, carried)}
     return {
         "type": "swift",

@@ -10,8 +10,8 @@ from urllib.parse import parse_qsl
 from zonegw.cli.from_glance import access
 from zonegw.cli.from_glance.carried import MISSING, Carried
 from zonegw.cli.from_glance.options import Options, Section
-from zonegw.cli.from_glance.pipeline import pipeline
-from zonegw.cli.from_glance.stores import stores
+from zonegw.cli.from_glance.pipeline import apply_pipeline
+from zonegw.cli.from_glance.stores import translate_stores
 from zonegw.config.imports import METHODS, WEB_DOWNLOAD
 from zonegw.config.limits import MIB, WIDE_ITEMS_MAX
 from zonegw.config.notifications import OSLO_OPTIONS
@@ -33,19 +33,19 @@ _REASONS = {
 }
 
 
-def translated(files: Sequence[Path], *, with_keystone: bool = True) -> Carried:
+def translate_config(files: Sequence[Path], *, with_keystone: bool = True) -> Carried:
     """Translate the Glance configuration in `files` into a gateway's settings and a report. Raises ConfigError.
 
     Without `with_keystone`, Glance's service account in Keystone is not carried over.
     """
     options = Options(files)
     carried = Carried()
-    pipeline(options, carried)
-    access.keystone(options, carried, with_account=with_keystone)
+    apply_pipeline(options, carried)
+    access.translate_keystone(options, carried, with_account=with_keystone)
     for part in (
-        access.policy,
-        access.schema,
-        stores,
+        access.translate_policy,
+        access.check_schema,
+        translate_stores,
         _translate_api,
         _translate_limits,
         _translate_quotas,
@@ -55,7 +55,7 @@ def translated(files: Sequence[Path], *, with_keystone: bool = True) -> Carried:
     ):
         part(options, carried)
     _translate_key_manager(options, carried, has_keystone=not with_keystone or "auth" in carried.values)
-    access.fixed(options, carried)
+    access.check_fixed_options(options, carried)
     carried.to_do += [f"check this: {text}" for text in dict.fromkeys(options.files.guesses)]
     carried.to_do += [f"if Glance is started with {file}, add it with --from-glance" for file in options.files.unread()]
     carried.read = options.files.read

@@ -17,7 +17,7 @@ from zonegw.config.stores import RbdConfig
 from zonegw.errors import ConfigError, DataUnavailable, GatewayError, NotFound, StorageFull, StoreAway
 from zonegw.stores.disk import Call, Disk, Lane
 from zonegw.stores.rbd.image import Image
-from zonegw.stores.rbd.library import Users, library
+from zonegw.stores.rbd.library import RefCount, library
 from zonegw.stores.rbd.pool import Pool
 
 T = TypeVar("T")
@@ -67,7 +67,7 @@ class Connection:
         self.fsid = pool.fsid
         return pool
 
-    def start(self, users: Users, work: Callable[[], T], lane: Lane | None = None, max_s: float = 0) -> Call[T]:
+    def start(self, users: RefCount, work: Callable[[], T], lane: Lane | None = None, max_s: float = 0) -> Call[T]:
         """Queue `work` for a thread. While it runs, it holds a reference in `users`, which keeps its Ceph handle
         open.
         """

@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from ctypes import byref, c_int, c_long, c_size_t, c_uint64, c_void_p, create_string_buffer
 from typing import Literal
 
-from zonegw.stores.rbd.library import MirrorInfo, SnapshotInfo, Users, Watcher, ignoring, in_pool, library, listed
+from zonegw.stores.rbd.library import MirrorInfo, RefCount, SnapshotInfo, Watcher, ignoring, in_pool, library, listed
 from zonegw.stores.rbd.pool import Pool
 from zonegw.stores.sparse import data_runs
 
@@ -40,7 +40,7 @@ class Image:
         self._snapshot_id = c_uint64()
         self._id = b""
         self._opened = ExitStack()
-        self.users = Users(self._close)
+        self.users = RefCount(self._close)
 
     def open(self, opener: Opener = "rbd_open") -> None:
         """Open the image with the given librbd function. Raises FileNotFoundError if image or snapshot is missing."""
@@ -171,7 +171,7 @@ class Image:
         lib.rbd_flush(self._handle)
         lib.rbd_snap_create(self._handle, SNAPSHOT.encode())
         lib.rbd_snap_protect(self._handle, SNAPSHOT.encode())
-        with opened(self._pool, self._name, SNAPSHOT) as named:  # a handle still writes to an image in the trash
+        with open_image(self._pool, self._name, SNAPSHOT) as named:  # a handle still writes to an image in the trash
             if named._id != self._id:
                 raise OSError(errno.ENOENT, "the RBD image was replaced during the upload")
 
@@ -189,7 +189,7 @@ def _wait(completion: c_void_p, _kept_alive: bytes) -> None:
 
 
 @contextmanager
-def opened(
+def open_image(
     pool: Pool, name: str, snapshot: str | None = None, opener: Opener = "rbd_open_read_only"
 ) -> Iterator[Image]:
     """Open an RBD image for the duration of the block. Only the calling thread may use it."""

@@ -159,7 +159,7 @@ def listed(function: Any, cleanup: Any, handle: c_void_p, kind: type[ctypes.Stru
         cleanup(rows, count)
 
 
-class Users:
+class RefCount:
     """A reference count for a Ceph handle; each `with` block holds one reference.
 
     A call that has timed out still runs, and would crash with a freed handle. `free` is therefore called only after

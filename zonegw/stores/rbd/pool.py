@@ -6,7 +6,7 @@ from ctypes import byref, c_int, c_size_t, c_void_p, create_string_buffer
 from math import ceil
 
 from zonegw.config.stores import RbdConfig
-from zonegw.stores.rbd.library import ImageSpec, Users, ignoring, in_pool, library, listed
+from zonegw.stores.rbd.library import ImageSpec, RefCount, ignoring, in_pool, library, listed
 
 # Images consist of objects of 2**ORDER bytes: 8 MiB, as in Glance.
 ORDER = 23
@@ -56,7 +56,7 @@ class Pool:
             lib.rados_ioctx_create(cluster, config.pool.encode(), byref(self.handle))
             made.callback(lib.rados_ioctx_destroy, self.handle)
             lib.rados_set_pool_full_try(self.handle)  # writes fail instead of waiting, and deletes work
-            self.users = Users(made.pop_all().close)
+            self.users = RefCount(made.pop_all().close)
         self.fsid = fsid.value.decode()
         self._cluster = cluster
 

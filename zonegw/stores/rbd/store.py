@@ -26,7 +26,7 @@ from zonegw.stores.hashing import Digest, digested
 from zonegw.stores.interface import Stored, is_key, is_plain, placed, split_place
 from zonegw.stores.rbd import trash
 from zonegw.stores.rbd.connection import Connection
-from zonegw.stores.rbd.image import SNAPSHOT, Image, opened
+from zonegw.stores.rbd.image import SNAPSHOT, Image, open_image
 from zonegw.stores.rbd.library import ignoring
 from zonegw.stores.rbd.pool import ORDER, Pool
 
@@ -326,7 +326,9 @@ def _create(name: str, size: int, pool: Pool) -> None:
     except FileExistsError:
         trash.put(pool, name)
         pool.create(name, size)
-    with opened(pool, name, opener="rbd_open") as image:  # even after the caller's timeout, so that the audit finds it
+    with open_image(
+        pool, name, opener="rbd_open"
+    ) as image:  # even after the caller's timeout, so that the audit finds it
         image.mark()
 
 
@@ -336,12 +338,12 @@ def _probe_pool_if_exists(name: str, pool: Pool) -> None:
 
 
 def _size(name: str, pool: Pool) -> int | None:
-    with ignoring(errno.ENOENT), opened(pool, *_source(name)) as image:
+    with ignoring(errno.ENOENT), open_image(pool, *_source(name)) as image:
         return image.size()
     return None
 
 
 def _describe(name: str, pool: Pool) -> tuple[str, int, float] | None:
-    with ignoring(errno.ENOENT), opened(pool, name) as image:
+    with ignoring(errno.ENOENT), open_image(pool, name) as image:
         return (name, image.size(), image.created_s()) if image.is_marked() and not image.is_replica() else None
     return None

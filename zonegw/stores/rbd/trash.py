@@ -6,7 +6,7 @@ Repeating an interrupted call completes it.
 
 import errno
 
-from zonegw.stores.rbd.image import opened
+from zonegw.stores.rbd.image import open_image
 from zonegw.stores.rbd.library import TrashEntry, ignoring, library, listed
 from zonegw.stores.rbd.pool import Pool
 
@@ -40,7 +40,7 @@ def entries(pool: Pool) -> dict[str, str]:
 def purge(pool: Pool, image_id: str) -> str | None:
     """Remove an RBD image from the trash for good. Return None, or the reason why it must stay, with the remedy."""
     try:
-        with ignoring(errno.ENOENT), opened(pool, image_id, opener="rbd_open_by_id") as image:
+        with ignoring(errno.ENOENT), open_image(pool, image_id, opener="rbd_open_by_id") as image:
             if image.is_open_elsewhere():
                 return _OPEN
             image.unpublish()

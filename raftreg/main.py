@@ -37,12 +37,12 @@ from raftreg.credentials.holder import CertificateHolder
 from raftreg.credentials.metrics import CertificateMetrics
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.links.founding import Founding
-from raftreg.listeners import garbage
-from raftreg.listeners.answers import ResponseSender
+from raftreg.listeners import gc_tuning
 from raftreg.listeners.connections import Connections, raise_open_files_limit
 from raftreg.listeners.event_loop import Loop
 from raftreg.listeners.metrics import ConnectionMetrics
 from raftreg.listeners.monitoring import serve_monitoring
+from raftreg.listeners.responses import ResponseSender
 from raftreg.offline import declared, last_epoch
 from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.peer.archiver import Archiver, GuardedVoterChanges
@@ -112,8 +112,8 @@ async def _serve(config: PeerConfig) -> int:
     async with running(config) as (peer, _):
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, _reload, peer)
         peer.on_removed(stop.set)
-        garbage.freeze_loaded_objects()
-        garbage.collect_periodically()
+        gc_tuning.freeze_loaded_objects()
+        gc_tuning.collect_periodically()
         service_manager.ready(f"{config.name} listens on {config.api_listen}")
         await stop.wait()
         service_manager.stopping()

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from raftreg.credentials.metrics import CertificateMetrics
-from raftreg.listeners import garbage
+from raftreg.listeners import gc_tuning
 from raftreg.listeners.connections import Connections, raise_open_files_limit
 from raftreg.service import logs, mistakes, service_manager
 from raftreg.service.failed_start import closed_on_failure, stopped_on_failure
@@ -116,8 +116,8 @@ async def serve(config: Config | WitnessConfig, load: Load | None = None) -> Non
     running = _create_service(config)
     async with running:
         print(logs.formatted(__name__, _announcement(running)), flush=True)
-        garbage.freeze_loaded_objects()
-        garbage.collect_periodically()
+        gc_tuning.freeze_loaded_objects()
+        gc_tuning.collect_periodically()
         service_manager.ready(_announcement(running))
         stopping = asyncio.create_task(stop.wait())
         reloading = asyncio.create_task(_reload_when(hung_up, running, load or (lambda: config)))

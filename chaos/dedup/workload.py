@@ -18,7 +18,7 @@ from chaos.cluster import seaweed
 from chaos.cluster.groups import disks
 from chaos.cluster.readout import registry_images
 from chaos.cluster.state_file import ClusterError
-from chaos.dedup import damage
+from chaos.dedup import corruption
 from chaos.dedup.cluster import ON_FILES, DedupCluster
 from chaos.workloads.data import download
 from chaos.workloads.image_set import number
@@ -135,8 +135,8 @@ class Dedup(Workload):
                         f"a backup of {home} is in both zones before it is corrupted in {zone}",
                         lambda: _not_replicated(cluster),
                     )
-                    bad = damage.flipped(system[_PROBE])
-                    if not await damage.replace(cluster, zone, system[_PROBE], bad):
+                    bad = corruption.flipped(system[_PROBE])
+                    if not await corruption.replace(cluster, zone, system[_PROBE], bad):
                         raise ClusterError(f"no pack of zone {zone} has the chunk that is to be corrupted")
                     corrupted.append((zone, bad))
                     await _back_up(client, new_uuid(chance), server, _BOOT_SECTOR + _block(chance) + system)
@@ -148,7 +148,7 @@ class Dedup(Workload):
 
         async def left() -> list[str]:
             packs = [
-                f"pack {name}" for zone, bad in corrupted for name in await damage.replace(cluster, zone, bad, bad)
+                f"pack {name}" for zone, bad in corrupted for name in await corruption.replace(cluster, zone, bad, bad)
             ]
             return packs + await _not_replicated(cluster)
 

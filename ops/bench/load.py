@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Generic
 
-from chaos.cluster import families
+from chaos.cluster import process_trees
 from chaos.cluster.processes import Process
 from ops.measure.connections import C, WrongAnswer
 from ops.measure.driver import Answers, drive, lasting
@@ -180,12 +180,12 @@ class Numbers:
 
 def cpu_s(processes: Iterable[Process]) -> float:
     """Processor seconds of these processes and of all their descendants, also of those that have ended."""
-    return families.cpu_s(_pids(processes))
+    return process_trees.cpu_s(_pids(processes))
 
 
 def memory_bytes(processes: Iterable[Process]) -> int:
     """Memory of these processes and their descendants. Shared pages count once, and mapped files don't count."""
-    return families.memory_bytes(_pids(processes))
+    return process_trees.memory_bytes(_pids(processes))
 
 
 def _pids(processes: Iterable[Process]) -> list[int]:

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from chaos.cluster import environment, families, processes, programs
+from chaos.cluster import environment, process_trees, processes, programs
 from chaos.cluster.processes import Process, ProcessError
 from ops.dev import deps, setup
 
@@ -73,7 +73,7 @@ class Machine(Process):
         """SIGKILL, and wait for the end of all its processes."""
         if self.running and self.identity:
             # The first process of a namespace ends last, and `unshare` waits for it.
-            for first in filter(None, map(processes.identify, families.family([self.identity.pid])[1:2])):
+            for first in filter(None, map(processes.identify, process_trees.family([self.identity.pid])[1:2])):
                 processes.send(first, signal.SIGKILL)
                 processes.wait_until(lambda: not self.running, processes.KILL_WAIT_S)
         super().kill()

@@ -16,8 +16,8 @@ from raftreg.api.console import refuse_other_sites
 from raftreg.api.context import LEADER_DEADLINE, Context
 from raftreg.api.forward import Forwarder
 from raftreg.listeners.admission import Admission, Route
-from raftreg.listeners.answers import ResponseSender
 from raftreg.listeners.request_log import note, request_id
+from raftreg.listeners.responses import ResponseSender
 from raftreg.listeners.shares import Shares
 from raftreg.peer.leadership import NO_WAIT
 from raftreg.protocol import wire

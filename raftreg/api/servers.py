@@ -17,7 +17,7 @@ from raftreg.api.parameters import number_parameter, refuse_unknown
 from raftreg.protocol import wire
 from raftreg.state import places, queries
 from raftreg.state.limits import STORES_MAX
-from raftreg.state.servers import backups, kept, rows
+from raftreg.state.servers import backups, retained_copies, rows
 from raftreg.state.servers.report import ALL_STATES, Report, Selection
 from raftreg.state.tables import View
 
@@ -147,7 +147,7 @@ class Servers(Handlers):
         after = number_parameter(request.query, "after") or 0
         rows_max = context.page_rows(request)
         zone = request.match_info["zone"][:255]
-        images, following = kept.page(await context.view(request), zone, after, rows_max)
+        images, following = retained_copies.page(await context.view(request), zone, after, rows_max)
         return context.respond(request, {"images": images, "next": following})
 
     async def set_doubts(self, request: web.Request) -> web.Response:

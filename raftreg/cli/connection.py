@@ -22,7 +22,7 @@ from raftreg.client.client import Client
 from raftreg.client.configured import CONFIG_VARIABLE
 from raftreg.config import ConfigError
 from raftreg.protocol import wire
-from raftreg.service import typed_values
+from raftreg.service import human_values
 from raftreg.service.printing import CommandParser, HelpFormatter, plain, print_table
 
 Answer = TypeVar("Answer")
@@ -125,7 +125,7 @@ UNITS_S = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 def duration_s(text: str) -> int:
     """Parse a duration such as 90, 15m, 7d or "2 weeks" into seconds, for argparse."""
     try:
-        return typed_values.duration_s(text)
+        return human_values.duration_s(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 

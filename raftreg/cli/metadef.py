@@ -19,7 +19,7 @@ from raftreg.cli.connection import (
     rows_table,
 )
 from raftreg.client.client import Client
-from raftreg.service import mistakes, property_schemas, typed_files
+from raftreg.service import handwritten_files, mistakes, property_schemas
 from raftreg.state.definitions import check_definition, check_name
 from raftreg.state.values import Invalid
 
@@ -128,14 +128,14 @@ def _read(paths: list[Path]) -> dict[str, dict[str, Any]]:
 
 
 def _read_file(file: Path) -> tuple[str, dict[str, Any]]:
-    text = typed_files.decode_text(file.read_bytes(), file)
-    document = typed_files.parse_json(text, file)
-    with mistakes.in_file(file, lambda: typed_files.json_lines(text)):
+    text = handwritten_files.decode_text(file.read_bytes(), file)
+    document = handwritten_files.parse_json(text, file)
+    with mistakes.in_file(file, lambda: handwritten_files.json_lines(text)):
         try:
             name, definition = _parse_definition(document)
         except (ValueError, RecursionError, Invalid) as error:
             raise mistakes.ConfigError(f"this is not a metadata definition: {error}") from None
-        typed_files.check_value("namespace", name)
+        handwritten_files.check_value("namespace", name)
         for key, schema in property_schemas.schemas_in(definition):
             property_schemas.repair_schema(key, schema)
     return name, definition

@@ -22,12 +22,12 @@ from raftreg.cli.connection import (
     quoted,
     rows_table,
 )
-from raftreg.cli.rule_slips import PROJECT_NAME, project_of
+from raftreg.cli.rule_mistakes import PROJECT_NAME, project_of
 from raftreg.cli.rule_words import Option
 from raftreg.cli.typed_options import add_exact, first_image, project_id
 from raftreg.client.client import Client
+from raftreg.service.human_values import counted, keystone_form, size_bytes, size_in_words
 from raftreg.service.mistakes import nearest
-from raftreg.service.typed_values import counted, keystone_form, size_bytes, size_in_words
 from raftreg.state.schema import Project
 
 _EXAMPLES = """\

@@ -10,7 +10,6 @@ from rich.filesize import decimal
 
 from raftreg import errors
 from raftreg.cli import rule_cover, rule_words
-from raftreg.cli.away import describe_unreachable, find_unreachable
 from raftreg.cli.connection import (
     UNITS_S,
     Commands,
@@ -28,11 +27,12 @@ from raftreg.cli.connection import (
     quoted,
     rows_table,
 )
-from raftreg.cli.rule_slips import MistakeFinder
+from raftreg.cli.rule_mistakes import MistakeFinder
 from raftreg.cli.typed_options import add_exact, read_rule
+from raftreg.cli.unreachable_zones import describe_unreachable, find_unreachable
 from raftreg.client.client import Client
+from raftreg.service.human_values import counted, listed
 from raftreg.service.mistakes import nearest
-from raftreg.service.typed_values import counted, listed
 from raftreg.state.rule_format import KEEP_S_MAX
 from raftreg.state.schema import Image, Rule
 

@@ -15,7 +15,7 @@ from typing import TypedDict
 from raftreg.cli.progress import bar
 from raftreg.client.client import Client
 from raftreg.service import recovery_points
-from raftreg.service.typed_values import counted
+from raftreg.service.human_values import counted
 from raftreg.state.replication import covers
 from raftreg.state.schema import Image, Rule
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from raftreg.cli.connection import UNITS_S, quoted
-from raftreg.service.typed_values import duration_in_words, listed
+from raftreg.service.human_values import duration_in_words, listed
 from raftreg.state.schema import Rule
 
 _LISTS = {"from_zones": "--from", "projects": "--project", "tags": "--tag", "to_zones": "--to"}

@@ -31,8 +31,8 @@ from raftreg.cli.connection import (
 from raftreg.cli.progress import bar
 from raftreg.cli.typed_options import project_id, zone_named
 from raftreg.client.client import Client, ServerPage
+from raftreg.service.human_values import counted
 from raftreg.service.printing import printable
-from raftreg.service.typed_values import counted
 from raftreg.state.limits import SERVERS_MAX
 from raftreg.state.schema import (
     ServerBackup,

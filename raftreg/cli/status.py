@@ -12,7 +12,6 @@ from rich.table import Table
 from raftreg import config, errors
 from raftreg.backup import newest
 from raftreg.cli import level
-from raftreg.cli.away import UnreachableZones, describe_unreachable, find_unreachable
 from raftreg.cli.connection import (
     DONE,
     FAILED,
@@ -23,6 +22,7 @@ from raftreg.cli.connection import (
     format_time,
     print_json,
 )
+from raftreg.cli.unreachable_zones import UnreachableZones, describe_unreachable, find_unreachable
 from raftreg.client.client import Client
 from raftreg.service.capacity import forecast
 from raftreg.service.printing import print_table

@@ -15,8 +15,8 @@ from raftreg.cli.connection import WrongUsage, quoted
 from raftreg.cli.progress import bar
 from raftreg.cli.rule_words import Option, selectors
 from raftreg.client.client import Client
-from raftreg.service.typed_files import plain
-from raftreg.service.typed_values import keystone_form
+from raftreg.service.handwritten_files import plain
+from raftreg.service.human_values import keystone_form
 from raftreg.state.rule_format import FIELDS
 from raftreg.state.schema import Image, Rule
 

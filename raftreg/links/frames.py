@@ -15,7 +15,7 @@ from typing import Literal, NotRequired, TypedDict
 import msgpack
 
 from raftreg.credentials.certificates import subject_of
-from raftreg.links.patience import non_voter_silence_s
+from raftreg.links.timeouts import non_voter_silence_s
 from raftreg.listeners import transports
 from raftreg.raft.clock import now
 from raftreg.raft.messages import LENGTH, Message, encode_frame

@@ -16,7 +16,7 @@ from raftreg.config import Limits, Timing, split_address
 from raftreg.links.addresses import Addresses
 from raftreg.links.frames import PING, FeatureLevels, FrameProtocol, hello_of
 from raftreg.links.network import LinkNetwork
-from raftreg.links.patience import timeout_s
+from raftreg.links.timeouts import timeout_s
 from raftreg.raft.clock import now
 from raftreg.raft.messages import Message
 from raftreg.raft.node import RaftNode

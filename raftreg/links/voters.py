@@ -35,8 +35,8 @@ from raftreg.links.frames import (
 )
 from raftreg.links.network import LinkNetwork
 from raftreg.links.observers import ObserverLinks
-from raftreg.links.patience import non_voter_silence_s, timeout_s
 from raftreg.links.pulse import PULSE, Pulse
+from raftreg.links.timeouts import non_voter_silence_s, timeout_s
 from raftreg.listeners.connections import Connections, Listener
 from raftreg.raft.clock import now
 from raftreg.raft.founding import Standing

@@ -14,8 +14,8 @@ from aiohttp import hdrs, web
 from aiohttp.typedefs import Handler, Middleware
 
 from raftreg.listeners import request_log
-from raftreg.listeners.answers import ResponseSender, try_send_directly
 from raftreg.listeners.metrics import RequestMetrics
+from raftreg.listeners.responses import ResponseSender, try_send_directly
 
 
 class Route(NamedTuple):

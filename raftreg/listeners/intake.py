@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from aiohttp import web
 
-from raftreg.listeners import garbage, malformed
+from raftreg.listeners import gc_tuning, malformed
 from raftreg.listeners.turns import Turns
 
 # Bytes parsed in one call: few at first, then more while time remains. At worst a kilobyte takes a millisecond.
@@ -77,7 +77,7 @@ class Intake(asyncio.Protocol):
         self._protocol.connection_made(transport)
 
     def data_received(self, data: bytes) -> None:
-        garbage.count_bytes(len(data))
+        gc_tuning.count_bytes(len(data))
         self._parsing.arrivals += 1
         self._on_input()
         self._unparsed += data

@@ -16,7 +16,7 @@ from typing import Any, Literal
 
 from raftreg.config import CLOCK_SKEW_MAX_S
 from raftreg.raft.clock import now
-from raftreg.raft.clocks import Clocks
+from raftreg.raft.clock_skew import Clocks
 
 # How long a comparison of the clocks is cached. It takes tens of microseconds, and every request with an idempotency
 # key needs the time.

@@ -19,7 +19,7 @@ from __future__ import annotations
 import random
 
 from raftreg.raft.clock import now
-from raftreg.raft.clocks import Clocks
+from raftreg.raft.clock_skew import Clocks
 from raftreg.raft.mailbox import Mailbox
 from raftreg.raft.messages import Busy, CurrentTerm, PreVote, PreVoteGranted
 from raftreg.raft.pace import Pace

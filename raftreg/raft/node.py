@@ -21,7 +21,7 @@ from raftreg.config import Limits, Timing
 from raftreg.raft import engine
 from raftreg.raft.append_window import AppendWindow
 from raftreg.raft.clock import now
-from raftreg.raft.clocks import Clocks
+from raftreg.raft.clock_skew import Clocks
 from raftreg.raft.damage import Damage
 from raftreg.raft.digests import Digests, StateChecks
 from raftreg.raft.elections import Elections

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
+from raftreg.service.human_values import listed
 from raftreg.service.mistakes import nearest
-from raftreg.service.typed_values import listed
 
 # Each message begins with its full key, such as `auth.methods` or `stores[local].path`.
 _FULL_KEY = re.compile(r"(?:[\w.-]|\[[^\]]*\])+(?=:? )")

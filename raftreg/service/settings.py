@@ -24,7 +24,7 @@ from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin
 import msgspec
 from msgspec import Meta
 
-from raftreg.service import typed_files
+from raftreg.service import handwritten_files
 from raftreg.service.causes import cause_of
 from raftreg.service.misplaced_keys import with_right_table
 from raftreg.service.mistakes import ConfigError as ConfigError
@@ -65,7 +65,7 @@ def parsed_text(parse: Callable[[str], Any]) -> Parsed:
     def parse_text(value: Any, key: str, _base: Path) -> Any:
         if not isinstance(value, str):
             raise ValueError
-        typed_files.check_value(key, value)
+        handwritten_files.check_value(key, value)
         return parse(value)
 
     return Parsed(parse_text)
@@ -105,7 +105,7 @@ def path_of(value: Any, key: str, base: Path) -> Path:
     """Convert a setting's value to a path, starting at `base` if it is relative. Raises ValueError."""
     if not isinstance(value, str) or not value or "\x00" in value:
         raise ValueError
-    typed_files.check_value(key, value)
+    handwritten_files.check_value(key, value)
     path = base / value
     if value.startswith("~"):
         # Earlier releases took ~ for the name of a directory, and their data are there.
@@ -182,14 +182,14 @@ _DESCRIPTIONS = {bool: "true or false", int: "a whole number", float: "a number"
 
 def read_toml(file: Path) -> dict[str, Any]:
     """Read and decode a TOML configuration file. Raises ConfigError."""
-    return typed_files.parse_toml(_text_of(file), file)
+    return handwritten_files.parse_toml(_text_of(file), file)
 
 
 def in_toml(file: Path) -> AbstractContextManager[None]:
     """Return a context manager that prefixes configuration errors and warnings with the file and the line of their
     key.
     """
-    return in_file(file, lambda: typed_files.toml_lines(_text_of(file)) if file.is_file() else {})
+    return in_file(file, lambda: handwritten_files.toml_lines(_text_of(file)) if file.is_file() else {})
 
 
 def _text_of(file: Path) -> str:
@@ -202,7 +202,7 @@ def _text_of(file: Path) -> str:
         raise ConfigError(
             with_location(file, None, f"this is not a configuration file: it has more than {_FILE_BYTES_MAX} bytes")
         )
-    return typed_files.decode_text(content, file)
+    return handwritten_files.decode_text(content, file)
 
 
 def read(kind: type[T], table: Any, base: Path, key: str = "") -> T:
@@ -394,13 +394,13 @@ def _convert(hint: Any, value: Any, base: Path, key: str) -> Any:
             raise ValueError
         if container is dict:
             for name in value:
-                typed_files.check_value(key, name)
+                handwritten_files.check_value(key, name)
             items = _convert_all(get_args(plain)[1], [(f"{key}.{name}", item) for name, item in value.items()], base)
             return dict(zip(value, items, strict=True))
         if container is tuple:
             return _convert_list(get_args(plain)[0], value, base, key)
         if isinstance(value, str):
-            typed_files.check_value(key, value)
+            handwritten_files.check_value(key, value)
         if isinstance(value, float) and not math.isfinite(value):
             raise ValueError
         return msgspec.convert(value, hint)
@@ -414,7 +414,7 @@ def _convert_list(hint: Any, items: list[Any], base: Path, key: str) -> tuple[An
     Otherwise a deny list with such an item would deny neither.
     """
     converted = _convert_all(hint, [(key, item) for item in items], base)
-    meant = [part for item in items if isinstance(item, str) for part in typed_files.items_in(key, item)]
+    meant = [part for item in items if isinstance(item, str) for part in handwritten_files.items_in(key, item)]
     for part in meant:
         if part not in items:
             with suppress(ConfigError):

@@ -36,8 +36,8 @@ EPOCH_IDS_SKIPPED = 1 << 24
 FLOOR_RAISE_MAX = 1 << 26
 
 # The longest backward step of the leader's clock that the state's clock ignores, so that times keep rising. It is twice
-# the skew that two leaders can have without an alarm (`raftreg.raft.clocks`). A longer step means that the clock was
-# wrong before.
+# the skew that two leaders can have without an alarm (`raftreg.raft.clock_skew`). A longer step means that the clock
+# was wrong before.
 CLOCK_BACK_IGNORED_US = 10 * 1_000_000
 # The most by which one entry makes idempotency keys older, whatever its time. Without entries, no key needs to expire.
 CLOCK_STEP_MAX_US = 600 * 1_000_000

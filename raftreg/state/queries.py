@@ -25,7 +25,7 @@ from raftreg.state.schema import (
     Tombstone,
     Zone,
 )
-from raftreg.state.servers import kept
+from raftreg.state.servers import retained_copies
 from raftreg.state.tables import (
     BLOCKS,
     EPOCHS,
@@ -124,7 +124,7 @@ def deletion_status(view: View, ref: ImageRef) -> DeletionStatus:
     if "deleted" not in image:
         return {"fate": "live"}
     status: DeletionStatus = {"fate": "deleted", "revision": image["revision"]}
-    if last_in := [zone for zone in image["holders"] if kept.is_last(view, zone, image["number"])]:
+    if last_in := [zone for zone in image["holders"] if retained_copies.is_last(view, zone, image["number"])]:
         status["last_in"] = last_in
     return status
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.cluster import families
+from chaos.cluster import process_trees
 
 SHOWN_FILES = 10
 
@@ -24,7 +24,7 @@ def pytest_addoption(parser):
 
 def pytest_collection_finish():
     global _before
-    _before = families.cpu_s([os.getpid()])
+    _before = process_trees.cpu_s([os.getpid()])
 
 
 @pytest.hookimpl(wrapper=True)
@@ -32,7 +32,7 @@ def pytest_runtest_makereport(item, call):
     global _before
     report = yield
     if call.when == "teardown" and item.config.getoption("costs"):
-        now = families.cpu_s([os.getpid()])
+        now = process_trees.cpu_s([os.getpid()])
         report.processor_s, _before = now - _before, now
     return report
 

@@ -4,7 +4,7 @@ import contextlib
 import subprocess
 
 from chaos.checkout import ROOT
-from chaos.cluster import families, processes
+from chaos.cluster import process_trees, processes
 from tests.nova.conftest import TIMEOUT_S
 
 
@@ -17,7 +17,7 @@ class Command:
         for line in self.process.stdout:
             print(line, end="", flush=True)
             self.output += line
-            self._seen |= set(filter(None, map(processes.identify, families.family([self.process.pid]))))
+            self._seen |= set(filter(None, map(processes.identify, process_trees.family([self.process.pid]))))
             if text and text in line:
                 return
         assert text is None, self.output

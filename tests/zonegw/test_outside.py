@@ -8,7 +8,7 @@ from yarl import URL
 from tests.harness.closing_server import closing_server
 from tests.harness.private_ca import KINDS, by_openssl
 from zonegw.config.keystone import KeystoneAuth
-from zonegw.http_client.outside import create_tls_context, proxy_for
+from zonegw.http_client.external import create_tls_context, proxy_for
 from zonegw.identity.keystone import Keystone, KeystoneAway
 
 

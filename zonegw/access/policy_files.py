@@ -13,7 +13,7 @@ from typing import Any
 
 from oslo_policy import policy as oslo
 
-from raftreg.service import typed_files
+from raftreg.service import handwritten_files
 from raftreg.service.causes import cause_of
 from raftreg.service.mistakes import ConfigError, advice, warn, with_location
 from zonegw.access.policy_defaults import DEFAULTS, ONLY_IN_GLANCE
@@ -97,7 +97,7 @@ def _extra_rules(file: Path, known: set[str]) -> dict[str, WrittenRule]:
 
 
 def _read_text(file: Path) -> str:
-    text = typed_files.with_plain_spaces(typed_files.decode_text(file.read_bytes(), file), file)
+    text = handwritten_files.with_plain_spaces(handwritten_files.decode_text(file.read_bytes(), file), file)
     return text.replace("\t", " ")  # JSON may be indented with tabs, which YAML refuses
 
 
@@ -133,8 +133,10 @@ def _syntax_error(text: str, file: Path, error: Exception) -> ConfigError:
     problem = "policy.file is not YAML that maps names to rules"
     if entry := _WITHOUT_SPACE.search(text):
         hint = f"write a colon and a space after the name: {entry[1]}: {entry[2]}"
-        return typed_files.syntax_error(file, text, typed_files.line_at(text, entry.start()), problem, hint)
+        return handwritten_files.syntax_error(file, text, handwritten_files.line_at(text, entry.start()), problem, hint)
     lines = re.findall(r"line (\d+), column", str(error)) or ["1"]
     # A block begins at the top, whereas an open quote or a key without a colon is noticed only in a later line.
     line = int(lines[0 if "while scanning" in str(error) else -1])
-    return typed_files.syntax_error(file, text, line, problem, 'write each rule like "delete_image": "role:admin"')
+    return handwritten_files.syntax_error(
+        file, text, line, problem, 'write each rule like "delete_image": "role:admin"'
+    )

@@ -15,8 +15,8 @@ from typing import Any
 
 from oslo_policy import policy as oslo
 
+from raftreg.service.handwritten_files import odd_character, plain
 from raftreg.service.mistakes import ConfigError, advice, nearest, warn
-from raftreg.service.typed_files import odd_character, plain
 from zonegw.access.policy_defaults import DEFAULTS, ONLY_IN_GLANCE, defaults
 from zonegw.access.policy_files import UNREADABLE, WORD, WrittenRule
 from zonegw.access.policy_values import ATTRIBUTES, CREDENTIALS, fields_of

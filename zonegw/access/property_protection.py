@@ -10,8 +10,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from raftreg.service.handwritten_files import check_value, items_in
 from raftreg.service.mistakes import advice, warn
-from raftreg.service.typed_files import check_value, items_in
 from zonegw.access.identity import Identity
 from zonegw.errors import ConfigError
 

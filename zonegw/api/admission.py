@@ -8,9 +8,9 @@ from aiohttp.typedefs import Handler
 
 from raftreg.console import page
 from raftreg.listeners.admission import Admission, Route
-from raftreg.listeners.answers import ResponseSender
 from raftreg.listeners.monitoring import PROBE_PATHS
 from raftreg.listeners.request_log import CURRENT_ID, given_id, notes_of, request_id
+from raftreg.listeners.responses import ResponseSender
 from raftreg.listeners.shares import Shares
 from raftreg.listeners.turns import Turns
 from zonegw.api.context import IDENTITY, IS_STALE, LEADER_CURSOR, WAIT_S, Links

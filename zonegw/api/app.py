@@ -3,8 +3,8 @@
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from raftreg.listeners.answers import ResponseSender
 from raftreg.listeners.decoding import Decoding
+from raftreg.listeners.responses import ResponseSender
 from zonegw.api import v1
 from zonegw.api.admission import ImagesAdmission, Status, prepare_request
 from zonegw.api.cached_pages import CachedPages

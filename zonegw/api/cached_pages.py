@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
-from raftreg.listeners.answers import LongResponse
+from raftreg.listeners.responses import LongResponse
 from zonegw.access.identity import Identity
 from zonegw.api.context import encoded_response, identity
 from zonegw.images.images import Images

@@ -14,9 +14,9 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from raftreg.listeners.admission import Admission
-from raftreg.listeners.answers import ResponseSender
 from raftreg.listeners.pace import incoming, read_body
 from raftreg.listeners.request_log import given_id, note
+from raftreg.listeners.responses import ResponseSender
 from raftreg.listeners.shares import Shares
 from zonegw.api.data_response import send_data
 from zonegw.api.file_response import requested_range, send_pieces

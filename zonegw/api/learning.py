@@ -14,7 +14,7 @@ from aiohttp.typedefs import Handler
 
 from zonegw.api import v1_query
 from zonegw.api.context import IS_STALE, identity
-from zonegw.database import learnt
+from zonegw.database import learnt_projects
 from zonegw.errors import Unavailable
 from zonegw.images.images import Images
 from zonegw.images.query import ListQuery, parse_query
@@ -61,7 +61,7 @@ class CatalogueWaits:
         @wraps(handler)
         async def waiting(request: web.Request) -> web.StreamResponse:
             read = store.committed()
-            if learnt.is_partial(read) and not request.get(IS_STALE):
+            if learnt_projects.is_partial(read) and not request.get(IS_STALE):
                 if catalogue.position(read) is not None:
                     await wait(request)
                 # Check now, because the first images may arrive before the handler checks.
@@ -122,7 +122,7 @@ class CatalogueWaits:
     async def _before_list_v2(self, request: web.Request) -> None:
         who = identity(request)
         images = self._images
-        if not who.is_admin and learnt.is_held(images.store.committed(), who.project):
+        if not who.is_admin and learnt_projects.is_held(images.store.committed(), who.project):
             return
         query = parse_query(images.projects.query(request.query.items()), images.limits)
         if query.visibility in ("public", "community"):

@@ -37,7 +37,7 @@ from zonegw.blobs.steps import Body, in_steps
 from zonegw.config.limits import Limits
 from zonegw.data.image_data import ImageData
 from zonegw.data.store_names import StoreNames
-from zonegw.database.decoded import encode_cached
+from zonegw.database.image_cache import encode_cached
 from zonegw.errors import NotFound, UnsupportedMediaType
 from zonegw.images.images import Images
 from zonegw.images.pages import read_page

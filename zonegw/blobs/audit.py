@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from itertools import islice
 
 from zonegw.blobs.keys import is_adopted
-from zonegw.blobs.ledger import fates, owners
+from zonegw.blobs.ledger import deletion_status, owners
 from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.blobs.places import Places
 from zonegw.config.limits import Limits
@@ -114,7 +114,7 @@ class Audit:
         with self._store.transaction() as txn:
             for orphan in orphans:
                 if orphan.image is not None:
-                    fates.forget_unseen(txn, orphan.image["uuid"])
+                    deletion_status.forget_unseen(txn, orphan.image["uuid"])
                 self._garbage.add_orphan(txn, orphan.key, orphan.store)
         await self._store.durable()
         return orphans

@@ -15,7 +15,7 @@ from typing import Protocol
 
 from zonegw.blobs import evidence, retention
 from zonegw.blobs.keys import is_valid
-from zonegw.blobs.ledger import Ledger, fates, manifests, owners, trash
+from zonegw.blobs.ledger import Ledger, deletion_status, manifests, owners, trash
 from zonegw.blobs.retention import GROUNDS, Evidence, Reason
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import prefetched, replicas
@@ -154,7 +154,7 @@ class Deletions:
         another call.
         """
         if number is not None:
-            fates.queue_confirmation(txn, number, revocable)
+            deletion_status.queue_confirmation(txn, number, revocable)
             txn.after_commit(self._wake.set)
 
     # Background.
@@ -272,7 +272,7 @@ class Deletions:
     def _due_confirmations(self) -> Iterator[bytes]:
         read = self._store.read()
         for key, _ in read.scan("confirmations"):
-            undeleted = fates.undeleted_as(read, key)
+            undeleted = deletion_status.undeleted_as(read, key)
             if undeleted is None or self._catalogue.pending_create(read, undeleted) is None:
                 yield key
 
@@ -289,7 +289,7 @@ class Deletions:
             if last:
                 self._trash.revoke_removal(txn)
             for key in keys:
-                fates.forget_confirmation(txn, key)
+                deletion_status.forget_confirmation(txn, key)
 
 
 def _copy(trashed: TrashRow) -> Image:

@@ -20,7 +20,7 @@ from zonegw.blobs.data import Data
 from zonegw.blobs.dedup import layout, pack_store
 from zonegw.blobs.dedup.steps import NoteSuspects
 from zonegw.blobs.dedup.trust import Trust
-from zonegw.blobs.ledger import manifests, owners, users
+from zonegw.blobs.ledger import manifests, owners, pack_references
 from zonegw.blobs.mounts import Mounts
 from zonegw.blobs.remote.expected import Expected
 from zonegw.blobs.steps import Handlers, SendStep, Step
@@ -378,7 +378,7 @@ class Scrub:
         saved_us = self._now_us()
         after = position["after"] or ""
         family = after.removeprefix(_LISTED) if after.startswith(_LISTED) else ""
-        while family := next(users.all_members(read(), f"{family}/"), "").partition(".")[0]:
+        while family := next(pack_references.all_members(read(), f"{family}/"), "").partition(".")[0]:
             await self._pace(position, LOOKUP_BYTES)
             for key, row in sorted(manifests.members(read(), family).items(), key=lambda member: -member[1].serial):
                 if row.is_listed and row.store in scan.stores and await self._has_its_sha512(Copy(row.store, key)):

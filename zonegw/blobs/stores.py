@@ -25,12 +25,12 @@ from zonegw.config.gateway import Config
 from zonegw.config.stores import STAGING, DeduplicableConfig, FilesystemConfig
 from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, DataUnavailable, GatewaysAway, StorageFull, StoreAway
-from zonegw.patience import retry_transient
 from zonegw.stores.checks import StoreChecks
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import DEFAULT_STORE, Addressed, Buffering, DataStore, Listing, Stored, is_key
 from zonegw.stores.opening import open_data_store
 from zonegw.stores.part_memory import PartMemory
+from zonegw.transient_errors import retry_transient
 
 logger = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ from typing import Protocol
 from zonegw.blobs import evidence
 from zonegw.blobs.deletions import Deletions, process_rows
 from zonegw.blobs.evidence import Inquiry
-from zonegw.blobs.ledger import fates
+from zonegw.blobs.ledger import deletion_status
 from zonegw.blobs.ledger.unregistered import WITH_DATA, Unregistered, row_of
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import replicas
@@ -64,7 +64,7 @@ class Unseen:
         if (in_new_epoch or row_of(txn, image["uuid"])) and self._unregistered.note_missing(txn, image):
             return
         if any(location["zone"] == self._own.zone for location in image["locations"]):
-            fates.note_unseen(txn, {"image": image, "since_us": self._db.now_us(), "fate": None})
+            deletion_status.note_unseen(txn, {"image": image, "since_us": self._db.now_us(), "fate": None})
 
     def wake(self) -> None:
         """Wake the background task, so that it asks the registry about the vanished images now."""
@@ -172,12 +172,12 @@ class Unseen:
             return
         # A live image that is missing in the catalogue does not belong to the configured tenants.
         if status == "live" and not is_unregistered and self._catalogue.get(txn, uuid) is not None:
-            fates.forget_unseen(txn, uuid)
+            deletion_status.forget_unseen(txn, uuid)
             return
         # An image that clients still see, or have deleted since, is on its way to a restored registry.
         is_lost = status == "unknown" and (is_unregistered or not self._catalogue.is_used(txn, uuid))
         if row["fate"] != status:
-            fates.note_unseen(txn, row | {"fate": status})
+            deletion_status.note_unseen(txn, row | {"fate": status})
             if is_lost:
                 logger.warning("the registry does not know image %s: its data are retained", uuid)
         if is_unregistered and image != row["image"]:

@@ -11,9 +11,9 @@ from raftreg import config_check
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.service import mistakes
 from raftreg.service.causes import cause_of
+from raftreg.service.human_values import size_in_words
 from raftreg.service.printing import printable
 from raftreg.service.settings import in_toml
-from raftreg.service.typed_values import size_in_words
 from raftreg.storage.empty_disk import has_begun_to_wait
 from zonegw.cli import keys
 from zonegw.cli.connection import Commands, add_noun, add_verb, add_witness, config_file, load_peer_config, show

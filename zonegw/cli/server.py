@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from raftreg.service import mistakes, typed_files, typed_values
+from raftreg.service import handwritten_files, human_values, mistakes
 from raftreg.service.printing import PlainTable, printable, progress_console
 from zonegw.cli.connection import Commands, add_login, add_noun, show
 from zonegw.errors import ConfigError
@@ -156,16 +156,16 @@ def _pair(text: str) -> tuple[str, str]:
 
 def _duration(text: str) -> int:
     try:
-        return typed_values.duration_s(text)
+        return human_values.duration_s(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def _expiry(text: str) -> int:
     seconds = _duration(text)
-    if seconds and typed_files.plain(text).strip().isdigit():
+    if seconds and handwritten_files.plain(text).strip().isdigit():
         raise argparse.ArgumentTypeError(f"{text!r} needs a unit, as in {seconds}d")
-    if re.fullmatch(r"\d+ *m", typed_files.plain(text).strip().lower()):
+    if re.fullmatch(r"\d+ *m", handwritten_files.plain(text).strip().lower()):
         raise argparse.ArgumentTypeError(f"{text!r} may mean minutes or months: write days, as in 30d")
     return seconds
 
@@ -178,7 +178,7 @@ def _timeout(text: str) -> int:
 
 def _time(text: str) -> float:
     with suppress(ValueError, OverflowError):
-        time = datetime.fromisoformat(re.sub(r" ?(UTC|Z)$", "Z", typed_files.plain(text).strip().upper()))
+        time = datetime.fromisoformat(re.sub(r" ?(UTC|Z)$", "Z", handwritten_files.plain(text).strip().upper()))
         if time.tzinfo is not None:
             return time.timestamp()
     raise argparse.ArgumentTypeError(f"{text!r:.60} is not a time with its time zone, like 2026-01-31T12:00Z")
@@ -318,7 +318,7 @@ def _plan_and_restore(arguments: argparse.Namespace, cloud: Cloud, wanted: Wante
     remarks += _advice(wanted, outcomes)
     incomplete = 0 if arguments.drill else sum(outcome.result != FAILED for outcome in plan.incomplete)
     if incomplete:
-        remarks.append(f"no backup holds the volumes or the vTPM state of {typed_values.counted(incomplete, 'server')}")
+        remarks.append(f"no backup holds the volumes or the vTPM state of {human_values.counted(incomplete, 'server')}")
     status = _report(arguments, cloud, outcomes, outcomes, remarks, creations)
     if status == 0 and incomplete:
         status = EXIT_SKIPPED
@@ -397,7 +397,7 @@ def _report(
     counts = Counter(outcome.result for outcome in outcomes)
     is_dry = getattr(arguments, "dry_run", False)
     if cloud.joined:
-        names = typed_values.listed(sorted(map(cloud.name_of, cloud.joined)))
+        names = human_values.listed(sorted(map(cloud.name_of, cloud.joined)))
         remarks = [*remarks, f"the user now has the role {arguments.role} in {names}"]
     columns: dict[str, Callable[[Outcome], str | None]] = {
         "name": lambda outcome: outcome.name or outcome.server,

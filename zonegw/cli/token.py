@@ -4,7 +4,7 @@ import argparse
 import time
 from pathlib import Path
 
-from raftreg.service import mistakes, typed_files
+from raftreg.service import handwritten_files, mistakes
 from raftreg.service.printing import PlainTable
 from zonegw.cli.connection import Commands, add_noun, add_verb, format_time, load_config, show
 from zonegw.errors import ConfigError
@@ -78,7 +78,7 @@ def _known_roles(arguments: argparse.Namespace) -> frozenset[str]:
 
 def _warn_of_unknown_roles(written: list[str], known: frozenset[str]) -> None:
     with mistakes.collected():  # a gateway reads "a,b" as two roles, which needs no warning here
-        roles = [role for item in written for role in typed_files.items_in("--role", item)]
+        roles = [role for item in written for role in handwritten_files.items_in("--role", item)]
     with mistakes.printed("zonegw"):
         for role in roles:
             if role.lower() not in known:

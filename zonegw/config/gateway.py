@@ -15,6 +15,8 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta
 
+from raftreg.service.handwritten_files import check_value, plain
+from raftreg.service.human_values import keystone_form
 from raftreg.service.logs import LogRules
 from raftreg.service.mistakes import ConfigError, warn
 from raftreg.service.printing import printable
@@ -35,8 +37,6 @@ from raftreg.service.settings import (
     require,
     to_toml,
 )
-from raftreg.service.typed_files import check_value, plain
-from raftreg.service.typed_values import keystone_form
 from zonegw import aliases
 from zonegw.access.certificate_map import CertificateMap
 from zonegw.access.policy import Policy

@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from typing import Literal
 from uuid import UUID
 
+from raftreg.service.human_values import keystone_form
 from raftreg.service.printing import printable
 from raftreg.service.settings import Amount, ConfigError, ExistingFile, Text, require
-from raftreg.service.typed_values import keystone_form
 from zonegw.config.stores import Url
 
 

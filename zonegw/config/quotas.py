@@ -10,10 +10,10 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
+from raftreg.service.human_values import keystone_form, size_bytes
 from raftreg.service.mistakes import warn
 from raftreg.service.printing import printable
 from raftreg.service.settings import NO_KEY, Amount, Parsed
-from raftreg.service.typed_values import keystone_form, size_bytes
 
 SIZE = "image_size_total"
 STAGE = "image_stage_total"

@@ -21,7 +21,7 @@ from uuid import UUID
 
 from zonegw.blobs import retention
 from zonegw.blobs.ingest import Allowance, Grant
-from zonegw.blobs.ledger import deposits, owners
+from zonegw.blobs.ledger import owners, received_uploads
 from zonegw.blobs.ledger.arrivals import Ticket
 from zonegw.blobs.steps import FINISH_TIMEOUT_S, Handlers, Step
 from zonegw.blobs.subsystem import Blobs
@@ -145,7 +145,7 @@ class RemoteUploads:
                 owners.record(txn, row["uuid"], [step.placed])  # also of withdrawn data: they are here for a while
                 fits = size <= self._remaining_bytes(row["from"])  # other gateways may have used it
                 if fits and key not in self._withdrawn:
-                    deposits.hold(txn, key, row, size)
+                    received_uploads.hold(txn, key, row, size)
                     self._unowned[row["from"]] += size
                     self._uploads[row["from"]] += 1
                 else:
@@ -237,7 +237,7 @@ class RemoteUploads:
         if changed["gone_us"] is not None and self._catalogue.now_us() - changed["gone_us"] >= self._keep_us:
             self._garbage.add(txn, key, row.get("store", DEFAULT_STORE), row["number"], [key], row["from"])
         else:
-            deposits.note_image(txn, key, changed["number"], changed["gone_us"], changed.get("epoch"))
+            received_uploads.note_image(txn, key, changed["number"], changed["gone_us"], changed.get("epoch"))
 
     def withdraw(self, zone: str, key: str) -> None:
         """Discard a remote upload at the request of its sender `zone`.
@@ -281,7 +281,7 @@ class RemoteUploads:
         for key in keys:
             with self._quarantine.guard_row("deposits", key), self._store.transaction() as txn:
                 if self._is_owned(txn, txn.row("deposits", key), key.decode()):
-                    deposits.settle(txn, key.decode())
+                    received_uploads.settle(txn, key.decode())
 
     def _is_owned(self, txn: Txn, deposit: dict[str, Any], key: str) -> bool:
         image = self._catalogue.get(txn, deposit["uuid"])

@@ -15,7 +15,7 @@ from math import inf
 
 from raftreg.service.backoff import Backoff
 from zonegw.copies.copier import Copier
-from zonegw.copies.kept_bounds import RetentionLimits
+from zonegw.copies.retention_limits import RetentionLimits
 from zonegw.database import replicas, usage
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.quarantine import skip_bad_record

@@ -7,14 +7,14 @@ from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.cache_management import CacheManagement
 from zonegw.copies.conversion import Conversion
 from zonegw.copies.copier import Copier, RunningCopies
-from zonegw.copies.doubts import HealthReporter
 from zonegw.copies.findings import Findings
+from zonegw.copies.health_report import HealthReporter
 from zonegw.copies.holdings import HeldImages
-from zonegw.copies.kept_bounds import RetentionLimits
 from zonegw.copies.lifecycle import DataLifecycle
 from zonegw.copies.lost_data import LostData
 from zonegw.copies.orders import Orders
 from zonegw.copies.remote_uploads import RemoteUploads
+from zonegw.copies.retention_limits import RetentionLimits
 from zonegw.copies.rollouts import Rollouts
 from zonegw.copies.seeding import Seeding
 from zonegw.copies.spot_checks import SpotChecks

@@ -11,7 +11,7 @@ from uuid import uuid4
 from raftreg.service import recovery_points
 from zonegw.access.identity import Identity
 from zonegw.blobs.deletions import Deletions
-from zonegw.blobs.ledger import fates, owners
+from zonegw.blobs.ledger import deletion_status, owners
 from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.blobs.ledger.trash import Trash
 from zonegw.blobs.stores import OwnStores
@@ -78,7 +78,7 @@ class Undelete:
             self._deletions.confirm(txn, number)
             if number is not None and key_to_delete(image["properties"]):
                 # After the confirmation, another zone deletes the encryption key unless it knows the new image.
-                fates.note_undeleted(txn, number, image["uuid"])
+                deletion_status.note_undeleted(txn, number, image["uuid"])
             self._trash.remove(txn, trashed)
         await self._images.settle(image, position)
         return image

@@ -6,7 +6,7 @@ from itertools import islice
 from uuid import UUID
 
 from zonegw.database import folding, listing, overlay, repair
-from zonegw.database.decoded import DecodedImages
+from zonegw.database.image_cache import DecodedImages
 from zonegw.database.store import DamagedRow, Txn, u64, uuid_text
 from zonegw.records import CreatePatch, Image, Location, Position
 

@@ -4,7 +4,7 @@ The catalogue forgets a deleted image, although another zone may retain its data
 removed only with the key.
 """
 
-from raftreg.service.typed_values import keystone_form
+from raftreg.service.human_values import keystone_form
 from zonegw.database.store import Txn
 from zonegw.records import KEY_PROPERTY, Image
 

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any
 
 from zonegw.config.gateway import Config
-from zonegw.database import adoption, learnt, repair, zone_end
+from zonegw.database import adoption, learnt_projects, repair, zone_end
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.feed_state import FeedState
 from zonegw.database.id_pool import IdPool
@@ -67,7 +67,7 @@ class Database(Subsystem):
         session = queue.session(read)
         oldest_us = queue.oldest_us(read)
         return {
-            "learnt_projects": learnt.size(read)[0] if learnt.is_partial(read) else None,
+            "learnt_projects": learnt_projects.size(read)[0] if learnt_projects.is_partial(read) else None,
             "catalogue_images": self.catalogue.count(read),
             "queue_depth": queue.depth(read),
             "queue_oldest_s": None if oldest_us is None else max(0.0, time.time() - oldest_us / 1e6),

@@ -8,10 +8,10 @@ from typing import Any, cast
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from raftreg.listeners.answers import ResponseSender
 from raftreg.listeners.connections import Connections, Site
 from raftreg.listeners.metrics import AtScrape, ConnectionMetrics
 from raftreg.listeners.monitoring import serve_monitoring
+from raftreg.listeners.responses import ResponseSender
 from zonegw.api.admission import Status
 from zonegw.api.app import build_images_app, images_routes
 from zonegw.api.backups import BackupsApi
@@ -26,7 +26,7 @@ from zonegw.api.restore_leases import RestoreLeases
 from zonegw.api.v2_cache import CacheV2
 from zonegw.config.gateway import Config
 from zonegw.config.images_tls import ReloadingContext
-from zonegw.database import learnt, zone_end
+from zonegw.database import learnt_projects, zone_end
 from zonegw.database.store import Store
 from zonegw.errors import GatewayError, ZoneRetired
 from zonegw.fair_queue import waiting_metrics
@@ -105,7 +105,7 @@ class Listeners:
         routes += BackupsApi(role.data.backups).routes()
         routes += FindingsApi(role.copies.findings, role.store, self._config).routes()
         # In a group, the leader's setting decides what the catalogue holds.
-        if self._config.learn_tenants or self._config.group or learnt.is_partial(role.store.committed()):
+        if self._config.learn_tenants or self._config.group or learnt_projects.is_partial(role.store.committed()):
             return [*map(CatalogueWaits(role.images, role.sync.held_projects).wrap, routes)]
         return routes
 

@@ -17,9 +17,9 @@ from raftreg.credentials.certificates import subject_of
 from raftreg.credentials.invitations import HEADER_CLAIM
 from raftreg.listeners import transports
 from raftreg.listeners.admission import Admission
-from raftreg.listeners.answers import ResponseSender
 from raftreg.listeners.pace import incoming
 from raftreg.listeners.request_log import given_id, note
+from raftreg.listeners.responses import ResponseSender
 from zonegw.api.admission import REVISION
 from zonegw.api.data_response import send_data
 from zonegw.api.data_transfer import PIECE_BYTES

@@ -29,7 +29,7 @@ from zonegw.api.file_response import PIECE_BYTES
 from zonegw.config.limits import Limits
 from zonegw.errors import GatewaysAway, NotFound
 from zonegw.group.replica import Replica
-from zonegw.http_client.answers import whole_body
+from zonegw.http_client.responses import whole_body
 
 SETTINGS_PATH = "/settings"
 # A gateway reports this among its settings if its release keeps uploads where they arrive (`zonegw.group.leader`).

@@ -41,7 +41,7 @@ from zonegw.group.peers import PeerAway, PeerResponse, Peers
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
 from zonegw.group.stale_reads import StaleReads
-from zonegw.patience import retry_transient
+from zonegw.transient_errors import retry_transient
 
 T = TypeVar("T")
 

@@ -5,7 +5,7 @@ from typing import Any
 import aiohttp
 import msgspec
 
-from zonegw.http_client.answers import TooLong, whole_body
+from zonegw.http_client.responses import TooLong, whole_body
 
 Document = dict[str, Any]
 

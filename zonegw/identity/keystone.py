@@ -23,8 +23,8 @@ from zonegw.config.keystone import KeystoneAuth
 from zonegw.errors import DataUnavailable, Forbidden, Unavailable
 from zonegw.fair_queue import FairQueue
 from zonegw.http_client import keystone_login
-from zonegw.http_client.answers import TooLong, whole_body
-from zonegw.http_client.outside import create_tls_context, refused_certificate
+from zonegw.http_client.external import create_tls_context, refused_certificate
+from zonegw.http_client.responses import TooLong, whole_body
 from zonegw.identity.static_tokens import NAME_CHARS_MAX, ROLES_MAX
 from zonegw.records import AccessRule, SeenToken
 from zonegw.stores.secret import read_secret

@@ -19,7 +19,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from raftreg.service import mistakes, typed_files
+from raftreg.service import handwritten_files, mistakes
 from raftreg.service.causes import cause_of
 from raftreg.service.mistakes import warn
 from zonegw.access.identity import Identity, Scope
@@ -90,7 +90,7 @@ class TokenFile:
                 content = self._path.read_bytes()
                 self._stamp = stamp  # an invalid file is logged once, not with every request
                 with mistakes.logged():
-                    self._grants = parse_tokens(typed_files.decode_text(content, self._path), self._path)
+                    self._grants = parse_tokens(handwritten_files.decode_text(content, self._path), self._path)
                 self._is_usable = True
         except (OSError, ConfigError) as error:
             if first:
@@ -108,7 +108,7 @@ def digest(token: str) -> str:
 def read_tokens(path: Path) -> dict[str, Grant]:
     """Read the token file, and return its grants by token digest. Raises ConfigError."""
     try:
-        return parse_tokens(typed_files.decode_text(path.read_bytes(), path), path)
+        return parse_tokens(handwritten_files.decode_text(path.read_bytes(), path), path)
     except (OSError, ConfigError) as error:
         raise _unusable(error) from error
 
@@ -125,8 +125,8 @@ def parse_tokens(text: str, path: Path) -> dict[str, Grant]:
 
     Raises ConfigError, and warns of mistakes that leave the file usable.
     """
-    document = typed_files.parse_json(text, path)
-    with mistakes.in_file(path, lambda: typed_files.json_lines(text)):
+    document = handwritten_files.parse_json(text, path)
+    with mistakes.in_file(path, lambda: handwritten_files.json_lines(text)):
         rows = document.get("tokens") if isinstance(document, dict) else None
         if not isinstance(rows, list) and rows not in ({}, ""):
             raise ConfigError('this is not a token file: it must be {"tokens": [...]}')
@@ -169,7 +169,7 @@ def _grant(row: Any, key: str) -> Grant:
     for name in ("sha256", "user", "project", "name"):
         _check_string(row.get(name, ""), f"{key}.{name}")
     for name in ("user", "project"):
-        typed_files.check_value(f"{key}.{name}", row[name])
+        handwritten_files.check_value(f"{key}.{name}", row[name])
     if not re.fullmatch("[0-9a-f]{64}", _digest_in(row)):
         warn(f"{key}.sha256 matches no token: it must be the token's SHA-256 digest, 64 hexadecimal digits")
     return Grant(static_identity(row["user"], row["project"], _roles(row["roles"], f"{key}.roles")), ends_s)
@@ -188,13 +188,13 @@ def _roles(written: Any, key: str) -> list[str]:
     if isinstance(written, str | dict):
         written = [written] if isinstance(written, str) else [role for role, has in written.items() if has is True]
         with mistakes.collected():
-            written = [role for item in written for role in typed_files.items_in(key, item)]
+            written = [role for item in written for role in handwritten_files.items_in(key, item)]
         warn(f"{key} must be a list, and is read as {json.dumps(written)}: write that")
     if not isinstance(written, list):
         raise ConfigError(f'{key} must be a list like ["member"], not {written!r:.60}')
     for item in written:
         _check_string(item, key)
-    roles = [role for item in written for role in typed_files.items_in(key, item)]
+    roles = [role for item in written for role in handwritten_files.items_in(key, item)]
     if len(set(roles)) > ROLES_MAX:
         raise ConfigError(f"{key} has more than {ROLES_MAX} roles")
     return roles
@@ -299,9 +299,9 @@ def _listed(row: dict[str, Any]) -> dict[str, Any]:
 
 
 def _rows(path: Path) -> list[dict[str, Any]]:
-    text = typed_files.decode_text(path.read_bytes(), path)
+    text = handwritten_files.decode_text(path.read_bytes(), path)
     parse_tokens(text, path)
-    return list(typed_files.parse_json(text, path)["tokens"])
+    return list(handwritten_files.parse_json(text, path)["tokens"])
 
 
 @contextmanager

@@ -10,7 +10,7 @@ import logging
 from collections.abc import AsyncIterator, Mapping
 from typing import cast
 
-from raftreg.service.typed_values import keystone_form
+from raftreg.service.human_values import keystone_form
 from zonegw.access.identity import Identity
 from zonegw.access.visibility import MEMBER_STATUSES
 from zonegw.database import listing

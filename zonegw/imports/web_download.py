@@ -30,7 +30,7 @@ from raftreg.wan.resolver import Resolver, TooManyLookups
 from zonegw.config.imports import WebRules
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, BodyTooLarge, DataUnavailable
-from zonegw.http_client.outside import create_tls_context, proxy_for
+from zonegw.http_client.external import create_tls_context, proxy_for
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 DEFAULT_PORTS = {"http": 80, "https": 443}

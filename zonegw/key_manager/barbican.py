@@ -17,8 +17,8 @@ from raftreg.wan.outgoing import HttpConnector
 from zonegw.config.key_manager import KeyManagerConfig
 from zonegw.errors import Unavailable
 from zonegw.fair_queue import FairQueue
-from zonegw.http_client.answers import whole_body
-from zonegw.http_client.outside import create_tls_context, refused_certificate
+from zonegw.http_client.external import create_tls_context, refused_certificate
+from zonegw.http_client.responses import whole_body
 from zonegw.identity.keystone import Keystone, KeystoneAway
 from zonegw.images.reads import is_uuid
 

@@ -22,13 +22,13 @@ from oslo_config import types
 from yarl import URL
 
 from raftreg.service.causes import cause_of
+from raftreg.service.handwritten_files import decode_text
 from raftreg.service.mistakes import warn
 from raftreg.service.settings import split_address
-from raftreg.service.typed_files import decode_text
 from raftreg.wan import outgoing
 from zonegw.config.notifications import OSLO_OPTIONS, NotificationRules
 from zonegw.errors import ConfigError
-from zonegw.http_client.outside import create_tls_context
+from zonegw.http_client.external import create_tls_context
 from zonegw.notifications.outbox import Event
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from raftreg.listeners.admission import Admission
-from raftreg.listeners.answers import ResponseSender
 from raftreg.listeners.request_log import note
+from raftreg.listeners.responses import ResponseSender
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, GatewayError
 

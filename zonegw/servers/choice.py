@@ -9,8 +9,8 @@ from datetime import UTC, datetime
 from msgspec import structs
 
 from raftreg.service import recovery_points
+from raftreg.service.human_values import listed
 from raftreg.service.recovery_points import RecoveryPoint
-from raftreg.service.typed_values import listed
 from zonegw.servers.backups import Backup, Series, is_nova_id
 from zonegw.servers.description import Description
 from zonegw.servers.details import Details

@@ -22,7 +22,7 @@ from keystoneauth1.identity.base import BaseIdentityPlugin
 from keystoneauth1.session import Session
 from openstack.config.cloud_region import CloudRegion
 
-from raftreg.service.typed_values import keystone_form
+from raftreg.service.human_values import keystone_form
 from zonegw.errors import ConfigError
 from zonegw.servers.work import ServerError
 from zonegw.takeover.login import endpoint_of

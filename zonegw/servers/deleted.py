@@ -7,7 +7,7 @@ import time
 
 from raftreg.service import server_description
 from raftreg.service.findings import Result
-from raftreg.service.typed_values import counted
+from raftreg.service.human_values import counted
 from zonegw.servers.backups import Series
 from zonegw.servers.cloud import GATEWAY, Cloud, Document, seconds_of
 from zonegw.servers.findings import Findings

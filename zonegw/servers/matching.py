@@ -10,8 +10,8 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from raftreg.service import mistakes, settings, typed_files
-from raftreg.service.typed_values import listed
+from raftreg.service import handwritten_files, mistakes, settings
+from raftreg.service.human_values import listed
 from zonegw.errors import ConfigError
 from zonegw.servers.backups import Backup
 from zonegw.servers.cloud import Document
@@ -69,8 +69,8 @@ def _pairs(table: str, names: Document, before: str = "") -> Iterable[tuple[str,
         if isinstance(value, dict) and value:
             yield from _pairs(table, value, f"{name}.")
         elif isinstance(value, str):
-            typed_files.check_value(f"{table}.{name}", name)
-            typed_files.check_value(f"{table}.{name}", value)
+            handwritten_files.check_value(f"{table}.{name}", name)
+            handwritten_files.check_value(f"{table}.{name}", value)
             yield name, value
         else:
             raise ConfigError(f"{table}.{name} must be a name or ID in double quotes, not {value!r:.60}")

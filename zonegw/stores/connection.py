@@ -18,8 +18,8 @@ from yarl import URL
 from raftreg.wan.outgoing import HttpConnector
 from zonegw.config.limits import Limits
 from zonegw.errors import DataUnavailable, GatewayError, NotFound, StorageFull
-from zonegw.http_client.answers import TooLong, whole_body
-from zonegw.http_client.outside import refused_certificate
+from zonegw.http_client.external import refused_certificate
+from zonegw.http_client.responses import TooLong, whole_body
 from zonegw.stores.resuming import resumed
 from zonegw.stores.retries import TRANSIENT, Retries, Temporary, Unanswered
 from zonegw.stores.sending import Body

@@ -9,11 +9,11 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from zonegw.patience import retry_transient
 from zonegw.stores.disk import Call, Disk
 from zonegw.stores.hashing import Digest, digested
 from zonegw.stores.interface import is_container
 from zonegw.stores.sparse import write_sparse
+from zonegw.transient_errors import retry_transient
 
 logger = logging.getLogger(__name__)
 

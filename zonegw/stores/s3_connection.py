@@ -17,7 +17,7 @@ from yarl import URL
 
 from zonegw.config.limits import Limits
 from zonegw.config.stores import S3Config
-from zonegw.http_client.outside import create_tls_context, proxy_for
+from zonegw.http_client.external import create_tls_context, proxy_for
 from zonegw.stores.connection import Connection, Request
 from zonegw.stores.secret import read_secret
 

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from raftreg.service.typed_files import decode_text
+from raftreg.service.handwritten_files import decode_text
 from zonegw.errors import ConfigError, DataUnavailable
 
 

@@ -13,7 +13,7 @@ from yarl import URL
 
 from zonegw.config.limits import Limits
 from zonegw.config.stores import SwiftConfig
-from zonegw.http_client.outside import create_tls_context
+from zonegw.http_client.external import create_tls_context
 from zonegw.stores.connection import Connection, Request
 from zonegw.stores.swift_auth import Access, login_of
 

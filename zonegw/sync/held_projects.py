@@ -9,7 +9,7 @@ from contextlib import suppress
 from raftreg.service.backoff import Backoff
 from raftreg.state.image_rules import MEMBER_CHARS_MAX
 from zonegw.blobs.steps import Result, SendStep, Step
-from zonegw.database import learnt
+from zonegw.database import learnt_projects
 from zonegw.database.store import Store
 from zonegw.errors import Degraded, GatewayError, NotLeader, OutcomeUnknown, Unavailable
 from zonegw.sync.learning import FindOwners, LearnProjects, OwnsNothing
@@ -40,7 +40,7 @@ class HeldProjects:
 
         A failure is ignored: the project's next request tries again.
         """
-        if self._missing_projects([project]) and not learnt.is_requested(self._store.committed(), project):
+        if self._missing_projects([project]) and not learnt_projects.is_requested(self._store.committed(), project):
             with suppress(GatewayError, TimeoutError):
                 async with asyncio.timeout(_NOTE_MAX_S):
                     await self._run_at_leader(LearnProjects([project]))
@@ -77,9 +77,9 @@ class HeldProjects:
 
     def _missing_projects(self, projects: Iterable[str]) -> list[str]:
         read = self._store.committed()
-        if not learnt.is_partial(read):
+        if not learnt_projects.is_partial(read):
             return []
-        return [project for project in projects if _can_own(project) and not learnt.is_held(read, project)]
+        return [project for project in projects if _can_own(project) and not learnt_projects.is_held(read, project)]
 
     async def _run_at_leader(self, step: Step[Result]) -> Result:
         if self._store.is_writable:  # `ask` would wait for a leadership transfer, which waits for this request

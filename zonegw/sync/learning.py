@@ -13,7 +13,7 @@ from itertools import islice
 from raftreg.protocol.feed_filter import EVERY_ZONE, PARTS_MAX, PROJECTS_MAX, ZONE_LEVEL
 from zonegw.blobs.steps import Handlers, Step
 from zonegw.config.gateway import Config
-from zonegw.database import learnt, level
+from zonegw.database import learnt_projects, level
 from zonegw.database.store import Store
 from zonegw.errors import Degraded, FeedGone, RegistryAway, RegistryRefused, Unavailable
 from zonegw.records import BootstrapChunk, Position
@@ -68,8 +68,8 @@ class Learning:
         self._uplink = uplink
         self._intake = intake
         self._tenants = tenants
-        self.is_on = config.learn_tenants and learnt.is_partial(store.read())
-        stored = learnt.projects(store.read())
+        self.is_on = config.learn_tenants and learnt_projects.is_partial(store.read())
+        stored = learnt_projects.projects(store.read())
         self._followed = frozenset(project for project, is_held in stored.items() if is_held)
         self._new = [project for project, is_held in stored.items() if not is_held]
         self._parts: deque[Part] = deque()
@@ -101,7 +101,7 @@ class Learning:
         if not self._level():
             raise RegistryAway("the registry was not reached yet")
         self.is_on = self._is_possible()
-        self._tenants.want(frozenset([learnt.MARK] if self.is_on else []))
+        self._tenants.want(frozenset([learnt_projects.MARK] if self.is_on else []))
         if self.is_on:
             self._add(list(self._config.tenants))
         else:
@@ -153,7 +153,7 @@ class Learning:
             projects = [part.value for part in self._parts]
             with self._store.transaction() as txn:
                 for project in set(projects[:done]).difference(projects[done:]):
-                    learnt.put(txn, project, held=True)
+                    learnt_projects.put(txn, project, held=True)
                     logger.info("this zone holds the images of project %r from now on", project)
             _advance(self._parts, done, after)
             await self._store.durable()
@@ -170,8 +170,8 @@ class Learning:
 
     async def _learn(self, step: LearnProjects) -> bool:
         read = self._store.read()
-        new = [project for project in step.projects if not learnt.is_requested(read, project)]
-        count, size_bytes = learnt.size(read)
+        new = [project for project in step.projects if not learnt_projects.is_requested(read, project)]
+        count, size_bytes = learnt_projects.size(read)
         free_slots = PROJECTS_MAX - self._config.limits.tenants_max - count  # some is kept for `registry.tenants`
         if new and (len(new) > free_slots or size_bytes > _PROJECTS_MAX_BYTES):
             raise Unavailable(
@@ -182,11 +182,11 @@ class Learning:
         return self._uplink.up
 
     def _add(self, projects: list[str]) -> None:
-        new = {project for project in projects if not learnt.is_requested(self._store.read(), project)}
+        new = {project for project in projects if not learnt_projects.is_requested(self._store.read(), project)}
         if new:
             with self._store.transaction(reserved=True) as txn:
                 for project in new:
-                    learnt.put(txn, project, held=False)
+                    learnt_projects.put(txn, project, held=False)
             self._new += new
             self._listener()
 

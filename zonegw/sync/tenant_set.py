@@ -10,12 +10,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from zonegw.config.tenants import Tenants, query_bytes
-from zonegw.database import learnt
+from zonegw.database import learnt_projects
 
 if TYPE_CHECKING:
     from zonegw.database.store import Txn
 
-_KEY = learnt.TENANTS_ROW
+_KEY = learnt_projects.TENANTS_ROW
 
 
 class TenantSet:
@@ -69,8 +69,8 @@ class TenantSet:
     def done(self, txn: Txn) -> None:
         """Record that the catalogue now holds all images of the configured tenants."""
         txn.put_row("meta", _KEY, {"held": sorted(self._wanted), "filling": None})
-        if learnt.MARK not in self._wanted:
-            learnt.forget_all(txn)
+        if learnt_projects.MARK not in self._wanted:
+            learnt_projects.forget_all(txn)
 
     @staticmethod
     def _noted(txn: Txn) -> tuple[Tenants, Tenants | None]:

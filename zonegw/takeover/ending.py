@@ -5,8 +5,8 @@ from zonegw.takeover.gateway import Gateway, batches
 from zonegw.takeover.glance import Glance
 from zonegw.takeover.importing import withdraw
 from zonegw.takeover.report import Report
+from zonegw.takeover.unclaimed_objects import UnclaimedObjects
 from zonegw.takeover.verifying import Verification
-from zonegw.takeover.witness import UnclaimedObjects
 
 FREEZE = "freeze"
 """The ID, for reports and `--waive`, of the problem that Glance still accepts writes."""

@@ -20,7 +20,7 @@ from zonegw.takeover.gateway import Gateway, GatewayRefused
 from zonegw.takeover.glance import Glance
 from zonegw.takeover.report import Report
 from zonegw.takeover.survey import Found, Survey
-from zonegw.takeover.witness import UnclaimedObjects
+from zonegw.takeover.unclaimed_objects import UnclaimedObjects
 
 _AGAIN = "run `zonegw glance import`"
 _OTHER_DATA = "its data differ: check that this zone's store is the one that Glance reads, and import again"

@@ -8,7 +8,7 @@ from threading import Barrier
 
 from blake3 import blake3
 
-from chaos.cluster import families
+from chaos.cluster import process_trees
 from ops.bench.dedup import zones
 from ops.bench.dedup.backup import mib
 from ops.bench.dedup.zones import HOME, PLAIN, STORE, WAIT_S, Zone
@@ -24,7 +24,7 @@ def _noise(seed: int, size_mib: int) -> Iterator[bytes]:
 
 def _peak_bytes(zone: Zone) -> int:
     """The sum of the peaks of the gateway's processes; 0 on other systems than Linux."""
-    files = (Path(f"/proc/{pid}/status") for pid in families.family([zone.pid]))
+    files = (Path(f"/proc/{pid}/status") for pid in process_trees.family([zone.pid]))
     text = "".join(file.read_text(encoding="utf-8") for file in files if file.exists())
     return 1024 * sum(map(int, re.findall(r"VmHWM:\s+(\d+)", text)))
 

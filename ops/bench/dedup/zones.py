@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
-from chaos.cluster import families
+from chaos.cluster import process_trees
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.processes import wait_until
 from ops.bench.dedup import s3
@@ -157,7 +157,7 @@ class Zone:
     @property
     def cpu_s(self) -> float:
         """Of all processes of the gateway; 0 on other systems than Linux."""
-        return families.cpu_s([self.pid])
+        return process_trees.cpu_s([self.pid])
 
 
 async def run_in(

@@ -29,7 +29,7 @@ from ops.soak.load.request_costs import GATEWAY, PEER, ZONE, Pair
 from ops.soak.outcome import Outcome
 from ops.soak.watch import anonymous_bytes
 from raftreg import config, stored_peer
-from raftreg.listeners import garbage
+from raftreg.listeners import gc_tuning
 from raftreg.state import tables
 from raftreg.storage.durable import replace_file
 from raftreg.storage.identity import store_path
@@ -109,7 +109,7 @@ async def _load(pair: Pair) -> Figures:
     async with started(pair.cluster, gateways_run=False) as cluster, cluster.client(_REQUEST_MAX_S) as registry:
         for zone in ZONES:
             await registry.register_zone(zone)
-    garbage.freeze_loaded_objects()  # as a peer does
+    gc_tuning.freeze_loaded_objects()  # as a peer does
     said = time.monotonic()
     with contextlib.closing(kept_backups.load(pair.cloud, config.load(cluster.wiring.peer_dir(PEER)))) as commits:
         for images, used_bytes in commits:

@@ -8,14 +8,14 @@ A *group* is the servers with the same zone, state and zones of their copy; a *s
 |---|---|
 | `s`, key | numbers of its backups; its last copies; its group and the time of its copy; its last drill, if any |
 | `f`, key | its finding, with the zone |
-| `m`, key | fingerprints of its deleted backups (`uploads`) |
+| `m`, key | fingerprints of its deleted backups (`reuploads`) |
 | `g`, scope, group | how many servers; for the scope of all, also what the group is |
 | `a`, scope, group, time of the copy, key | nothing: the index by age |
 | `h`, hour | how many servers have their copy from that hour |
 | `u`, key | the order of its newest backup, if that was deleted without giving up the server |
 | `e`, key | the order of the last recovery point with several disks whose delete began on purpose |
 | `x`, key, key | nothing: the first server's shared volumes are in the second's backups; `y` is the reverse |
-| `k`, zone, 0, number | a retained copy (`kept`) |
+| `k`, zone, 0, number | a retained copy (`retained_copies`) |
 | `d`, zone | the zone's health report on its copies |
 | `v`, zone | when its scrub has last verified each data store |
 | `r`, zone | when its last backup run ended |

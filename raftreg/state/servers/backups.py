@@ -15,7 +15,7 @@ from raftreg.service.server_description import DELETED
 from raftreg.state.context import Context
 from raftreg.state.image_rules import PROPERTIES_MAX
 from raftreg.state.schema import Actor, BackupOf, Image
-from raftreg.state.servers import rows, uploads
+from raftreg.state.servers import reuploads, rows
 
 LEVEL = feature_levels.SERVERS
 """The feature level from which the registry tracks Nova servers and their backups."""
@@ -73,7 +73,7 @@ def _accept(ctx: Context, image: Image, claimed: Server, actor: Actor) -> Backup
     is_stray_volume = "point" not in accepted and server_disks.size_in(image["properties"]) is not None
     # The nightly run reports the server itself, so a snapshot of its volumes need not stand for it.
     has_runs = recovery_points.is_of_volumes(image) and ctx.get(rows.RUNS + (image["home_zone"] or "").encode())
-    if is_temporary or is_stray_volume or has_runs or uploads.is_reupload(ctx.view, image | {"backup_of": accepted}):
+    if is_temporary or is_stray_volume or has_runs or reuploads.is_reupload(ctx.view, image | {"backup_of": accepted}):
         return {"server": "", "project": None}
     # Nova creates such a backup as shared. A member of the owner's project could share another one during its upload.
     is_own = actor.get("project") == image["owner"] and "visibility" not in image["attribute_versions"]

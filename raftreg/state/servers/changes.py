@@ -32,7 +32,7 @@ from raftreg.state.schema import (
     SetPlaces,
     ZoneFinding,
 )
-from raftreg.state.servers import kept, rows, shares, standing, uploads, verdicts
+from raftreg.state.servers import retained_copies, reuploads, rows, shared_volumes, standing, verdicts
 from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, WORK, Drill, Row
 from raftreg.state.servers.verdicts import Group, are_siblings, protected_holders
 from raftreg.state.tables import IMAGES, View, pack, prefix_end, unpack_row
@@ -100,13 +100,13 @@ def record_deletion(ctx: Context, command: DeleteImage, image: Image) -> bool:
     zones = [zone for zone in protected_holders(copy) if not is_retired(ctx.view, zone)]
     for zone in zones:
         if replicas[zone].get("keep_s"):
-            kept.put(ctx, zone, copy, is_last=False)
+            retained_copies.put(ctx, zone, copy, is_last=False)
     if (server := server_of(image)) is None:
         return False
     row = rows.read(ctx.view, rows.key_of(server))
     _drop_backup(row, image)
     if ctx.head.level >= recovery_points.LEVEL:
-        uploads.record_fingerprint(ctx, row.key, image)
+        reuploads.record_fingerprint(ctx, row.key, image)
     of_other_points = (other for other in row.images(ctx.view) if not are_siblings(image, other))
     newer = _newer(islice(of_other_points, 1), image)
     is_rotated = command.get("rotated") or newer
@@ -159,7 +159,7 @@ def _add_last(ctx: Context, row: Row, zone: str, copy: Image) -> None:
         _release(ctx, row, [zone])
     numbers = row.last.setdefault(zone, [])
     if len(numbers) < _LAST_MAX:
-        kept.put(ctx, zone, copy, is_last=True)
+        retained_copies.put(ctx, zone, copy, is_last=True)
         numbers.append(copy["number"])
 
 
@@ -167,15 +167,15 @@ def record_retained_copy(ctx: Context, zone: str, copy: Image) -> None:
     """Record a zone's copy of a deleted image. It becomes a last copy if the zone has no better one."""
     number = copy["number"]
     server = server_of(copy)
-    if (last := kept.last_copy(ctx.view, zone, number)) is not None:
-        kept.put(ctx, zone, last | {"locations": copy["locations"]}, is_last=True)
+    if (last := retained_copies.last_copy(ctx.view, zone, number)) is not None:
+        retained_copies.put(ctx, zone, last | {"locations": copy["locations"]}, is_last=True)
         _refresh(ctx, zone, number)
         return
     named: CopyRef = {"uuid": copy["uuid"], "created_at": copy["created_at"]}
     if server is not None:
         named["backup_of"] = copy.get("backup_of") or {"server": server[0], "project": server[1]}
     is_last = standing.standing_of(ctx.view, zone, named)["standing"] == "unrecorded"
-    kept.put(ctx, zone, copy, is_last=False)
+    retained_copies.put(ctx, zone, copy, is_last=False)
     if server is not None and is_last:
         row = rows.read(ctx.view, rows.key_of(server))
         _add_last(ctx, row, zone, copy)
@@ -200,7 +200,7 @@ def _could_be_read(view: View, command: DeleteImage, image: Image) -> bool:
 def _release(ctx: Context, row: Row, zones: list[str]) -> None:
     for zone in zones:
         for number in row.last.pop(zone, ()):
-            kept.release(ctx, zone, number)
+            retained_copies.release(ctx, zone, number)
 
 
 def _needed_last_copies(ctx: Context, row: Row, zone: str) -> list[int]:
@@ -225,7 +225,7 @@ def _needed_last_copies(ctx: Context, row: Row, zone: str) -> list[int]:
 def _save(ctx: Context, row: Row) -> None:
     """Save a server's row, and re-evaluate the servers whose shared volumes are in its backups."""
     _save_alone(ctx, row)
-    dependents = list(islice(shares.dependents(ctx.view, row.key), _DEPENDENTS_MAX + 1))
+    dependents = list(islice(shared_volumes.dependents(ctx.view, row.key), _DEPENDENTS_MAX + 1))
     for key in dependents[:_DEPENDENTS_MAX]:
         _save_alone(ctx, rows.read(ctx.view, key))
     if len(dependents) > _DEPENDENTS_MAX:
@@ -241,7 +241,7 @@ def _save_alone(ctx: Context, row: Row) -> None:
     needed = {zone: _needed_last_copies(ctx, row, zone) for zone in row.last}
     for zone, numbers in row.last.items():
         for number in sorted({*numbers} - {*needed[zone]}):
-            kept.release(ctx, zone, number)
+            retained_copies.release(ctx, zone, number)
     row.last = {zone: numbers for zone, numbers in needed.items() if numbers}
     verdict = verdicts.evaluate(ctx.view, ctx.head.level, row) if row.is_listed else None
     place = b"" if verdict is None else verdict.place
@@ -251,7 +251,7 @@ def _save_alone(ctx: Context, row: Row) -> None:
         row.place = place
         _count(ctx, row, verdict.group)
     if ctx.head.level >= recovery_points.LEVEL:
-        shares.set_holders(ctx, row.key, {*verdict.shares} if verdict else set())
+        shared_volumes.set_holders(ctx, row.key, {*verdict.shares} if verdict else set())
     if verdict is None:
         for prefix in (ROWS, rows.FINDINGS, rows.MARKS, rows.ENDED):
             ctx.delete(prefix + row.key)
@@ -295,9 +295,9 @@ def _refresh(ctx: Context, zone: str, number: int, *, remove: bool = False) -> N
     """Re-evaluate the server of a retained copy, if that is a last copy. With `remove`, first delete the copy's
     record.
     """
-    server = server_of(kept.last_copy(ctx.view, zone, number))
+    server = server_of(retained_copies.last_copy(ctx.view, zone, number))
     if remove:
-        kept.remove(ctx, zone, number)
+        retained_copies.remove(ctx, zone, number)
     if server is not None:
         _save(ctx, rows.read(ctx.view, rows.key_of(server)))
 
@@ -382,7 +382,7 @@ def record_drill(ctx: Context, command: RecordDrill) -> DrillRecorded:
     server = None if image is None or "deleted" in image else server_of(image)
     if server is None and ctx.head.level >= recovery_points.LEVEL:
         number = standing.find(ctx.view, {"uuid": uuid})[0]
-        server = server_of(kept.get(ctx.view, command["zone"], number or 0))
+        server = server_of(retained_copies.get(ctx.view, command["zone"], number or 0))
     row = None if server is None else rows.read(ctx.view, rows.key_of(server))
     if server is None or row is None or not row.place:
         raise Refused("server_not_found", f"image {uuid} is deleted, or is no backup of a server in the report")
@@ -487,7 +487,7 @@ def run_work_step(ctx: Context) -> None:
     scope = job.removeprefix(WORK)
     if not scope:
         return
-    prefix = kept.prefix(scope[1:].decode()) if scope.startswith(_RETIRED) else BY_AGE + scope
+    prefix = retained_copies.prefix(scope[1:].decode()) if scope.startswith(_RETIRED) else BY_AGE + scope
     start = prefix + position
     end = prefix + b"\xff" * 64
     keys = [key.removeprefix(prefix) for key, _ in islice(ctx.view.scan(start, end), _STEP_SERVERS + 1)]
@@ -537,8 +537,12 @@ def check_rows(view: View) -> None:
         verdict = verdicts.evaluate(view, queries.level(view), row)
         assert has_work(view) or verdict.place == row.place, "a server's state is not that of its backups"
         if not has_work(view) and queries.level(view) >= recovery_points.LEVEL:
-            assert shares.holders(view, row.key) == {*verdict.shares}, "a server's shared volumes are not indexed"
-        last |= {kept.prefix(zone) + number.to_bytes(8, "big") for zone in row.last for number in row.last[zone]}
+            assert shared_volumes.holders(view, row.key) == {*verdict.shares}, (
+                "a server's shared volumes are not indexed"
+            )
+        last |= {
+            retained_copies.prefix(zone) + number.to_bytes(8, "big") for zone in row.last for number in row.last[zone]
+        }
         servers.add(row.key)
         own_index, own_sums = _index_and_sum_keys(row)
         index.update(own_index)
@@ -546,7 +550,7 @@ def check_rows(view: View) -> None:
     assert index == {key for key, _ in view.scan(BY_AGE, prefix_end(BY_AGE))}, "the index of servers is wrong"
     stored = {key: unpack_row(row)[0] for start in (GROUPS, HOURS) for key, row in view.scan(start, prefix_end(start))}
     assert sums == stored, "the sums of servers are wrong"
-    assert last == set(kept.last_keys(view)), "the last copies are not those of the servers"
+    assert last == set(retained_copies.last_keys(view)), "the last copies are not those of the servers"
     ended = {key.removeprefix(rows.ENDED) for key, _ in view.scan(rows.ENDED, prefix_end(rows.ENDED))}
     assert ended <= servers, "a removed server has left a row"
-    shares.check_rows(view, servers)
+    shared_volumes.check_rows(view, servers)

@@ -11,7 +11,7 @@ from raftreg.model import feature_levels
 from raftreg.service.recovery_points import Server, order
 from raftreg.state.image_rows import read_image
 from raftreg.state.schema import Doubts, Image, ZoneFinding
-from raftreg.state.servers import kept
+from raftreg.state.servers import retained_copies
 from raftreg.state.tables import SERVERS, View, hash16, pack, prefix_end, unpack_row
 
 # The package's docstring describes these tables.
@@ -143,7 +143,7 @@ class Row:
 
     def last_in(self, view: View, zone: str) -> list[Image]:
         """Return the zone's last copies, the newest first."""
-        copies = (kept.last_copy(view, zone, number) for number in self.last.get(zone, ()))
+        copies = (retained_copies.last_copy(view, zone, number) for number in self.last.get(zone, ()))
         return sorted(filter(None, copies), key=order, reverse=True)
 
     def last_copies(self, view: View) -> list[Image]:

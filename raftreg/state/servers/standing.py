@@ -13,7 +13,7 @@ from raftreg.service import recovery_points
 from raftreg.state import archived
 from raftreg.state.image_rows import read_image
 from raftreg.state.schema import CopyRef, CopyStanding, Image, Location, Standing, Tombstone
-from raftreg.state.servers import kept, rows, verdicts
+from raftreg.state.servers import retained_copies, rows, verdicts
 from raftreg.state.tables import View, read_head, tombstone_key, unpack, uuid_key
 
 LEVEL = feature_levels.OFFERS
@@ -27,12 +27,12 @@ def standing_of(view: View, zone: str, copy: CopyRef) -> CopyStanding:
     number, image, tombstone = find(view, copy)
     record = image
     if record is None and number:
-        record = kept.get(view, zone, number)
+        record = retained_copies.get(view, zone, number)
     keys = [location["key"] for location in _in_zone(record, zone)] if record else []
     result: CopyStanding = {"standing": "live", "number": number, "keys": keys, "successors": []}
     if image is not None:
         return result
-    if number and kept.is_last(view, zone, number):
+    if number and retained_copies.is_last(view, zone, number):
         if record and not recovery_points.holders(record):
             result["is_missing"] = True
         return result | {"standing": "last"}

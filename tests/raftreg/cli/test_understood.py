@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftreg import errors
-from raftreg.cli import away, main, rule, rule_slips
+from raftreg.cli import main, rule, rule_mistakes, unreachable_zones
 from raftreg.config import Limits
 from raftreg.protocol.zone_report import ZoneReport
 from raftreg.state.tables import FEATURE_LEVEL
@@ -160,7 +160,7 @@ async def test_an_ordinary_slip_gets_a_warning_with_what_was_meant(cluster, clie
 
 
 async def test_a_slip_is_found_beside_a_selector_that_matches_and_among_many_values(cluster, client, monkeypatch):
-    monkeypatch.setattr(rule_slips, "_VALUES_MAX", 1)
+    monkeypatch.setattr(rule_mistakes, "_VALUES_MAX", 1)
     said = await run(cluster, f"rule set two --project {DEMO},shop --to ams")
     assert "It covers 3 images" in said.out
     assert f"Did you mean --project {SHOP}" in said.err
@@ -272,10 +272,10 @@ async def test_reports_name_the_zones_that_are_away(cluster, client, command):
 
 
 def test_of_thousands_of_zones_that_are_away_few_are_named_and_those_of_the_rule_first():
-    found = away.find_unreachable(
+    found = unreachable_zones.find_unreachable(
         {f"z{n}": {"zone": f"z{n}", "live": False, "since": n} for n in range(5000)}, {"z4000"}
     )
-    lines = away.describe_unreachable(found)
+    lines = unreachable_zones.describe_unreachable(found)
     assert (found["count"], len(found["zones"]), len(lines)) == (5000, 100, 12)
     assert lines[0].startswith("zone z4000 ")
     assert "4,990 more zones" in lines[10]

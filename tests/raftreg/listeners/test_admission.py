@@ -9,9 +9,9 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer as Server
 
 from raftreg.listeners.admission import Admission
-from raftreg.listeners.answers import ResponseSender
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.request_log import request_id
+from raftreg.listeners.responses import ResponseSender
 from raftreg.service.listener_limits import ListenerLimits
 
 KINDS = {

@@ -9,8 +9,8 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from raftreg.listeners.answers import LongResponse, ResponseSender
 from raftreg.listeners.connections import Connections
+from raftreg.listeners.responses import LongResponse, ResponseSender
 from raftreg.service.listener_limits import ListenerLimits
 
 PIECE = 1 << 17

@@ -14,7 +14,7 @@ from raftreg.listeners.event_loop import Loop
 from raftreg.service.listener_limits import ListenerLimits
 from tests.harness.closing_server import FRAMINGS, closing_server, end_tls, framed
 from tests.harness.private_ca import certified
-from zonegw.http_client.outside import create_tls_context
+from zonegw.http_client.external import create_tls_context
 
 DATA = random.Random(1).randbytes(1 << 20)
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftreg.service.typed_values import duration_in_words, duration_s, size_bytes, size_in_words
+from raftreg.service.human_values import duration_in_words, duration_s, size_bytes, size_in_words
 
 HOUR, DAY = 3600, 86_400
 

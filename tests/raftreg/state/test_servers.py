@@ -7,7 +7,7 @@ import pytest
 from ops.bench import servers as bench
 from raftreg.service.server_description import described
 from raftreg.state import levels, queries, replication
-from raftreg.state.servers import changes, kept
+from raftreg.state.servers import changes, retained_copies
 from raftreg.state.servers.report import Report, Selection
 from tests.harness.state_life import RAISES, Life, a_state, create, delete, location, update
 from tests.raftreg.state.test_rules import ZONES, copy, joining, retire, rule, settle
@@ -227,13 +227,13 @@ def test_the_registry_has_a_kept_copy_whole_until_its_zone_confirms_the_removal(
     numbers = [backup(life, f"server {n}", to=["ams"]) for n in range(3)]
     images = [life.image(number) for number in numbers]
     life.do(*map(delete, numbers), {"op": "confirm_deletions", "zone": "ams", "numbers": numbers[:1]})
-    first, after = kept.page(life.view, "ams", 0, 1)
-    assert first + kept.page(life.view, "ams", after, 9)[0] == [
+    first, after = retained_copies.page(life.view, "ams", 0, 1)
+    assert first + retained_copies.page(life.view, "ams", after, 9)[0] == [
         one | {"locations": one["locations"][1:]} for one in images[1:]
     ]
     life.ok(lease("ams", False))
     retire(life, "ams", "lon")
-    assert kept.page(life.view, "ams", 0, 9) == ([], None)
+    assert retained_copies.page(life.view, "ams", 0, 9) == ([], None)
 
 
 def test_what_zones_doubt_and_what_the_registry_cannot_know_is_never_safe(life):

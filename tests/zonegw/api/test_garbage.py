@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from raftreg.listeners import garbage
+from raftreg.listeners import gc_tuning
 from tests.harness.gateway import FORMATS, running, until
 from zonegw.config.inspection import InspectionRules
 from zonegw.data.inspection import Inspection
@@ -26,7 +26,7 @@ KEPT_MAX_BYTES = 4 * TAKEN_MAX_BYTES
 
 @pytest.fixture(autouse=True)
 def no_search_by_python(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.setattr(garbage, "TAKEN_MAX_BYTES", TAKEN_MAX_BYTES)
+    monkeypatch.setattr(gc_tuning, "TAKEN_MAX_BYTES", TAKEN_MAX_BYTES)
     gc.disable()
     gc.freeze()  # what earlier tests have left would make each search slow
     yield
@@ -71,9 +71,9 @@ async def test_inspections_keep_a_bounded_amount_of_memory() -> None:
 
 
 async def test_cycles_are_freed_again_and_again_in_a_process_that_takes_no_data(monkeypatch):
-    monkeypatch.setattr(garbage, "_PERIOD_MIN_S", 0.01)
-    monkeypatch.setattr(garbage, "_CPU_SHARE_MAX", 0.5)
-    garbage.collect_periodically(0.01)
+    monkeypatch.setattr(gc_tuning, "_PERIOD_MIN_S", 0.01)
+    monkeypatch.setattr(gc_tuning, "_CPU_SHARE_MAX", 0.5)
+    gc_tuning.collect_periodically(0.01)
     for _ in range(2):
         cycle = asyncio.Event()
         cycle.itself = cycle

@@ -22,8 +22,8 @@ from tests.zonegw.blobs.test_dedup import (  # noqa: F401
     upgraded,
 )
 from zonegw.blobs.dedup import chunks, matching, sweep
-from zonegw.blobs.dedup.kept import MaintainedStore
 from zonegw.blobs.dedup.layout import Span
+from zonegw.blobs.dedup.maintained_store import MaintainedStore
 from zonegw.blobs.dedup.pack_store import Copy
 from zonegw.blobs.ledger import manifests
 from zonegw.stores.filesystem import FilesystemStore

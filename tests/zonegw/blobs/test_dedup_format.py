@@ -16,7 +16,7 @@ from blake3 import blake3
 from tests.harness.seeds import SEED
 from zonegw.blobs.dedup import chunks, layout, packs, pages, writer
 from zonegw.blobs.dedup.full_pass import FullPass
-from zonegw.blobs.dedup.kept import MaintainedStore
+from zonegw.blobs.dedup.maintained_store import MaintainedStore
 from zonegw.blobs.dedup.manifest import Manifest
 from zonegw.blobs.dedup.pack_store import Copy, PackStore
 from zonegw.blobs.dedup.parents import family_of

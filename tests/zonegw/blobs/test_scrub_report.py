@@ -23,7 +23,7 @@ from tests.zonegw.copies.test_unreadable_copies import (  # noqa: F401
     s3,
 )
 from zonegw.blobs import checks, scrub, scrub_report
-from zonegw.copies import doubts
+from zonegw.copies import health_report
 
 pytestmark = pytest.mark.slow
 DAY_US = 86_400_000_000
@@ -34,7 +34,7 @@ def quick(monkeypatch):
     monkeypatch.setattr(scrub, "POLL_S", 0.02)
     monkeypatch.setattr(scrub, "_STORE_WAIT_S", 0)
     monkeypatch.setattr(scrub_report, "_REST", 0)
-    monkeypatch.setattr(doubts, "_POLL_S", 0.02)
+    monkeypatch.setattr(health_report, "_POLL_S", 0.02)
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from tests.zonegw.stores.test_in_gateways import entry
 from tests.zonegw.test_operators_questions import zonegw
 from tests.zonegw.test_zones_that_end import PROMPT
 from zonegw.blobs.mounts import IDENTITY_FILE
-from zonegw.copies import doubts
+from zonegw.copies import health_report
 from zonegw.stores.interface import is_container, mint_key
 
 pytestmark = pytest.mark.slow
@@ -183,7 +183,7 @@ async def test_a_store_that_refuses_the_login_is_unreadable_also_after_a_restart
         await servers_are(client, "unreadable", reason="data store default can't be read")
         assert "can't be read" in errors(ams)["data"]
         await reported(client, 2)
-    monkeypatch.setattr(doubts, "_POLL_S", 0.01)
+    monkeypatch.setattr(health_report, "_POLL_S", 0.01)
     async with ams_with(refused, PATIENT) as ams:  # it has looked only once
         await until(lambda: ams.gateway.copies.spot_checks._failed, "the first look")
         await asyncio.sleep(0.5)
@@ -286,11 +286,11 @@ async def test_a_failed_read_or_a_command_sets_off_the_search(tmp_path, client, 
         await copied_again(client, ams, images, before)
 
 
-@pytest.mark.parametrize("kept_max", [doubts.KEPT_MAX, 0])
+@pytest.mark.parametrize("kept_max", [health_report.KEPT_MAX, 0])
 async def test_a_last_copy_that_is_lost_in_the_trash_does_not_count_until_it_is_back(
     tmp_path, client, fra, ams_with, monkeypatch, kept_max
 ):
-    monkeypatch.setattr(doubts, "KEPT_MAX", kept_max)
+    monkeypatch.setattr(health_report, "KEPT_MAX", kept_max)
     await client.set_rule("backups", BACKUPS | {"keep_s": 3600})
     async with ams_with(in_files()) as ams:
         old = await backup(fra, 0)
@@ -345,7 +345,7 @@ async def test_a_copy_on_a_disk_that_is_away_during_the_rotation_is_the_last_one
         directory.mkdir()
         await reported(client, 1, missing=1)
         await servers_are(client, "behind")
-        await asyncio.sleep(3 * doubts._POLL_S)  # the health report no longer names the store
+        await asyncio.sleep(3 * health_report._POLL_S)  # the health report no longer names the store
         assert await ams.status("DELETE", f"/v2/stores/ams/{old['id']}", user="root") == 403
         await fra.create(image_type="backup", instance_uuid="server")
         assert await fra.status("DELETE", old["self"]) == 204

@@ -7,7 +7,7 @@ import orjson
 
 from tests.harness.gateway import FORMATS, Zone, running, until
 from tests.harness.uploads import HeldUpload
-from zonegw.database.decoded import DecodedImages, encode_cached
+from zonegw.database.image_cache import DecodedImages, encode_cached
 
 PROTECTED = """
 [[property_protections]]

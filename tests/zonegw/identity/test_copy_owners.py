@@ -17,7 +17,7 @@ from tests.zonegw.copies.test_replication import BACKUPS, reported
 from tests.zonegw.copies.test_unreadable_copies import servers_are
 from tests.zonegw.identity import test_keystone
 from tests.zonegw.test_zones_that_end import PROMPT, retire
-from zonegw.copies import doubts
+from zonegw.copies import health_report
 from zonegw.identity import copy_owners
 
 pytestmark = test_keystone.pytestmark
@@ -128,5 +128,5 @@ async def test_the_report_by_server_has_the_owners_that_keystone_lacks_without_w
         await servers_are(client, "safe", "owner_unknown", "owner_unknown")
         enable(True)
         await servers_are(client, "safe", "owner_unknown", "safe")
-        monkeypatch.setattr(doubts, "OWNERS_MAX", 0)
+        monkeypatch.setattr(health_report, "OWNERS_MAX", 0)
         await servers_are(client, "unreadable", "unreadable", "unreadable", reason="projects can't log in")

@@ -11,7 +11,7 @@ import pytest
 
 from raftreg.service.server_description import described
 from raftreg.state import places, queries
-from raftreg.state.servers import kept, rows
+from raftreg.state.servers import retained_copies, rows
 from tests.harness.state_life import RAISES, Life, a_state, create, delete, location, update
 from tests.raftreg.state.test_findings import finding
 from tests.raftreg.state.test_rules import ZONES, copy, joining, retire, rule, settle
@@ -113,9 +113,9 @@ class History:
         view = self.life.view
         shared = {name: places.places_of(view, name) for name in places.all_sharers(view)}
         images = [(image, None) for image in self.live()]
-        for image in kept.page(view, zone, 0, 1000)[0]:
+        for image in retained_copies.page(view, zone, 0, 1000)[0]:
             lost = {"locations": []} if image["number"] in rows.health_report_of(view, zone)["kept"] else {}
-            images.append((image | lost, "last" if kept.is_last(view, zone, image["number"]) else "delay"))
+            images.append((image | lost, "last" if retained_copies.is_last(view, zone, image["number"]) else "delay"))
         found = [
             row_of(image, image["properties"], shared) | {"kept": how}
             for image, how in images

@@ -11,7 +11,7 @@ from raftreg.offline import recovery
 from tests.harness.gateway import running, until
 from tests.harness.group import group
 from tests.harness.registry import from_level_1
-from zonegw.database import learnt
+from zonegw.database import learnt_projects
 from zonegw.sync import learning
 
 pytestmark = pytest.mark.slow
@@ -98,7 +98,7 @@ async def test_an_administrators_list_of_an_owner_without_images_teaches_the_zon
     async with running(tmp_path / "fra", registry=cluster, learns=True) as zone:
         await zone.drained()
         assert await zone.names("?owner=dmeo", user="root") == []
-        assert not learnt.is_requested(zone.gateway.store.committed(), "dmeo")
+        assert not learnt_projects.is_requested(zone.gateway.store.committed(), "dmeo")
         await register(client, "first", "dmeo")
         assert await zone.names("?owner=dmeo", user="root") == ["first"]
 
@@ -109,7 +109,7 @@ async def test_cut_off_an_unknown_project_boots_and_backs_up_but_gets_no_list(cl
     await register(client, "elsewhere", "x")
     async with running(tmp_path / "fra", registry=cluster, learns=True, tenants=["demo"]) as zone:
         await zone.drained()
-        await until(lambda: learnt.is_held(zone.gateway.store.committed(), "demo"), "the configured project")
+        await until(lambda: learnt_projects.is_held(zone.gateway.store.committed(), "demo"), "the configured project")
     await cluster.stop("a")
     async with running(tmp_path / "fra", registry=cluster, learns=True, **QUICK) as zone:
         assert await zone.names() == ["of alice", "public"]
@@ -147,7 +147,7 @@ async def test_the_option_takes_effect_with_the_level_and_can_be_switched_off(cl
             assert (answer.status, "which is its limit" in await answer.text()) == (503, True)
     async with running(tmp_path / "fra", registry=cluster) as zone:
         assert await held(zone) == ["elsewhere", "here"]
-        assert learnt.projects(zone.gateway.store.committed()) == {}
+        assert learnt_projects.projects(zone.gateway.store.committed()) == {}
 
 
 async def test_hundreds_of_projects_are_learnt_at_once_while_their_images_change(cluster, client, tmp_path):

@@ -18,10 +18,10 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from zonegw.blobs.cache.bypass import UncachedDownload
 from zonegw.blobs.cache.cached_images import CachedImages
 from zonegw.blobs.cache.fetch import FETCHES_MAX, Receiver
 from zonegw.blobs.cache.incoming import Fetch, Part, recover_parts, remove
-from zonegw.blobs.cache.passing import UncachedDownload
 from zonegw.blobs.data import Stream
 from zonegw.blobs.remote.expected import INCOMING, Expected, WrongData, expected_of, is_plain_key
 from zonegw.config.limits import Limits

@@ -9,11 +9,11 @@ from contextlib import aclosing, closing
 
 from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.census import Census
-from zonegw.blobs.dedup.kept import MaintainedStore
+from zonegw.blobs.dedup.maintained_store import MaintainedStore
 from zonegw.blobs.dedup.pack_store import in_groups
 from zonegw.blobs.dedup.packs import Counted
 from zonegw.blobs.dedup.sweep import Sweep
-from zonegw.blobs.ledger import manifests, owners, users
+from zonegw.blobs.ledger import manifests, owners, pack_references
 from zonegw.blobs.ledger.manifests import DEFERRED, DUE, UNINDEXED
 from zonegw.database.store import Txn
 from zonegw.stores.interface import is_container, is_key
@@ -55,7 +55,7 @@ class FullPass:
         if not layout.is_pack(container):
             return row is not None and (row.size is not None or row.is_deleted)
         is_marked = (marks.has(rows, self._name, container) for marks in (DUE, DEFERRED))
-        return row is not None or any(users.families(rows, upload)) or any(is_marked)
+        return row is not None or any(pack_references.families(rows, upload)) or any(is_marked)
 
     async def _maybe_unlisted(self) -> AsyncGenerator[str]:
         if self._doubts_listing:
@@ -157,16 +157,16 @@ class FullPass:
     async def _prune(self) -> None:
         """Delete the rows of the pack reference index (`ledger.users`) that no manifest needs."""
         database = self._database
-        async for entry in self._store.keys(users.all_members):
+        async for entry in self._store.keys(pack_references.all_members):
             family, _, key = entry.partition(".")
             if manifests.get(database.read(), key) is None:
                 with database.transaction() as txn:
-                    users.remove_member(txn, family, key)
-        async for entry in self._store.keys(users.all_uses):
+                    pack_references.remove_member(txn, family, key)
+        async for entry in self._store.keys(pack_references.all_uses):
             upload, _, family = entry.partition(".")
-            if not users.members(database.read(), family):
+            if not pack_references.members(database.read(), family):
                 with database.transaction() as txn:
-                    users.remove_use(txn, bytes.fromhex(upload), family)
+                    pack_references.remove_use(txn, bytes.fromhex(upload), family)
 
 
 def _owned(txn: Txn, after: str) -> Iterator[str]:

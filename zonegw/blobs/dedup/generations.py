@@ -5,8 +5,8 @@ complete (they have every live chunk), or if both have the same slots. The leade
 """
 
 from zonegw.blobs.dedup.chunks import Damaged
-from zonegw.blobs.dedup.kept import MaintainedStore
 from zonegw.blobs.dedup.layout import GENERATIONS, Slots
+from zonegw.blobs.dedup.maintained_store import MaintainedStore
 from zonegw.database.store import Txn
 
 COMPLETE: Slots = -1

@@ -8,8 +8,8 @@ from typing import NamedTuple
 from zonegw.blobs.dedup import generations, layout
 from zonegw.blobs.dedup.chunks import ZEROS, Damaged, Entry, compress, in_thread
 from zonegw.blobs.dedup.generations import COMPLETE
-from zonegw.blobs.dedup.kept import MaintainedStore
 from zonegw.blobs.dedup.layout import GENERATIONS, Description, Index, Slots
+from zonegw.blobs.dedup.maintained_store import MaintainedStore
 from zonegw.blobs.dedup.pack_store import PackStore, in_groups
 from zonegw.blobs.dedup.scratch import Draft, on_disk
 from zonegw.database import level

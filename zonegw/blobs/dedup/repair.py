@@ -11,10 +11,10 @@ from dataclasses import dataclass
 
 from zonegw.blobs.dedup import layout, packs
 from zonegw.blobs.dedup.chunks import Damaged
-from zonegw.blobs.dedup.kept import MaintainedStore
 from zonegw.blobs.dedup.layout import Slots, Span
+from zonegw.blobs.dedup.maintained_store import MaintainedStore
 from zonegw.blobs.dedup.pack_store import gather_all, in_groups
-from zonegw.blobs.ledger import manifests, owners, users
+from zonegw.blobs.ledger import manifests, owners, pack_references
 from zonegw.blobs.ledger.manifests import DAMAGED, DUE, UNINDEXED
 from zonegw.errors import NotFound
 
@@ -80,7 +80,11 @@ class Repair:
         return self.is_stale or not self._damage.keys() >= set(DAMAGED.of(self._database.read(), self._name))
 
     def _families(self, container: bytes) -> Iterable[str]:
-        return users.families(self._database.read(), layout.upload_of(container)) if layout.is_pack(container) else ()
+        return (
+            pack_references.families(self._database.read(), layout.upload_of(container))
+            if layout.is_pack(container)
+            else ()
+        )
 
     async def _examine(self, suspects: list[bytes]) -> None:
         now = time.monotonic()

@@ -13,12 +13,12 @@ from itertools import groupby, islice, repeat
 
 from zonegw.blobs.dedup import layout, packs
 from zonegw.blobs.dedup.chunks import Damaged
-from zonegw.blobs.dedup.kept import MaintainedStore, ManifestRead
 from zonegw.blobs.dedup.layout import Slots
+from zonegw.blobs.dedup.maintained_store import MaintainedStore, ManifestRead
 from zonegw.blobs.dedup.pack_store import in_groups
 from zonegw.blobs.dedup.parents import entries_of, family_of
 from zonegw.blobs.deletions import Deletions
-from zonegw.blobs.ledger import manifests, owners, users
+from zonegw.blobs.ledger import manifests, owners, pack_references
 from zonegw.blobs.ledger.manifests import DAMAGED, DEFERRED, DELETED, DUE, UNINDEXED
 from zonegw.database.catalogue import Catalogue
 from zonegw.errors import StorageFull
@@ -139,7 +139,7 @@ class Sweep:
         with database.transaction() as txn:
             if unread <= gone and manifests.members(txn, family).keys() <= members.keys() - gone:
                 for upload in set(map(layout.upload_of, freed)) - set(map(layout.upload_of, kept)):
-                    users.remove_use(txn, upload, family)
+                    pack_references.remove_use(txn, upload, family)
 
     async def _remove_one(self, key: str, *, is_unread: bool) -> None:
         """Delete one manifest and its rows, and update the store's totals.
@@ -183,7 +183,12 @@ class Sweep:
         rows = self._database.read()
         row = manifests.get(rows, key)
         uploads = set(map(layout.upload_of, read.used))
-        if row and row.size is not None and row.is_indexed and not users.missing_rows(rows, family, key, uploads):
+        if (
+            row
+            and row.size is not None
+            and row.is_indexed
+            and not pack_references.missing_rows(rows, family, key, uploads)
+        ):
             return
         with self._database.transaction() as txn:
             is_writing = row is not None and manifests.is_writing(txn, key, row)
@@ -281,7 +286,7 @@ class Sweep:
             upload_packs = list(group)
             rows = self._database.read()
             is_damaged = any(DAMAGED.has(rows, self._name, pack) for pack in upload_packs)
-            families = list(islice(users.families(rows, upload), None if is_damaged else _FAMILIES_MAX + 1))
+            families = list(islice(pack_references.families(rows, upload), None if is_damaged else _FAMILIES_MAX + 1))
             row = manifests.get(rows, upload.hex())
             if row and not (is_damaged and row.size and row.is_indexed):
                 await self._store.mark(upload_packs, remove=DUE)  # an upload uses all its chunks

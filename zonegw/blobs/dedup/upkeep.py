@@ -9,7 +9,7 @@ from contextlib import aclosing, suppress
 from raftreg.service.backoff import Backoff
 from zonegw.blobs.checks import Findings
 from zonegw.blobs.dedup.full_pass import FullPass
-from zonegw.blobs.dedup.kept import MaintainedStore
+from zonegw.blobs.dedup.maintained_store import MaintainedStore
 from zonegw.blobs.dedup.manifest import Manifest
 from zonegw.blobs.dedup.parents import index_build, is_unsampled_build
 from zonegw.blobs.dedup.repair import Repair

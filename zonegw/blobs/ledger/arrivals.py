@@ -12,7 +12,7 @@ from functools import partial
 import msgspec
 
 from zonegw.blobs import keys
-from zonegw.blobs.ledger import deposits, owners
+from zonegw.blobs.ledger import owners, received_uploads
 from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.database.catalogue import POSITION_ROW
 from zonegw.database.quarantine import Quarantine
@@ -145,7 +145,7 @@ class Arrivals:
         row: UploadRow = txn.row(TABLE, key.encode())
         self._remove(txn, key)
         if "from" in row:
-            deposits.hold(txn, key, row, 0)
+            received_uploads.hold(txn, key, row, 0)
         elif owners.owner(txn, key) is None:
             self._list_as_garbage(txn, key, self._target(row))
             if txn.get("garbage", key.encode()) is not None:
@@ -196,7 +196,9 @@ class Arrivals:
         return row if row is not None and row.get("holder") == ticket.holder else None
 
     def _is_used(self, txn: Txn, key: str) -> bool:
-        has_row = any(txn.get(table, key.encode()) is not None for table in (TABLE, deposits.TABLE, owners.TABLE))
+        has_row = any(
+            txn.get(table, key.encode()) is not None for table in (TABLE, received_uploads.TABLE, owners.TABLE)
+        )
         return has_row or self.receipt(txn, key) is not None
 
     def _target(self, row: UploadRow) -> Target:

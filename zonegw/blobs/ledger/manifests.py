@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from zonegw.blobs.ledger import series, users
+from zonegw.blobs.ledger import pack_references, series
 from zonegw.database.store import Txn
 
 _ROWS = b"dedup.key."
@@ -74,7 +74,7 @@ class Marks:
         return self.prefix + f"{store}.{container.hex()}".encode()
 
     def of(self, txn: Txn, store: str, after: bytes = b"") -> Iterator[bytes]:
-        return map(bytes.fromhex, users.keys_below(txn, self._key(store, b""), after.hex()))
+        return map(bytes.fromhex, pack_references.keys_below(txn, self._key(store, b""), after.hex()))
 
     def has(self, txn: Txn, store: str, container: bytes) -> bool:
         return txn.get("meta", self._key(store, container)) is not None
@@ -116,7 +116,7 @@ def change(txn: Txn, key: str, **fields: object) -> None:
 
 
 def keys(txn: Txn, after: str) -> Iterator[str]:
-    return users.keys_below(txn, _ROWS, after)
+    return pack_references.keys_below(txn, _ROWS, after)
 
 
 def is_written(txn: Txn, store: str, key: str) -> bool:
@@ -177,7 +177,7 @@ def note_written(
 def index(txn: Txn, key: str, family: str, uploads: Iterable[bytes]) -> None:
     """Record in the reference index (`users`) that the manifest uses the packs of these `uploads` and of no others."""
     if (row := get(txn, key)) is not None:
-        users.add(txn, family, key, uploads)
+        pack_references.add(txn, family, key, uploads)
         _put(txn, key, msgspec.structs.replace(row, family=family, is_indexed=True))
         UNINDEXED.remove(txn, row.store, bytes.fromhex(key))
 
@@ -187,7 +187,7 @@ def members(txn: Txn, family: str) -> dict[str, Row]:
 
     Deleted manifests are included until garbage collection has removed them.
     """
-    return {key: row for key in users.members(txn, family) if (row := get(txn, key)) is not None}
+    return {key: row for key in pack_references.members(txn, family) if (row := get(txn, key)) is not None}
 
 
 def delete(txn: Txn, store: str, key: str, revocable: str = "") -> None:
@@ -211,7 +211,7 @@ def undelete(txn: Txn, key: str) -> None:
 
 def note_removed(txn: Txn, store: str, key: str) -> None:
     if (row := get(txn, key)) is not None:
-        users.remove_member(txn, row.family, key)
+        pack_references.remove_member(txn, row.family, key)
         txn.delete("meta", _ROWS + key.encode())
     for marks in (DELETED, UNINDEXED, DAMAGED):
         marks.remove(txn, store, bytes.fromhex(key))
@@ -232,7 +232,7 @@ def checkpoint(txn: Txn, store: str, uuid: str) -> Checkpoint | None:
 
 def with_checkpoints(txn: Txn, store: str) -> list[str]:
     """Return the UUIDs of the images that have a checkpoint of an unfinished copy in `store`."""
-    return list(users.keys_below(txn, _CHECKPOINTS + f"{store}.".encode()))
+    return list(pack_references.keys_below(txn, _CHECKPOINTS + f"{store}.".encode()))
 
 
 def set_checkpoint(txn: Txn, store: str, uuid: str, new: Checkpoint | None) -> None:
@@ -253,7 +253,7 @@ def usage(txn: Txn) -> dict[str, Usage]:
     """Return the totals of each store that has or had deduplicated data, by store name."""
     return {
         store: msgspec.convert(txn.row("meta", _TOTALS + store.encode()), Usage)
-        for store in users.keys_below(txn, _TOTALS)
+        for store in pack_references.keys_below(txn, _TOTALS)
     }
 
 

@@ -9,7 +9,7 @@ from typing import Any, cast
 
 from zonegw.blobs.hashes import sha512_of
 from zonegw.blobs.keys import is_valid
-from zonegw.blobs.ledger import fates, owners
+from zonegw.blobs.ledger import deletion_status, owners
 from zonegw.database import overlay, replicas
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.store import Txn
@@ -65,7 +65,7 @@ class Unregistered:
             self._note(txn, record, image)
             return self._merged(record, image) or image
         if row is not None:
-            fates.forget_unseen(txn, uuid)
+            deletion_status.forget_unseen(txn, uuid)
         return image
 
     def note_missing(self, txn: Txn, image: Image) -> bool:
@@ -104,7 +104,7 @@ class Unregistered:
         row = row_of(txn, image["uuid"])
         records = [row["image"]] if row and _is_same(row["image"], image) else []
         if records:
-            fates.forget_unseen(txn, image["uuid"])
+            deletion_status.forget_unseen(txn, image["uuid"])
         if replicas.is_protected(image, self._zone):
             records.append(_with_pending(txn, image))
         record = self._joined(txn, records)
@@ -115,7 +115,7 @@ class Unregistered:
 
         The caller decides what happens to the data.
         """
-        fates.forget_unseen(txn, row["image"]["uuid"])
+        deletion_status.forget_unseen(txn, row["image"]["uuid"])
         if "registered" in row and self._catalogue.get_if_intact(txn, key_of(row["image"]["uuid"])):
             self._catalogue.replace(txn, row["image"]["uuid"], row["registered"])
 
@@ -123,7 +123,9 @@ class Unregistered:
         row = row_of(txn, record["uuid"])
         since_us = row["since_us"] if row else self._catalogue.now_us()
         fate = row["fate"] if row else None
-        fates.note_unseen(txn, {"image": record, "since_us": since_us, "fate": fate, "registered": registered})
+        deletion_status.note_unseen(
+            txn, {"image": record, "since_us": since_us, "fate": fate, "registered": registered}
+        )
 
     def _joined(self, txn: Txn, records: list[Image]) -> Image | None:
         """Merge versions of one image: return the first with data, with this zone's locations from all; None without

@@ -44,7 +44,7 @@ from zonegw.config.limits import Limits
 from zonegw.config.stores import StoreName
 from zonegw.errors import BadRequest, DataUnavailable, StorageFull, ZoneAway, ZoneDown
 from zonegw.fair_queue import PROJECT, FairQueue
-from zonegw.http_client.answers import whole_body
+from zonegw.http_client.responses import whole_body
 from zonegw.stores.interface import DEFAULT_STORE, Digests, Stored
 
 T = TypeVar("T")

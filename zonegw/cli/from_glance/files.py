@@ -9,7 +9,7 @@ from pathlib import Path
 
 from oslo_config import cfg
 
-from raftreg.service import typed_files
+from raftreg.service import handwritten_files
 from raftreg.service.causes import cause_of
 from raftreg.service.mistakes import ConfigError, with_location
 
@@ -21,7 +21,7 @@ _OF_OTHER_PROGRAMS = ("glance-cache", "glance-manage", "glance-scrubber", "glanc
 def text_of(file: Path) -> str:
     """Read one of Glance's files as text. Raises ConfigError."""
     try:
-        return typed_files.decode_text(file.read_bytes(), file)
+        return handwritten_files.decode_text(file.read_bytes(), file)
     except OSError as error:
         raise ConfigError(f"a file of Glance can't be read: {cause_of(error)}") from None
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from oslo_config import cfg, iniparser, types
 
-from raftreg.service import typed_files
+from raftreg.service import handwritten_files
 from raftreg.service.mistakes import ConfigError, with_location
 from zonegw.cli.from_glance.files import Files, text_of
 
@@ -70,7 +70,7 @@ class _Parser(iniparser.BaseParser):
             self.parse([*text.split("\n"), ""])
         except iniparser.ParseError as error:
             hint = "write [SECTION] or NAME = VALUE at the start of a line"
-            raise typed_files.syntax_error(file, text, error.lineno, error.msg, hint) from None
+            raise handwritten_files.syntax_error(file, text, error.lineno, error.msg, hint) from None
 
     def new_section(self, section: str) -> None:
         self._section = _normal(section)
@@ -174,7 +174,7 @@ class Section:
         if not (assignments := self.assignments(name)):
             return None
         text = self.options.expanded(assignments[-1])
-        if re.search(r"\s[#;]\s|\n\w+\s*=", text) or typed_files.odd_character(text):
+        if re.search(r"\s[#;]\s|\n\w+\s*=", text) or handwritten_files.odd_character(text):
             raise assignments[-1].error(
                 "has a comment, an indented option or an odd character in its value: remove that"
             )

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
-from raftreg.service.typed_values import listed
+from raftreg.service.human_values import listed
 from zonegw.servers.networks.firewall import beyond, normal, worded
 from zonegw.servers.networks.topology import (
     Group,

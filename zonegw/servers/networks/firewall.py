@@ -6,7 +6,7 @@ from ipaddress import ip_network
 
 from msgspec.structs import replace
 
-from raftreg.service.typed_values import listed
+from raftreg.service.human_values import listed
 from zonegw.servers.networks.topology import Group, Rule
 
 _PROTOCOLS = {

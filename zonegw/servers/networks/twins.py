@@ -6,7 +6,7 @@ The operator's map decides first, then the identity, and then the name. Nothing 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
-from raftreg.service.typed_values import listed
+from raftreg.service.human_values import listed
 from zonegw.servers.networks.topology import Group, Network, R, Resource, ServerGroup, Subnet, Topology
 
 _HINTS_MAX = 3

@@ -9,7 +9,7 @@ from functools import reduce
 from operator import or_
 
 from raftreg.service import recovery_points, server_disks
-from raftreg.service.typed_values import counted
+from raftreg.service.human_values import counted
 from zonegw.servers.cloud import CINDER, GATEWAY, Cloud, Document, Refused
 from zonegw.servers.new_point import NewPoint
 from zonegw.servers.volumes import cinder, records

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from typing import TypedDict
 
 from raftreg.cli.connection import format_time
-from raftreg.service.typed_values import counted
+from raftreg.service.human_values import counted
 from raftreg.state.schema import Zone
 
 # Limits for JSON and for text, since thousands of zones may be unreachable. `raftreg zone list` shows all.

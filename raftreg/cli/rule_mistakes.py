@@ -11,8 +11,8 @@ from raftreg.cli.connection import quoted
 from raftreg.cli.rule_words import Option, selectors
 from raftreg.cli.typed_options import normalize_option
 from raftreg.service import recovery_points
+from raftreg.service.human_values import counted, listed
 from raftreg.service.mistakes import nearest
-from raftreg.service.typed_values import counted, listed
 from raftreg.state.replication import covers
 from raftreg.state.schema import Image, Rule
 

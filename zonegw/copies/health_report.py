@@ -18,7 +18,7 @@ from zonegw.identity.copy_owners import CopyOwners
 from zonegw.records import Position
 from zonegw.sync.uplink import Uplink
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("zonegw.copies.doubts")  # the name by which operators filter these lines
 
 # The registry's limits for a health report.
 OWNERS_MAX = 1000

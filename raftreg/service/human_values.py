@@ -7,7 +7,7 @@ import re
 from collections.abc import Sequence
 from fractions import Fraction
 
-from raftreg.service.typed_files import plain
+from raftreg.service.handwritten_files import plain
 
 _NUMBER = r"(\d{1,16}(?:\.\d{1,9})?|\.\d{1,9})"
 _DAY_S = 86_400

@@ -65,7 +65,8 @@ from raftreg.service.failed_start import stopped_on_failure
 from raftreg.service.full_disk import full_disk_problem
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.service.settings import split_address
-from raftreg.state import machine, queries, replication
+from raftreg.state import machine, queries
+from raftreg.state.copies import replication
 from raftreg.storage.empty_disk import permit_file
 from raftreg.storage.errors import StoreError
 from raftreg.storage.program import REGISTRY

@@ -15,7 +15,7 @@ from raftreg import config
 from raftreg.config import PeerConfig
 from raftreg.raft.journal import Journal
 from raftreg.raft.membership import Members, decode, logged_addresses, present_identity
-from raftreg.state.tables import DamagedHead, UnknownLevel, read_head
+from raftreg.state.encoding.tables import DamagedHead, UnknownLevel, read_head
 from raftreg.storage.errors import NeverStarted, StoreError
 from raftreg.storage.identity import Identity, has_store, store_path
 from raftreg.storage.records import Position

@@ -10,8 +10,8 @@ import re
 from contextlib import suppress
 
 from raftreg.state import first_release
-from raftreg.state.scrub import Pass
-from raftreg.state.tables import DamagedHead, Rules, UnknownLevel, read_head, unpack
+from raftreg.state.encoding.tables import DamagedHead, Rules, UnknownLevel, read_head, unpack
+from raftreg.state.integrity.scrub import Pass
 from raftreg.storage.store import Store
 
 logger = logging.getLogger(__name__)

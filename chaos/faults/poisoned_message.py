@@ -18,8 +18,8 @@ from raftreg import errors
 from raftreg.client.client import Client
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Subject
-from raftreg.state.image_rules import LOCATIONS_MAX
-from raftreg.state.tables import NUMBER_MAX, hash16
+from raftreg.state.encoding.tables import NUMBER_MAX, hash16
+from raftreg.state.validators.image_rules import LOCATIONS_MAX
 
 # An error of the registry does not end the fault: other faults may be active.
 _DEADLINE_S = 10.0

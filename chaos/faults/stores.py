@@ -12,7 +12,7 @@ from chaos.cluster.cluster import Cluster
 from chaos.cluster.processes import ProcessError, wait_until
 from chaos.cluster.under_test import ClusterUnderTest
 from chaos.faults.fault import Aim, Fault
-from raftreg.state.tables import CHANGES
+from raftreg.state.encoding.tables import CHANGES
 from raftreg.storage.identity import store_path
 
 _STATE = b"state@"

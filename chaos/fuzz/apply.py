@@ -22,14 +22,14 @@ from typing import Any, get_args
 
 from chaos.fuzz.findings import Findings
 from chaos.simulation.state import CHAIN_START, START_US, Document, Life, a_state, uuid_of
+from raftreg.model import findings, public_images
 from raftreg.protocol.wire import pack
-from raftreg.service import findings, public_images
 from raftreg.state import commands, machine, queries
-from raftreg.state.image_rules import IMPORTED_STATUSES, MEMBER_STATUSES, STATUSES, VISIBILITIES
+from raftreg.state.encoding.tables import FEATURE_LEVEL, View, hash16, read_head
+from raftreg.state.integrity.scrub import Pass
 from raftreg.state.limits import EPOCH_IDS
-from raftreg.state.scrub import Pass
-from raftreg.state.tables import FEATURE_LEVEL, View, hash16, read_head
-from raftreg.state.values import NUMBER_MAX
+from raftreg.state.validators.image_rules import IMPORTED_STATUSES, MEMBER_STATUSES, STATUSES, VISIBILITIES
+from raftreg.state.validators.values import NUMBER_MAX
 
 HISTORIES = ((100, 1), (100, 1), (100, 1), (300, 1), (2000, 25))
 """The kinds of histories to draw from: (number of commands, commands between two validations of the state).

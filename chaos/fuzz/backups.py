@@ -20,7 +20,7 @@ from raftreg.backup.file import BackupError
 from raftreg.config import Limits
 from raftreg.raft.journal import Journal
 from raftreg.state import machine
-from raftreg.state.tables import pack
+from raftreg.state.encoding.tables import pack
 from raftreg.storage.identity import initialise
 from raftreg.storage.store import Store
 

@@ -16,7 +16,7 @@ from chaos.fuzz.findings import Findings
 from chaos.fuzz.values import Values
 from chaos.simulation.state import Life, a_state
 from raftreg.client.client import Client
-from raftreg.state.tables import read_head
+from raftreg.state.encoding.tables import read_head
 from zonegw.api.schema import present
 from zonegw.config.gateway import Auth, Config
 from zonegw.config.limits import Limits

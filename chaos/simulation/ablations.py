@@ -28,9 +28,10 @@ from raftreg.raft.read_rounds import ReadRounds
 from raftreg.raft.snapshots import Snapshots
 from raftreg.raft.transport import RaftTransport
 from raftreg.service.age_clock import AgeClock
-from raftreg.state import commands, idempotency, machine, sessions
+from raftreg.state import commands, idempotency, machine
 from raftreg.state.context import Context, run_handler
 from raftreg.state.queries import get_image
+from raftreg.state.zones import sessions
 from raftreg.storage.store import Store
 from zonegw.blobs.ledger.arrivals import Arrivals
 from zonegw.group import state

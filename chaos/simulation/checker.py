@@ -14,8 +14,8 @@ from typing import Any
 
 from chaos.simulation.model import Defect, Model
 from raftreg.state import machine, queries
+from raftreg.state.encoding.tables import View, read_head
 from raftreg.state.schema import Image
-from raftreg.state.tables import View, read_head
 
 # Clocks of a majority may be an hour off (`chaos.simulation.faults`), and monotonic clocks jump.
 CLOCK_OFF_MAX_US = 2 * 3600 * 1_000_000

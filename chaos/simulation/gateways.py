@@ -18,8 +18,8 @@ from chaos.simulation.clients import Caller
 from raftreg import errors
 from raftreg.client.client import Client
 from raftreg.state import queries
+from raftreg.state.encoding.tables import View
 from raftreg.state.schema import Result
-from raftreg.state.tables import View
 from zonegw.access.identity import Identity
 from zonegw.config.gateway import Auth, Config
 from zonegw.config.limits import Limits

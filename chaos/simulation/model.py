@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from raftreg.state.tables import unpack
+from raftreg.state.encoding.tables import unpack
 
 _UNKNOWN = "?"
 

@@ -25,7 +25,7 @@ from raftreg.raft.clock import now
 from raftreg.raft.node import RaftNode
 from raftreg.service.age_clock import AgeClock
 from raftreg.state import machine, queries
-from raftreg.state.tables import View
+from raftreg.state.encoding.tables import View
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import Identity, initialise, read_identity
 from raftreg.storage.records import Position

@@ -20,7 +20,7 @@ from raftreg.protocol import wire
 from raftreg.state import commands, queries
 from raftreg.state.queries import get_image
 from raftreg.state.schema import Result
-from raftreg.state.sessions import window
+from raftreg.state.zones.sessions import window
 from raftreg.storage.identity import Identity
 
 if TYPE_CHECKING:

@@ -12,10 +12,10 @@ import lmdb
 
 from raftreg.protocol.wire import pack
 from raftreg.state import machine, queries
+from raftreg.state.encoding.tables import View
 from raftreg.state.limits import CLOCK_STEP_MAX_US
 from raftreg.state.schema import Image
-from raftreg.state.tables import View
-from raftreg.state.values import NUMBER_MAX
+from raftreg.state.validators.values import NUMBER_MAX
 
 Document = dict[str, Any]
 

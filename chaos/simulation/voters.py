@@ -24,7 +24,7 @@ from raftreg.raft.messages import LENGTH, Message, encode_frame
 from raftreg.raft.node import RaftNode
 from raftreg.raft.observer_node import ObserverNode
 from raftreg.raft.snapshots import Fatal
-from raftreg.state.tables import View
+from raftreg.state.encoding.tables import View
 from raftreg.storage.identity import initialise
 from raftreg.storage.store import Store
 

@@ -19,8 +19,9 @@ import lmdb
 from chaos.simulation.state import Document, Life
 from raftreg.archive.directory import Directory
 from raftreg.archive.file import Writer, digest_of
-from raftreg.state import archived, archiving, queries
-from raftreg.state.tables import FEATURE_LEVEL, NUMBER_MAX, View
+from raftreg.state import queries
+from raftreg.state.encoding.tables import FEATURE_LEVEL, NUMBER_MAX, View
+from raftreg.state.history import archived, archiving
 
 _ROUND_IMAGES, _PROJECTS, _LOOKUPS = 10_000, 5000, 200
 

@@ -17,8 +17,9 @@ from typing import Any
 
 import lmdb
 
-from raftreg.state import machine, tables
-from raftreg.state.tables import View, hash16, pack
+from raftreg.state import machine
+from raftreg.state.encoding import tables
+from raftreg.state.encoding.tables import View, hash16, pack
 
 TARGET_BYTES = 1.3 * 1024
 DAYS, ZONES, SERVERS_PER_PROJECT, UPLOADS = 7, 5, 20, 50

@@ -17,10 +17,10 @@ from contextlib import contextmanager
 import lmdb
 
 from ops.bench.live_image import DAYS, ZONES, Command, Registry, backup
-from raftreg.service.findings import FINDINGS_MAX
-from raftreg.state import tables
+from raftreg.model.findings import FINDINGS_MAX
+from raftreg.state.encoding import tables
+from raftreg.state.encoding.tables import View
 from raftreg.state.servers.report import Report, Selection
-from raftreg.state.tables import View
 
 FEW, RATIO_MAX, BYTES_MAX = 10_000, 1.5, 300
 # A drill that has passed has 31 bytes, and pages that have just been split are half empty.

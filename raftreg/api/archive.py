@@ -12,8 +12,8 @@ from raftreg.api.parameters import number_parameter
 from raftreg.listeners.request_log import note
 from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.protocol import wire
-from raftreg.state import archived, history
-from raftreg.state.archived import ArchivedImage
+from raftreg.state.history import archived, image_history
+from raftreg.state.history.archived import ArchivedImage
 from raftreg.state.schema import ImageRef, Tombstone
 
 _DELETION_DETAILS = ("uuid", "version", "revision", "deleted_at")
@@ -82,7 +82,7 @@ class Archive:
             raise await self.deleted_error(remains, ref)
         record = await self._keeper.record(remains.number)
         uuid, kept = (record.tombstone["uuid"], record.acts) if record else (remains.uuid, [])
-        acts = [act._asdict() for act in map(history.StoredAct._make, kept) if act.revision > after]
+        acts = [act._asdict() for act in map(image_history.StoredAct._make, kept) if act.revision > after]
         return {"number": remains.number, "uuid": uuid, "is_kept": True, "acts": acts, "next": None}
 
     async def tombstone(self, number: int) -> Tombstone | None:

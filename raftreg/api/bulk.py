@@ -18,10 +18,10 @@ from raftreg.api.parameters import number_parameter, refuse_unknown
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import PARTS_MAX, ZONE_LEVEL
 from raftreg.state import queries
-from raftreg.state.image_rows import read_image
-from raftreg.state.image_rules import MEMBER_CHARS_MAX
-from raftreg.state.indexes import COMPACT
-from raftreg.state.tables import View
+from raftreg.state.encoding.image_rows import read_image
+from raftreg.state.encoding.indexes import COMPACT
+from raftreg.state.encoding.tables import View
+from raftreg.state.validators.image_rules import MEMBER_CHARS_MAX
 
 # About half a megabyte when compressed: some seconds on a slow link.
 BATCH_IMAGES_MAX = 2000

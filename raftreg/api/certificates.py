@@ -10,7 +10,7 @@ from raftreg.api.bodies import Binary, Body
 from raftreg.api.context import Handlers, connection_of
 from raftreg.credentials.revocations import Revocation
 from raftreg.protocol import wire
-from raftreg.state import revocations
+from raftreg.state.zones import revocations
 
 # The machine with the CA key dates a revocation. A date in the future would also revoke the next certificate, and a
 # date in the past would miss the stolen certificate.

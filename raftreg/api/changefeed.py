@@ -23,10 +23,10 @@ from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import ALL, ZONE_LEVEL, FeedFilter
 from raftreg.protocol.wire import Cursor
 from raftreg.state import queries
-from raftreg.state.index_definitions import audience
+from raftreg.state.encoding.index_definitions import audience
+from raftreg.state.encoding.tables import View
 from raftreg.state.schema import Audience, Change
-from raftreg.state.sessions import SESSION_OPS
-from raftreg.state.tables import View
+from raftreg.state.zones.sessions import SESSION_OPS
 
 
 class FeedReads(Protocol):

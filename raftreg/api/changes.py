@@ -23,8 +23,8 @@ from raftreg.listeners.pace import outgoing
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import ALL, FILTERS, PROJECTS_MAX, FeedFilter, parse_filter
 from raftreg.state import queries
+from raftreg.state.encoding.tables import read_head
 from raftreg.state.schema import ChangesCompacted, Image
-from raftreg.state.tables import read_head
 from raftreg.wan.paths import extend_for_connection
 
 logger = logging.getLogger(__name__)

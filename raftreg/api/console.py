@@ -19,10 +19,11 @@ from raftreg.console.overview import Overview
 from raftreg.console.servers import ServerSummary
 from raftreg.peer.census import BaseImages, Census
 from raftreg.protocol import wire
-from raftreg.state import queries, replication
+from raftreg.state import queries
+from raftreg.state.copies import replication
+from raftreg.state.encoding.tables import View
 from raftreg.state.schema import Change, Zone
 from raftreg.state.servers.rows import health_report_of
-from raftreg.state.tables import View
 
 # Limits of the activity document. A page polls twice a second, whatever the registry's size and rate of changes.
 ZONES_MAX = 500

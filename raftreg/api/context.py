@@ -34,9 +34,9 @@ from raftreg.peer.leases import LeaseKeeper
 from raftreg.peer.proposer import weight_of
 from raftreg.protocol import wire
 from raftreg.state import commands, queries
+from raftreg.state.encoding.tables import View
 from raftreg.state.schema import Actor, Command, Image, Ok, Result
-from raftreg.state.tables import View
-from raftreg.state.values import Invalid
+from raftreg.state.validators.values import Invalid
 
 Document = dict[str, Any]
 Unchecked = Mapping[str, object]

@@ -12,13 +12,13 @@ from raftreg.api.bodies import Body
 from raftreg.api.context import Handlers
 from raftreg.protocol import wire
 from raftreg.state import queries
-from raftreg.state.fields import check_copies, check_reference
-from raftreg.state.image_rules import NAME_CHARS_MAX
+from raftreg.state.encoding.tables import read_head
 from raftreg.state.limits import CONFIRMATIONS_MAX
 from raftreg.state.schema import DataOwner, ImageRef
 from raftreg.state.servers.standing import standing_of
-from raftreg.state.tables import read_head
-from raftreg.state.values import Invalid
+from raftreg.state.validators.fields import check_copies, check_reference
+from raftreg.state.validators.image_rules import NAME_CHARS_MAX
+from raftreg.state.validators.values import Invalid
 
 _STEP_IMAGES = 200
 # Copies checked in one loop iteration. Each check reads up to 34 images.

@@ -14,13 +14,14 @@ from raftreg import errors
 from raftreg.api.bodies import Body
 from raftreg.api.context import Context, Handlers
 from raftreg.api.parameters import number_parameter, refuse_unknown
+from raftreg.model.public_images import LEVEL
 from raftreg.peer.census import Census, count_base_images
 from raftreg.protocol import wire
 from raftreg.protocol.zone_report import write_lag_s
-from raftreg.service.public_images import LEVEL
-from raftreg.state import distribution, holdings, queries
+from raftreg.state import queries
+from raftreg.state.copies import distribution, holdings
 from raftreg.state.schema import DistributionReport
-from raftreg.state.values import IDENTIFIER_CHARS_MAX
+from raftreg.state.validators.values import IDENTIFIER_CHARS_MAX
 
 
 class PrefetchedBody(Body):

@@ -17,12 +17,14 @@ from raftreg.api.bodies import Body
 from raftreg.api.context import Caller, Context, Document, fill_page, wants_msgpack
 from raftreg.api.parameters import flag_parameter, number_parameter, refuse_unknown
 from raftreg.protocol import wire
-from raftreg.state import archived, history, listing, queries
+from raftreg.state import queries
+from raftreg.state.encoding.image_rows import unpack_image
+from raftreg.state.history import archived, image_history
 from raftreg.state.idempotency import SCOPE
-from raftreg.state.image_rows import unpack_image
-from raftreg.state.image_rules import PROPERTY_PREFIX
-from raftreg.state.listing import BETWEEN, EQUAL
+from raftreg.state.images import listing
+from raftreg.state.images.listing import BETWEEN, EQUAL
 from raftreg.state.schema import DeletedImage, Image, ImageRef, ImageWritten
+from raftreg.state.validators.image_rules import PROPERTY_PREFIX
 
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE | re.ASCII)
 _NUMBER = re.compile(r"[0-9]{1,16}", re.ASCII)
@@ -128,8 +130,12 @@ class Images:
             return self._context.respond(request, await self._archive.history(remains, ref, after))
         if image is None or not ref.items() <= image.items():
             image = _require_image(image, ref)
-        acts, following = history.page(view, image, after)
-        about = {"number": image["number"], "uuid": image["uuid"], "is_kept": queries.level(view) >= history.LEVEL}
+        acts, following = image_history.page(view, image, after)
+        about = {
+            "number": image["number"],
+            "uuid": image["uuid"],
+            "is_kept": queries.level(view) >= image_history.LEVEL,
+        }
         return self._context.respond(request, {**about, "acts": acts, "next": following})
 
     async def update(self, request: web.Request) -> web.Response:

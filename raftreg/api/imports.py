@@ -12,11 +12,11 @@ from raftreg.api.context import Handlers
 from raftreg.api.parameters import refuse_unknown
 from raftreg.peer.levels import admit
 from raftreg.protocol import wire
-from raftreg.state import imports
 from raftreg.state.commands import validate
 from raftreg.state.context import Refused, run_handler
+from raftreg.state.images import imports
 from raftreg.state.schema import IMPORT_OPS, Command, Result
-from raftreg.state.values import Invalid, identifier, uuid
+from raftreg.state.validators.values import Invalid, identifier, uuid
 
 
 class ImportsBody(Body):

@@ -12,7 +12,7 @@ from raftreg.api.context import Handlers
 from raftreg.api.parameters import number_parameter
 from raftreg.protocol import wire
 from raftreg.state import queries
-from raftreg.state.definitions import NAME_CHARS_MAX
+from raftreg.state.validators.definitions import NAME_CHARS_MAX
 
 # A page of the largest namespaces has 3 MiB.
 PAGE_ROWS_MAX = 50

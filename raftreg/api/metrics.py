@@ -17,7 +17,7 @@ from raftreg.backup.run import REASONS
 from raftreg.listeners.metrics import AtScrape, RequestMetrics, process_registry, reading, readings, render_metrics
 from raftreg.peer.census import OTHER_ZONES, OWING_NAMED_MAX, BaseImages, Zones
 from raftreg.protocol import wire
-from raftreg.state.distribution import REASONS as LACK_REASONS
+from raftreg.state.copies.distribution import REASONS as LACK_REASONS
 from raftreg.state.schema import ServerSums
 
 Document = Mapping[str, Any]
@@ -261,7 +261,7 @@ def base_image_metrics(counted: BaseImages | None) -> Iterator[Metric]:
 
 
 def rule_metrics(report: Document) -> Iterator[Metric]:
-    """Yield the metrics of each replication rule, from `raftreg.state.replication.report`."""
+    """Yield the metrics of each replication rule, from `raftreg.state.copies.replication.report`."""
     for name, field, text in (
         ("images", "images", "Images that this replication rule covers."),
         ("bytes", "bytes", "Size of the images that this rule covers."),

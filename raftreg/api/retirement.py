@@ -9,9 +9,9 @@ from raftreg.api.bodies import Body
 from raftreg.api.context import Handlers
 from raftreg.api.parameters import number_parameter, refuse_unknown
 from raftreg.protocol import wire
-from raftreg.state import retirement
 from raftreg.state.context import Refused
-from raftreg.state.values import Invalid, identifier
+from raftreg.state.validators.values import Invalid, identifier
+from raftreg.state.zones import retirement
 
 
 class RetirementBody(Body):

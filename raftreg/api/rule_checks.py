@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from raftreg import errors
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.service.mistakes import nearest
-from raftreg.state.rule_format import RULES_MAX
 from raftreg.state.schema import Rule, Zone
+from raftreg.state.validators.rule_format import RULES_MAX
 
 _NAMED_MAX = 10
 

@@ -14,9 +14,10 @@ from raftreg.api.bodies import Body
 from raftreg.api.context import LEADER_DEADLINE, Handlers
 from raftreg.peer.levels import admit
 from raftreg.protocol import wire
-from raftreg.state import commands, queries, replication
+from raftreg.state import commands, queries
+from raftreg.state.copies import replication
 from raftreg.state.schema import Rule
-from raftreg.state.values import Invalid
+from raftreg.state.validators.values import Invalid
 
 
 class RuleBody(Body):

@@ -15,11 +15,12 @@ from raftreg.api.bodies import Body
 from raftreg.api.context import Context, Document, Handlers
 from raftreg.api.parameters import number_parameter, refuse_unknown
 from raftreg.protocol import wire
-from raftreg.state import places, queries
+from raftreg.state import queries
+from raftreg.state.copies import places
+from raftreg.state.encoding.tables import View
 from raftreg.state.limits import STORES_MAX
 from raftreg.state.servers import backups, retained_copies, rows
 from raftreg.state.servers.report import ALL_STATES, Report, Selection
-from raftreg.state.tables import View
 
 # The pause after a report, as a multiple of its CPU time. A report reads all zones without yielding to the event loop,
 # and Raft must run between reports.

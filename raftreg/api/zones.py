@@ -15,8 +15,8 @@ from raftreg.api.context import Caller, Context, Unchecked
 from raftreg.api.parameters import number_parameter
 from raftreg.protocol import wire
 from raftreg.state import queries
-from raftreg.state.sessions import window
-from raftreg.state.values import IDENTIFIER_CHARS_MAX
+from raftreg.state.validators.values import IDENTIFIER_CHARS_MAX
+from raftreg.state.zones.sessions import window
 
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE | re.ASCII)
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from raftreg.archive.file import Damaged, digest_of, record_in
-from raftreg.state.archived import File
+from raftreg.state.history.archived import File
 from raftreg.storage.durable import sync_directory
 from raftreg.storage.identity import store_path
 

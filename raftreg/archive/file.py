@@ -2,7 +2,7 @@
 
     file     magic, block..., index, length of the index (4 bytes, big-endian)
     magic    "raftreg-archive", version of this format                                                 16 bytes
-    block    [[image number, packed `raftreg.state.archiving.Record`]...], by number
+    block    [[image number, packed `raftreg.state.history.archiving.Record`]...], by number
     index    [[first image number, offset, length]...] of the blocks
 
 Blocks and index are msgpack in a zstd frame with a checksum. A lookup reads the index and one block.
@@ -19,8 +19,8 @@ from typing import Any
 import zstandard
 from blake3 import blake3
 
-from raftreg.state.archiving import DueImage
-from raftreg.state.tables import pack, unpack
+from raftreg.state.encoding.tables import pack, unpack
+from raftreg.state.history.archiving import DueImage
 
 BYTES_MAX = 16 << 20
 """The approximate size limit of an archive file, which is held in memory while it is written, fetched or verified."""

@@ -23,9 +23,9 @@ from raftreg.backup.file import VERSION, Backup, BackupError, BackupWriter, Labe
 from raftreg.backup.folder import Folder
 from raftreg.config import MIB, Limits, PeerConfig
 from raftreg.raft.membership import present_identity
-from raftreg.state import archived
-from raftreg.state.scrub import checked_rows
-from raftreg.state.tables import DamagedRecord, read_head
+from raftreg.state.encoding.tables import DamagedRecord, read_head
+from raftreg.state.history import archived
+from raftreg.state.integrity.scrub import checked_rows
 from raftreg.storage.durable import sync_directory
 from raftreg.storage.snapshot_file import write_snapshot
 from raftreg.storage.store import Store

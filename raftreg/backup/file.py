@@ -29,7 +29,16 @@ import msgspec
 from raftreg.archive.directory import is_name, matches
 from raftreg.archive.file import BYTES_MAX
 from raftreg.config import MIB
-from raftreg.state.tables import DIGEST_MODULUS, DIGESTED, HEAD, DamagedHead, Head, UnknownLevel, decode_head, row_hash
+from raftreg.state.encoding.tables import (
+    DIGEST_MODULUS,
+    DIGESTED,
+    HEAD,
+    DamagedHead,
+    Head,
+    UnknownLevel,
+    decode_head,
+    row_hash,
+)
 from raftreg.storage.errors import StoreError
 from raftreg.storage.records import LogEntry
 from raftreg.storage.snapshot_file import Chunk, ChunkWriter, Content, Malformed, Row, read_chunk

@@ -21,7 +21,7 @@ from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import KINDS, FeedFilter
 from raftreg.protocol.feed_messages import Changed, ImageGone
 from raftreg.service.printing import printable
-from raftreg.state.image_rules import VISIBILITIES
+from raftreg.state.validators.image_rules import VISIBILITIES
 
 _EXAMPLES = """\
   raftreg change tail                              changes from now on

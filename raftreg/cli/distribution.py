@@ -24,11 +24,11 @@ from raftreg.cli.connection import (
 )
 from raftreg.cli.progress import bar
 from raftreg.client.client import Client
+from raftreg.model.public_images import IMAGES_MAX, LEVEL, VERDICTS
 from raftreg.protocol.zone_report import ZoneReport, write_lag_s
 from raftreg.service.human_values import counted, duration_in_words
 from raftreg.service.printing import print_table
-from raftreg.service.public_images import IMAGES_MAX, LEVEL, VERDICTS
-from raftreg.state.distribution import LASTING, REASONS
+from raftreg.state.copies.distribution import LASTING, REASONS
 from raftreg.state.limits import ZONES_MAX
 from raftreg.state.schema import DistributionReport, LackReason, SomeZones
 

@@ -9,8 +9,8 @@ from typing import Any
 from raftreg import errors
 from raftreg.cli.connection import Commands, WrongUsage, add_command, call_registry, print_result
 from raftreg.client.client import Client, new_key
-from raftreg.state.image_rules import VISIBILITIES
 from raftreg.state.schema import Image
+from raftreg.state.validators.image_rules import VISIBILITIES
 
 _BATCH_IMAGES = 100
 

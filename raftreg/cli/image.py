@@ -23,9 +23,9 @@ from raftreg.cli.connection import (
     rows_table,
 )
 from raftreg.client.client import Client, ImagePage
-from raftreg.state.image_rules import CONTAINER_FORMATS, DISK_FORMATS, PROPERTY_PREFIX, VISIBILITIES
-from raftreg.state.listing import BETWEEN, EQUAL, SORT_KEYS
+from raftreg.state.images.listing import BETWEEN, EQUAL, SORT_KEYS
 from raftreg.state.schema import Image
+from raftreg.state.validators.image_rules import CONTAINER_FORMATS, DISK_FORMATS, PROPERTY_PREFIX, VISIBILITIES
 
 _EXAMPLES = """\
   raftreg image list --visibility public --sort name:asc --limit 20

@@ -8,7 +8,7 @@ from pathlib import Path
 from raftreg.cli.connection import DONE, Commands, add_command
 from raftreg.offline import init
 from raftreg.offline.init import Plan, PlannedPeer
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 
 _EXAMPLES = """\
   raftreg init /srv/registry

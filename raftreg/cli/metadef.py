@@ -19,9 +19,10 @@ from raftreg.cli.connection import (
     rows_table,
 )
 from raftreg.client.client import Client
-from raftreg.service import handwritten_files, mistakes, property_schemas
-from raftreg.state.definitions import check_definition, check_name
-from raftreg.state.values import Invalid
+from raftreg.model import property_schemas
+from raftreg.service import handwritten_files, mistakes
+from raftreg.state.validators.definitions import check_definition, check_name
+from raftreg.state.validators.values import Invalid
 
 _EXAMPLES = """\
   raftreg metadef load /etc/glance/metadefs        the files that come with Glance

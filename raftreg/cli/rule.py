@@ -33,8 +33,8 @@ from raftreg.cli.unreachable_zones import describe_unreachable, find_unreachable
 from raftreg.client.client import Client
 from raftreg.service.human_values import counted, listed
 from raftreg.service.mistakes import nearest
-from raftreg.state.rule_format import KEEP_S_MAX
 from raftreg.state.schema import Image, Rule
+from raftreg.state.validators.rule_format import KEEP_S_MAX
 
 _EXAMPLES = """\
   raftreg rule set backups --property image_type=backup --from fra --to ams --keep 7d

@@ -14,9 +14,9 @@ from typing import TypedDict
 
 from raftreg.cli.progress import bar
 from raftreg.client.client import Client
-from raftreg.service import recovery_points
+from raftreg.model import recovery_points
 from raftreg.service.human_values import counted
-from raftreg.state.replication import covers
+from raftreg.state.copies.replication import covers
 from raftreg.state.schema import Image, Rule
 
 _GROUPS = ("covers", "covered_before", "leaves", "leaves_without_rule")

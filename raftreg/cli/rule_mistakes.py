@@ -10,10 +10,10 @@ from typing import Any, cast
 from raftreg.cli.connection import quoted
 from raftreg.cli.rule_words import Option, selectors
 from raftreg.cli.typed_options import normalize_option
-from raftreg.service import recovery_points
+from raftreg.model import recovery_points
 from raftreg.service.human_values import counted, listed
 from raftreg.service.mistakes import nearest
-from raftreg.state.replication import covers
+from raftreg.state.copies.replication import covers
 from raftreg.state.schema import Image, Rule
 
 PROJECT_NAME = "owner_project_name"

@@ -17,8 +17,8 @@ from raftreg.cli.rule_words import Option, selectors
 from raftreg.client.client import Client
 from raftreg.service.handwritten_files import plain
 from raftreg.service.human_values import keystone_form
-from raftreg.state.rule_format import FIELDS
 from raftreg.state.schema import Image, Rule
+from raftreg.state.validators.rule_format import FIELDS
 
 
 def add_exact(parser: argparse.ArgumentParser) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, cast
 
 from raftreg.client.requests import Requests, path_of
-from raftreg.service.public_images import Holdings
+from raftreg.model.public_images import Holdings
 from raftreg.state.schema import DistributionReport
 
 _WORK_S, _REPORT_MAX_S = 5.0, 40.0

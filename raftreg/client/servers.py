@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Any, TypedDict, cast
 
 from raftreg.client.requests import Requests, path_of
-from raftreg.service.findings import Finding
+from raftreg.model.findings import Finding
 from raftreg.state.schema import CopyRef, CopyStanding, Doubts, Image, Places, ServerRef, ServerReport, ServerSums
 
 

@@ -7,10 +7,10 @@ from collections.abc import Callable
 
 from raftreg.client.requests import Document
 from raftreg.state import queries
+from raftreg.state.encoding.tables import View
 from raftreg.state.schema import ZoneServers
 from raftreg.state.servers import backups
 from raftreg.state.servers.report import Report
-from raftreg.state.tables import View
 
 SERVERS_MAX = 8
 ZONES_MAX = 6

@@ -108,7 +108,7 @@ class BackupOf(ServerRef, total=False):
     """The server that an image is a backup of, as far as the registry has accepted that from the image's properties.
 
     An empty `server` marks an earlier backup that was uploaded again, and doesn't count as a backup. `admin` is the
-    project whose administrator made the backup. `raftreg.service.recovery_points` explains the other fields.
+    project whose administrator made the backup. `raftreg.model.recovery_points` explains the other fields.
     """
 
     admin: str

@@ -7,9 +7,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from raftreg.archive.directory import Directory
-from raftreg.state import archived, machine
-from raftreg.state.scrub import Pass
-from raftreg.state.tables import Rules, read_head
+from raftreg.state import machine
+from raftreg.state.encoding.tables import Rules, read_head
+from raftreg.state.history import archived
+from raftreg.state.integrity.scrub import Pass
 from raftreg.storage.errors import StoreError
 from raftreg.storage.store import Store
 from raftreg.stored_peer import require_readable

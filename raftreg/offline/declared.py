@@ -11,7 +11,7 @@ from raftreg.offline.voter_change import change_store
 from raftreg.raft.founding import Bootstrap, Empty, Join
 from raftreg.raft.membership import decode
 from raftreg.service.logs import STATE_CHANGE
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from raftreg.storage.empty_disk import disk_id, forget_disk_id, forget_permit
 from raftreg.storage.identity import has_store, initialise_as, read_identity
 

@@ -42,10 +42,12 @@ from raftreg.peer.proposer import ENTRY_VERSION
 from raftreg.raft.engine import regular_entry
 from raftreg.raft.journal import Journal
 from raftreg.raft.membership import Members, present_identity
-from raftreg.state import archived, machine, tables
+from raftreg.state import machine
 from raftreg.state.commands import validate
+from raftreg.state.encoding import tables
+from raftreg.state.history import archived
 from raftreg.state.limits import CLOCK_BACK_IGNORED_US, EPOCH_IDS
-from raftreg.state.values import Invalid
+from raftreg.state.validators.values import Invalid
 from raftreg.storage.directories import move_aside
 from raftreg.storage.identity import DATA, Identity, initialise, new_store, store_path
 from raftreg.storage.store import Store

@@ -24,10 +24,10 @@ from raftreg.client.requests import Attempt, Requests
 from raftreg.peer.peer import Peer
 from raftreg.protocol import wire
 from raftreg.service.backoff import Backoff
-from raftreg.state import archived
-from raftreg.state.archived import File, Totals
-from raftreg.state.archiving import Record
-from raftreg.state.tables import unpack
+from raftreg.state.encoding.tables import unpack
+from raftreg.state.history import archived
+from raftreg.state.history.archived import File, Totals
+from raftreg.state.history.archiving import Record
 
 logger = logging.getLogger(__name__)
 

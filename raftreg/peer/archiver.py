@@ -17,12 +17,13 @@ from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.peer.peer import Peer
 from raftreg.peer.voter_changes import VoterChanges
 from raftreg.service.backoff import Backoff
-from raftreg.state import archived, archiving, queries
-from raftreg.state.archived import File
+from raftreg.state import queries
 from raftreg.state.context import Context
+from raftreg.state.encoding.tables import NUMBER_MAX
+from raftreg.state.history import archived, archiving
+from raftreg.state.history.archived import File
 from raftreg.state.limits import CONFIRMATIONS_MAX
 from raftreg.state.schema import ArchiveChanged, Command
-from raftreg.state.tables import NUMBER_MAX
 
 logger = logging.getLogger(__name__)
 

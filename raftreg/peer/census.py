@@ -13,13 +13,14 @@ from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
-from raftreg.service import public_images
-from raftreg.state import distribution, queries
-from raftreg.state.listing import DataAvailability
+from raftreg.model import public_images
+from raftreg.state import queries
+from raftreg.state.copies import distribution
+from raftreg.state.encoding.tables import DamagedRecord, View
+from raftreg.state.images.listing import DataAvailability
 from raftreg.state.schema import DistributionReport, ServerSums, ZoneServers
 from raftreg.state.servers import backups
 from raftreg.state.servers.report import STATES, Report
-from raftreg.state.tables import DamagedRecord, View
 
 logger = logging.getLogger(__name__)
 

@@ -16,9 +16,10 @@ from typing import cast
 
 from raftreg import errors
 from raftreg.peer.peer import Peer
-from raftreg.state import history, queries
+from raftreg.state import queries
+from raftreg.state.encoding.tables import NUMBER_MAX, View
+from raftreg.state.history import image_history
 from raftreg.state.schema import ChangesCompacted, CompactChanges
-from raftreg.state.tables import NUMBER_MAX, View
 
 logger = logging.getLogger(__name__)
 
@@ -75,7 +76,7 @@ class ChangeCompactor:
         while wanted > floor and self._peer.raft.is_leader:
             step = min(wanted, floor + self._limits.compact_rows_max)
             command: CompactChanges = {"op": "compact_changes", "actor": {}, "floor": step}
-            if queries.level(self._peer.reads.view()) >= history.LEVEL:
+            if queries.level(self._peer.reads.view()) >= image_history.LEVEL:
                 command["history_keep_s"] = int(min(self._limits.history_keep_s, NUMBER_MAX))
             (result,) = await self._peer.proposer.propose([command], deadline_s=_PROPOSE_DEADLINE_S)
             if "error" in result:

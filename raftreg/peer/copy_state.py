@@ -3,8 +3,8 @@
 
 from __future__ import annotations
 
+from raftreg.state.integrity.scrub import checked_rows
 from raftreg.state.machine import applied_index
-from raftreg.state.scrub import checked_rows
 from raftreg.storage.snapshot_copy import main
 
 if __name__ == "__main__":

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from raftreg.state import queries
-from raftreg.state.tables import NUMBER_MAX, View
+from raftreg.state.encoding.tables import NUMBER_MAX, View
 
 LAST_NUMBERS = {"int32": 2**31 - 1, "int53": NUMBER_MAX}
 """The highest image number for clients that store it in a signed 32-bit integer, and the highest possible number."""

@@ -16,9 +16,9 @@ from typing import Any, Protocol
 from raftreg import errors
 from raftreg.peer.zone_table import ZoneTable
 from raftreg.protocol.zone_report import ZoneReport
-from raftreg.state import tables
+from raftreg.state.encoding import tables
+from raftreg.state.encoding.tables import View
 from raftreg.state.schema import Command, Result, SetZoneLease, Zone
-from raftreg.state.tables import View
 
 logger = logging.getLogger(__name__)
 

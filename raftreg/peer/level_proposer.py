@@ -8,7 +8,8 @@ from contextlib import suppress
 
 from raftreg import errors
 from raftreg.peer.peer import Peer
-from raftreg.state import first_release, tables
+from raftreg.state import first_release
+from raftreg.state.encoding import tables
 from raftreg.state.schema import Command, Result
 
 _POLL_PERIOD_S = 0.05

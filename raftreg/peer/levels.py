@@ -12,11 +12,12 @@ from typing import Any
 from raftreg import errors
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.peer.peer import Peer
-from raftreg.state import commands, tables
-from raftreg.state.image_rules import WIDE_LEVEL
+from raftreg.state import commands
+from raftreg.state.encoding import tables
+from raftreg.state.encoding.tables import View, read_head
 from raftreg.state.schema import Command
-from raftreg.state.tables import View, read_head
-from raftreg.state.values import Invalid
+from raftreg.state.validators.image_rules import WIDE_LEVEL
+from raftreg.state.validators.values import Invalid
 
 Document = dict[str, Any]
 

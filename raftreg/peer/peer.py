@@ -23,9 +23,9 @@ from raftreg.raft.snapshots import Fatal
 from raftreg.service.capacity.forecast import FreeSpaceForecast
 from raftreg.service.failed_start import closed_on_failure
 from raftreg.service.process_end import end_process
-from raftreg.state import tables
+from raftreg.state.encoding import tables
+from raftreg.state.encoding.tables import View
 from raftreg.state.schema import Command
-from raftreg.state.tables import View
 from raftreg.storage.errors import StoreError
 from raftreg.stored_peer import require_readable
 

@@ -26,8 +26,8 @@ from raftreg import errors
 from raftreg.config import Limits
 from raftreg.peer.leadership import NO_WAIT, Leadership
 from raftreg.raft.node import RaftNode
+from raftreg.state.encoding.tables import pack
 from raftreg.state.schema import Command, Result
-from raftreg.state.tables import pack
 
 ENTRY_VERSION = 1
 _HEADER_BYTES = 32

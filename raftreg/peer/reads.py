@@ -19,7 +19,7 @@ from raftreg import errors
 from raftreg.peer.leadership import Leadership
 from raftreg.peer.stuck import reaches_majority
 from raftreg.raft.node import RaftNode
-from raftreg.state.tables import View
+from raftreg.state.encoding.tables import View
 
 LEVELS = ("linearizable", "bounded", "stale")
 _BEHIND = "this peer lags too far behind the leader to serve the read in time; use the leader, or a stale read"

@@ -6,7 +6,7 @@ import msgspec
 
 from raftreg.credentials.revocations import Revocation
 from raftreg.peer.peer import Peer
-from raftreg.state.tables import REVOCATIONS
+from raftreg.state.encoding.tables import REVOCATIONS
 
 
 class RevocationWatch:

@@ -1,4 +1,6 @@
-"""Applies changed replication rules to existing images: the leader proposes the steps (`raftreg.state.rules`)."""
+"""Applies changed replication rules to existing images: the leader proposes the steps
+(`raftreg.state.copies.rules`).
+"""
 
 from __future__ import annotations
 
@@ -8,7 +10,7 @@ from typing import cast
 
 from raftreg import errors
 from raftreg.peer.peer import Peer
-from raftreg.state.replication import PASS
+from raftreg.state.copies.replication import PASS
 from raftreg.state.schema import RulesApplied
 from raftreg.state.servers.changes import has_work
 

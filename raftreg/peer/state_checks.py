@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from raftreg.raft.digests import StateChecks
-from raftreg.state.scrub import Pass, checked_rows
-from raftreg.state.tables import DIGEST_VERSION
-from raftreg.state.validation import digest
+from raftreg.state.encoding.tables import DIGEST_VERSION
+from raftreg.state.integrity.invariants import digest
+from raftreg.state.integrity.scrub import Pass, checked_rows
 
 STATE_CHECKS = StateChecks(
     version=DIGEST_VERSION,

@@ -9,8 +9,8 @@ import zstandard
 
 from raftreg.protocol import wire
 from raftreg.state import queries
+from raftreg.state.encoding.tables import View
 from raftreg.state.schema import Zone
-from raftreg.state.tables import View
 
 # Beyond that, reading the zones themselves is quicker.
 _CHANGES_BYTES_MAX = 1 << 20

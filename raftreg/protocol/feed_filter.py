@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from raftreg import errors
-from raftreg.state.image_rules import MEMBER_CHARS_MAX, VISIBILITIES
-from raftreg.state.index_definitions import zones_of
+from raftreg.state.encoding.index_definitions import zones_of
+from raftreg.state.validators.image_rules import MEMBER_CHARS_MAX, VISIBILITIES
 
 KINDS = ("image", "zone", "session", "block", "epoch", "project", "level", "metadef", "revocation", "rule")
 """The kinds of changes that a feed filter can select."""

@@ -13,30 +13,22 @@ from functools import cache, partial
 from typing import Any
 
 from raftreg.model import feature_levels
-from raftreg.state import fields, schema, tables
-from raftreg.state.archiving import add_archive_file, archive_images, expire_archive
-from raftreg.state.compaction import compact_changes
+from raftreg.state import schema
 from raftreg.state.context import Context, Refused
-from raftreg.state.definitions import check_definition, check_name
-from raftreg.state.deletions import confirm_deletions
-from raftreg.state.epochs import begin_epoch
-from raftreg.state.holdings import report_holdings
-from raftreg.state.image_rules import (
-    NAME_CHARS_MAX,
-    NARROW,
-    TIME_US_MAX,
-    WITH_PREFETCHED,
-    ImageRules,
-    check_listed_in,
-    check_location_keys,
-    check_locations,
-    check_new_keys,
-    check_prefetched,
-    check_record,
-    rules_at,
-)
-from raftreg.state.images import create_image, delete_image, update_image
-from raftreg.state.imports import finish_import, import_image, withdraw_import
+from raftreg.state.copies.deletions import confirm_deletions
+from raftreg.state.copies.holdings import report_holdings
+from raftreg.state.copies.offers import offer_copy
+from raftreg.state.copies.prefetched import set_prefetched
+from raftreg.state.copies.rules import apply_rules, set_rule
+from raftreg.state.encoding import tables
+from raftreg.state.history.archiving import add_archive_file, archive_images, expire_archive
+from raftreg.state.history.compaction import compact_changes
+from raftreg.state.ids.allocator import allocate_ids, grant_block, seal_blocks
+from raftreg.state.ids.epochs import begin_epoch
+from raftreg.state.images.image_commands import create_image, delete_image, update_image
+from raftreg.state.images.imports import finish_import, import_image, withdraw_import
+from raftreg.state.images.metadefs import set_metadef
+from raftreg.state.images.projects import set_quota
 from raftreg.state.levels import raise_level
 from raftreg.state.limits import (
     ATOMIC_OPERATIONS_MAX,
@@ -51,19 +43,26 @@ from raftreg.state.limits import (
     REVOCABLE,
     SIGNATURE_BYTES_MAX,
 )
-from raftreg.state.metadefs import set_metadef
-from raftreg.state.numbers import allocate_ids, grant_block, seal_blocks
-from raftreg.state.offers import offer_copy
-from raftreg.state.prefetched import set_prefetched
-from raftreg.state.projects import set_quota
-from raftreg.state.retirement import retire_zone
-from raftreg.state.revocations import revoke_certificates
-from raftreg.state.rule_format import check_rule
-from raftreg.state.rules import apply_rules, set_rule
 from raftreg.state.schema import Atomic, AtomicDone, Command, CreateImage, Ok, Result
 from raftreg.state.servers.changes import forget_servers, record_drill, report_servers, set_doubts, set_places
-from raftreg.state.sessions import open_session, session_operation
-from raftreg.state.values import (
+from raftreg.state.validators import fields
+from raftreg.state.validators.definitions import check_definition, check_name
+from raftreg.state.validators.image_rules import (
+    NAME_CHARS_MAX,
+    NARROW,
+    TIME_US_MAX,
+    WITH_PREFETCHED,
+    ImageRules,
+    check_listed_in,
+    check_location_keys,
+    check_locations,
+    check_new_keys,
+    check_prefetched,
+    check_record,
+    rules_at,
+)
+from raftreg.state.validators.rule_format import check_rule
+from raftreg.state.validators.values import (
     Check,
     Invalid,
     boolean,
@@ -78,7 +77,10 @@ from raftreg.state.values import (
     text,
     uuid,
 )
-from raftreg.state.zones import register_gateway, register_zone, set_zone_lease
+from raftreg.state.zones.registration import register_gateway, register_zone, set_zone_lease
+from raftreg.state.zones.retirement import retire_zone
+from raftreg.state.zones.revocations import revoke_certificates
+from raftreg.state.zones.sessions import open_session, session_operation
 
 ATOMIC_OPS = frozenset(("create_image", "update_image", "delete_image", "allocate_ids", "register_zone"))
 """The operations that an atomic command can contain."""

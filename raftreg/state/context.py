@@ -9,24 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar, cast
 
-from raftreg.state.image_rules import TIME_US_MAX
-from raftreg.state.index_definitions import DATA_KEYS
-from raftreg.state.indexes import data_keys, layout_of, moved_keys
-from raftreg.state.limits import CLOCK_BACK_IGNORED_US, CLOCK_STEP_MAX_US, EPOCH_IDS
-from raftreg.state.schema import (
-    ChangeKind,
-    Command,
-    Epoch,
-    Image,
-    Ok,
-    Project,
-    Refusal,
-    Rejected,
-    Result,
-    Session,
-    SessionResult,
-)
-from raftreg.state.tables import (
+from raftreg.state.encoding.index_definitions import DATA_KEYS
+from raftreg.state.encoding.indexes import data_keys, layout_of, moved_keys
+from raftreg.state.encoding.tables import (
     CLOCK_JUMPS,
     DIGEST_MODULUS,
     EPOCHS,
@@ -46,6 +31,21 @@ from raftreg.state.tables import (
     unpack_row,
     write_head,
 )
+from raftreg.state.limits import CLOCK_BACK_IGNORED_US, CLOCK_STEP_MAX_US, EPOCH_IDS
+from raftreg.state.schema import (
+    ChangeKind,
+    Command,
+    Epoch,
+    Image,
+    Ok,
+    Project,
+    Refusal,
+    Rejected,
+    Result,
+    Session,
+    SessionResult,
+)
+from raftreg.state.validators.image_rules import TIME_US_MAX
 
 _FIRST_EPOCH: Epoch = {"epoch": 1, "next_id": 1, "skipped_from": 1, "revision": 0, "time": 0}
 

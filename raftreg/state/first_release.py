@@ -18,10 +18,10 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any
 
-from raftreg.state import image_rows, index_definitions, tables
-from raftreg.state.index_definitions import DATA_KEYS
-from raftreg.state.tables import IMAGES, Head, Rules, View, prefix_end
-from raftreg.state.values import Invalid
+from raftreg.state.encoding import image_rows, index_definitions, tables
+from raftreg.state.encoding.index_definitions import DATA_KEYS
+from raftreg.state.encoding.tables import IMAGES, Head, Rules, View, prefix_end
+from raftreg.state.validators.values import Invalid
 
 IDEMPOTENCY_RETENTION_US = 24 * 3600 * 1_000_000
 IDEMPOTENCY_SCOPE = ("user", "project", "gateway")

@@ -8,10 +8,10 @@ from typing import Any
 
 from raftreg.state import first_release
 from raftreg.state.context import Context, Refused, run_handler
+from raftreg.state.encoding.tables import KEYS, KEYS_BY_AGE, Rules, hash16, pack, prefix_end, u64, unpack
 from raftreg.state.limits import IDEMPOTENCY_PRUNE_MAX, IDEMPOTENCY_RETENTION_US, IDEMPOTENCY_ROWS_MAX
 from raftreg.state.schema import Actor, Command, IdempotencyRow, Ok, Result
 from raftreg.state.stored_results import with_current_images, without_images
-from raftreg.state.tables import KEYS, KEYS_BY_AGE, Rules, hash16, pack, prefix_end, u64, unpack
 
 SCOPE = ("certificate", "user", "project", "gateway")
 """The fields of the actor to which an idempotency key belongs. Another caller may use the same key for other things."""

@@ -13,13 +13,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftreg.service import recovery_points
-from raftreg.state import first_release, image_rows, replication, tables, to_compact
+from raftreg.model import recovery_points
+from raftreg.state import first_release
 from raftreg.state.context import Context, Refused
+from raftreg.state.copies import replication
+from raftreg.state.encoding import image_rows, tables, to_compact
+from raftreg.state.encoding.tables import MIGRATION, UnknownLevel, pack
 from raftreg.state.limits import MIGRATION_ROWS_MAX
 from raftreg.state.schema import LevelRaised, RaiseLevel
 from raftreg.state.servers import backups, changes
-from raftreg.state.tables import MIGRATION, UnknownLevel, pack
 
 Migration = Callable[[Context, bytes, int], bytes | None]
 """A function that takes one step of a migration: it converts a bounded number of rows from a position on.

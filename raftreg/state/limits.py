@@ -4,7 +4,7 @@ They affect the results of apply, so they are part of the stored format, and not
 states of two peers would differ. Raising a limit needs a feature level; lowering one is not possible.
 """
 
-from raftreg.state.values import NUMBER_MAX
+from raftreg.state.validators.values import NUMBER_MAX
 
 # -- strings --
 ACTOR_CHARS_MAX = 255

@@ -19,11 +19,11 @@ import lmdb
 from raftreg.state import first_release
 from raftreg.state.commands import COMMANDS, validate
 from raftreg.state.context import Context, Refused, command_failed, context, run_handler
+from raftreg.state.encoding.tables import DamagedHead, DamagedRecord, UnknownLevel, View, read_shared_head, unpack
 from raftreg.state.idempotency import run_once
+from raftreg.state.integrity.invariants import digest, recompute_digest, validate_state
 from raftreg.state.schema import Ok, Result
-from raftreg.state.tables import DamagedHead, DamagedRecord, UnknownLevel, View, read_shared_head, unpack
-from raftreg.state.validation import digest, recompute_digest, validate_state
-from raftreg.state.values import Invalid
+from raftreg.state.validators.values import Invalid
 
 __all__ = ["UnknownEntry", "applied_index", "apply", "digest", "recompute_digest", "validate_state"]
 

@@ -8,25 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from raftreg.state import archived
-from raftreg.state.image_rows import unpack_image
-from raftreg.state.indexes import layout_of
-from raftreg.state.schema import (
-    Block,
-    Change,
-    DataOwner,
-    DeletedImage,
-    DeletionStatus,
-    Image,
-    ImageRef,
-    Metadef,
-    Project,
-    Session,
-    Tombstone,
-    Zone,
-)
-from raftreg.state.servers import retained_copies
-from raftreg.state.tables import (
+from raftreg.state.encoding.image_rows import unpack_image
+from raftreg.state.encoding.indexes import layout_of
+from raftreg.state.encoding.tables import (
     BLOCKS,
     EPOCHS,
     METADEFS,
@@ -52,6 +36,22 @@ from raftreg.state.tables import (
     uuid_key,
     zone_key,
 )
+from raftreg.state.history import archived
+from raftreg.state.schema import (
+    Block,
+    Change,
+    DataOwner,
+    DeletedImage,
+    DeletionStatus,
+    Image,
+    ImageRef,
+    Metadef,
+    Project,
+    Session,
+    Tombstone,
+    Zone,
+)
+from raftreg.state.servers import retained_copies
 
 SCAN_ROWS_MAX = 1000
 """The most rows that one call reads, including those that it filters out."""

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any, cast
 
 from raftreg.state.context import Context
-from raftreg.state.image_rows import read_image
+from raftreg.state.encoding.image_rows import read_image
 from raftreg.state.schema import Result
 
 

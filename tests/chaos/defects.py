@@ -97,12 +97,13 @@ def blocks_not_fenced() -> None:
     """A gateway whose disk was replaced keeps using its block; the registry seals no block and accepts IDs from blocks
     of other senders.
     """
-    from raftreg.state import numbers, sessions
+    from raftreg.state.ids import allocator
+    from raftreg.state.zones import sessions
     from zonegw.database.id_pool import IdPool
 
     IdPool.seal = lambda self, txn, reason: 0  # type: ignore[method-assign]
     sessions.seal_all = lambda ctx, session: 0  # type: ignore[attr-defined]
-    numbers._holds = lambda block, command, session: True
+    allocator._holds = lambda block, command, session: True
 
 
 def last_copies_not_kept() -> None:

@@ -12,7 +12,7 @@ from chaos.simulation.checker import CLOCK_OFF_MAX_US, Checker, Operation, Viola
 from chaos.simulation.gateways import GatewayProcess
 from chaos.simulation.model import request_of
 from raftreg.state import machine, queries
-from raftreg.state.tables import pack
+from raftreg.state.encoding.tables import pack
 from tests.harness.state_life import START_US, Life, a_state, create, uuid_of
 
 ENTRY = pack([1, START_US, []])

@@ -14,7 +14,7 @@ import msgpack
 
 from chaos.fuzz.apply import Fuzzer
 from raftreg.protocol.wire import pack
-from raftreg.state.tables import View, read_head
+from raftreg.state.encoding.tables import View, read_head
 from tests.harness.state_life import RAISES, Document, Life, a_state, delete, update
 from tests.raftreg.state.test_rules import ZONES, copy, joining, retire, rule, settle
 from tests.raftreg.state.test_servers import ADMIN, BACKUPS, NO_DOUBTS, TENANT, backup, lease, naming

@@ -31,7 +31,8 @@ from raftreg.peer.archiver import Archiver
 from raftreg.peer.peer import Peer
 from raftreg.protocol import wire
 from raftreg.raft import engine
-from raftreg.state import machine, queries, tables
+from raftreg.state import machine, queries
+from raftreg.state.encoding import tables
 from raftreg.storage.records import Position
 from raftreg.storage.store import Store
 from raftreg.stored_peer import Configured

@@ -10,9 +10,10 @@ import pytest
 from chaos.checkout import ROOT
 from chaos.simulation.state import Life, a_state
 from raftreg.offline import check
-from raftreg.state import first_release, index_definitions, levels, machine, tables
-from raftreg.state.index_definitions import DATA_KEYS
-from raftreg.state.tables import Rules, read_head
+from raftreg.state import first_release, levels, machine
+from raftreg.state.encoding import index_definitions, tables
+from raftreg.state.encoding.index_definitions import DATA_KEYS
+from raftreg.state.encoding.tables import Rules, read_head
 from raftreg.storage.errors import StoreError
 from raftreg.storage.store import Store
 from raftreg.upgraded_store import UpgradedStore

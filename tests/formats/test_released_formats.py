@@ -28,20 +28,11 @@ from raftreg.config import load
 from raftreg.offline import check as offline_check
 from raftreg.offline import init as cluster_init
 from raftreg.offline import recovery
-from raftreg.state import (
-    archived,
-    archiving,
-    commands,
-    first_release,
-    history,
-    indexes,
-    levels,
-    listing,
-    machine,
-    queries,
-    tables,
-)
-from raftreg.state.tables import read_head, unpack
+from raftreg.state import commands, first_release, levels, machine, queries
+from raftreg.state.encoding import indexes, tables
+from raftreg.state.encoding.tables import read_head, unpack
+from raftreg.state.history import archived, archiving, image_history
+from raftreg.state.images import listing
 from raftreg.storage.store import Store
 from raftreg.stored_peer import Configured
 from raftreg.upgraded_store import UpgradedStore
@@ -99,7 +90,7 @@ def test_the_state_migrates_to_the_highest_level_with_a_crash_in_every_step(rele
     def shown(view):
         images = queries.state_chunk(view, 0, 1000)[0]
         lists = [listing.list_images(view, sort=sort, limit=1000) for sort in listing.SORT_KEYS]
-        return images, lists, [history.page(view, image, 0) for image in images]
+        return images, lists, [image_history.page(view, image, 0) for image in images]
 
     def step():
         life = Life(store.view(), validate=False)

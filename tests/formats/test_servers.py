@@ -6,7 +6,7 @@ from functools import partial
 import msgspec
 import pytest
 
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.formats.servers import DELAY_S, DESCRIPTION, PURGED, RETAINED, TRASHED, deleted, in_ams, retains
 from tests.formats.test_sites import each
 from tests.formats.test_zones import with_ams

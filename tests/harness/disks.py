@@ -1,6 +1,6 @@
 """Backups of servers with several disks."""
 
-from raftreg.service.server_description import described
+from raftreg.model.server_description import described
 
 
 def disk_properties(server, disk, count, taken_s, now_s):

@@ -16,12 +16,13 @@ from typing import Any
 
 import pytest
 
-from raftreg.state import commands, levels, tables
+from raftreg.state import commands, levels
 from raftreg.state.context import Context
-from raftreg.state.image_rows import unpack_image
-from raftreg.state.image_rules import NAME_CHARS_MAX
-from raftreg.state.tables import IMAGES, image_key, pack, prefix_end
-from raftreg.state.values import integer, text
+from raftreg.state.encoding import tables
+from raftreg.state.encoding.image_rows import unpack_image
+from raftreg.state.encoding.tables import IMAGES, image_key, pack, prefix_end
+from raftreg.state.validators.image_rules import NAME_CHARS_MAX
+from raftreg.state.validators.values import integer, text
 
 ROWS_PER_STEP = 2
 

@@ -13,7 +13,7 @@ import zstandard
 
 from chaos.cluster.tcp_proxy import Link
 from raftreg.client.known_endpoints import KnownEndpoints
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.gateway import WAIT_S, Zone, plain_tokens, settings, until
 from tests.harness.group import Group
 from tests.harness.registry import registry

@@ -28,7 +28,7 @@ from raftreg.offline.init import Plan, PlannedPeer
 from raftreg.peer.peer import Peer
 from raftreg.protocol import wire
 from raftreg.state import queries
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 
 READY_S = 60.0
 # Ports that are reserved at a time. A test needs a dozen.

@@ -12,7 +12,7 @@ from typing import Any
 from raftreg import stored_peer
 from raftreg.cli.new_epoch import now_us
 from raftreg.offline import recovery
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.gateway import Zone, running, until
 from tests.harness.registry import Registry, registry
 from tests.raftreg.cli.test_main import raftreg

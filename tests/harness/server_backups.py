@@ -6,10 +6,10 @@ import time
 from typing import Any
 
 from raftreg.client.client import Client, new_key
+from raftreg.model import server_description
 from raftreg.protocol.zone_report import ZoneReport
-from raftreg.service import server_description
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from raftreg.state.schema import Rule
-from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.state_life import create, location
 
 BACKUPS: Rule = {"properties": {"image_type": "backup"}, "from_zones": ["ams"], "to_zones": ["fra"]}

@@ -15,7 +15,7 @@ from raftreg import errors, stored_peer
 from raftreg.client.client import Client
 from raftreg.client.configured import operator_files
 from raftreg.credentials.certificates import api_client_context
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 
 READY_S = 90.0
 ANSWER_S = 10.0

@@ -6,7 +6,7 @@ from typing import Any
 
 from chaos.simulation.state import CHAIN_START, START_US, Document, Life, a_state, no_defect, uuid_of
 from raftreg.protocol.wire import pack
-from raftreg.state.tables import FEATURE_LEVEL, hash16
+from raftreg.state.encoding.tables import FEATURE_LEVEL, hash16
 
 __all__ = ["CHAIN_START", "START_US", "Document", "Gateway", "Life", "a_state", "no_defect", "uuid_of"]
 

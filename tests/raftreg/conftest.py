@@ -9,7 +9,7 @@ import pytest
 
 from chaos.simulation.clock import Clock
 from raftreg.client.client import Client
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.registry import Http, Registry, registry
 
 

@@ -18,7 +18,7 @@ import pytest
 from raftreg.cli.main import main as raftreg
 from raftreg.credentials.certificates import create_authority
 from raftreg.offline.joining import Token
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.registry import free_ports
 from tests.harness.serving_peers import wait_until_ready
 from tests.raftreg.cli.test_main import peer_arguments, serving

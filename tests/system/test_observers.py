@@ -17,7 +17,7 @@ from raftreg.client.client import Client
 from raftreg.credentials.certificates import api_client_context
 from raftreg.protocol import wire
 from raftreg.protocol.zone_report import ZoneReport
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.registry import Answer, until
 from tests.system.conftest import MakeCluster, asking, started
 

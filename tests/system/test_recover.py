@@ -22,8 +22,8 @@ from raftreg.raft.engine import regular_entry
 from raftreg.raft.journal import Journal
 from raftreg.raft.membership import Member, Members, Membership, encode
 from raftreg.state import machine
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from raftreg.state.limits import EPOCH_IDS, EPOCH_IDS_SKIPPED
-from raftreg.state.tables import FEATURE_LEVEL
 from raftreg.storage.records import Position
 from raftreg.storage.store import Store
 from raftreg.stored_peer import in_use

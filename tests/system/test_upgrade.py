@@ -14,7 +14,7 @@ import pytest
 from raftreg.client.client import Client, client_ssl_context
 from raftreg.config import load
 from raftreg.errors import RegistryError
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.commands import started
 from tests.harness.registry import free_ports, until
 from tests.harness.serving_peers import READY_S, wait_until_ready

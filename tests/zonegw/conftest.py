@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftreg.client.client import Client
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.gateway import Zone, running
 from tests.harness.registry import Registry, registry
 from zonegw.config.limits import Limits

@@ -12,7 +12,7 @@ from raftreg import errors
 from raftreg.cli import main as registry_cli
 from raftreg.client.client import Client
 from raftreg.config import Limits
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.gateway import Zone, running
 from tests.harness.registry import Registry, from_level_1, registry, until
 from tests.zonegw.api.test_request_log import id_of, only_file
@@ -38,7 +38,7 @@ async def zonegw(directory: Path, *arguments: str, status: int = 0) -> str:
 async def test_one_command_tells_who_created_shared_and_deleted_an_image_after_compaction(
     cluster: Registry, client: Client, fra: Zone, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftreg.state.history._SCAN_ROWS_MAX", 1)
+    monkeypatch.setattr("raftreg.state.history.image_history._SCAN_ROWS_MAX", 1)
     image = await fra.create_active(b"data", visibility="shared")
     shared = await id_of(fra, 200, "POST", f"{image['self']}/members", json={"member": "other\x1b[2J"})
     await fra.drained()

@@ -18,8 +18,8 @@ import pytest
 from raftreg import errors
 from raftreg.cli import main as raftreg_command
 from raftreg.client.client import Client
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from raftreg.state.limits import RETIREMENT_IMAGES_MAX
-from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.gateway import FORMATS, Zone, running, until
 from tests.harness.parked import taken
 from tests.harness.registry import Registry, from_level_1

@@ -8,7 +8,7 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 
-from raftreg.service.findings import FINDINGS_MAX
+from raftreg.model.findings import FINDINGS_MAX
 from zonegw.api.context import identity, json_body, json_response
 from zonegw.config.gateway import Config
 from zonegw.copies.findings import Findings, Row, RunEvent, ServerId

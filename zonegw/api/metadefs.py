@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from aiohttp import web
 
-from raftreg.service import property_schemas
+from raftreg.model import property_schemas
 from zonegw.access.project_map import UNMAPPED, ProjectMap
 from zonegw.api.context import identity, json_body, json_response, page
 from zonegw.api.schema import timestamp

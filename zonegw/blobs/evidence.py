@@ -1,7 +1,7 @@
 """Collects the facts that decide whether this zone retains a copy: the registry's view and the stores' contents.
 
 If the registry has lost its record of a copy, the zone *offers* the copy, which registers it again
-(`raftreg.state.offers`).
+(`raftreg.state.copies.offers`).
 """
 
 import asyncio
@@ -10,8 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Protocol, TypeVar
 
-from raftreg.model import feature_levels
-from raftreg.service import recovery_points
+from raftreg.model import feature_levels, recovery_points
 from zonegw.blobs.dedup.chunks import Damaged
 from zonegw.blobs.keys import is_valid
 from zonegw.blobs.ledger import owners

@@ -13,7 +13,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple, Protocol
 
-from raftreg.service import recovery_points
+from raftreg.model import recovery_points
 from zonegw.blobs.deletions import DeletionLink as DeletionsRegistry
 from zonegw.blobs.deletions import Deletions, process_rows
 from zonegw.blobs.ledger import owners, trash

@@ -12,8 +12,7 @@ from contextlib import suppress
 from typing import Protocol
 from uuid import uuid4
 
-from raftreg.model import feature_levels
-from raftreg.service import recovery_points
+from raftreg.model import feature_levels, recovery_points
 from zonegw.blobs.mounts import IDENTITY_FILE
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.gateway import Config

@@ -8,7 +8,7 @@ response, and a deactivation takes effect with its own commit.
 from collections import defaultdict
 from typing import NamedTuple
 
-from raftreg.service.public_images import architecture
+from raftreg.model.public_images import architecture
 from zonegw.access.identity import Identity
 from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.blobs.ledger import owners

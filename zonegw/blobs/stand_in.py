@@ -6,7 +6,7 @@
 import re
 from typing import NamedTuple
 
-from raftreg.service.public_images import BEFORE_DATA, Verdict, architecture
+from raftreg.model.public_images import BEFORE_DATA, Verdict, architecture
 from zonegw.database.former_names import FormerName
 from zonegw.records import Image
 

@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 
-from raftreg.service import server_disks
+from raftreg.model import server_disks
 from zonegw.blobs import keys
 from zonegw.blobs.data import Data
 from zonegw.blobs.dedup.known import Candidates, ChunkIndex, Relatives, open_chunk_index

@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from enum import Enum, auto
 from typing import NamedTuple
 
-from raftreg.service import public_images
-from raftreg.service.public_images import DATE_SUFFIX, Why
+from raftreg.model import public_images
+from raftreg.model.public_images import DATE_SUFFIX, Why
 from zonegw.config.gateway import Config
 from zonegw.database import listing
 from zonegw.records import Image

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import cast
 
-from raftreg.service import public_images
+from raftreg.model import public_images
 from raftreg.service.backoff import Backoff
 from zonegw.blobs.dedup import writer
 from zonegw.blobs.dedup.chunks import Entry

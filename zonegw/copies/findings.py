@@ -11,8 +11,8 @@ from typing import Annotated, Literal, cast
 import msgspec
 from msgspec import Meta
 
-from raftreg.service.findings import CHARS_MAX, FINDINGS_MAX, Finding, Lack, Result
-from raftreg.service.recovery_points import LEVEL
+from raftreg.model.findings import CHARS_MAX, FINDINGS_MAX, Finding, Lack, Result
+from raftreg.model.recovery_points import LEVEL
 from zonegw.database.listing import prefix_end
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database

@@ -5,8 +5,8 @@ import logging
 from collections import Counter
 from typing import Any
 
-from raftreg.service import public_images
-from raftreg.service.public_images import VERDICTS, WHY, Holdings
+from raftreg.model import public_images
+from raftreg.model.public_images import VERDICTS, WHY, Holdings
 from zonegw.blobs.predecessors import Predecessors, Rollout
 from zonegw.copies.builds import Build
 from zonegw.copies.prefetch import Prefetch

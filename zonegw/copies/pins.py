@@ -5,7 +5,7 @@ import logging
 from collections.abc import Callable, Collection
 from contextlib import aclosing
 
-from raftreg.service.public_images import Why
+from raftreg.model.public_images import Why
 from zonegw.blobs.cache.cached_images import POLICY, CachedImage
 from zonegw.blobs.hashes import sha512_of
 from zonegw.blobs.remote.expected import is_plain_key

@@ -12,9 +12,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
 
-from raftreg.service import public_images
+from raftreg.model import public_images
+from raftreg.model.public_images import Why
 from raftreg.service.backoff import Backoff
-from raftreg.service.public_images import Why
 from zonegw.blobs.cache.cached_images import POLICY
 from zonegw.blobs.cache.incoming import Fetch
 from zonegw.blobs.steps import Handlers, Step

@@ -7,7 +7,7 @@ replicated copies until retained copies are removed.
 import time
 from collections import Counter
 
-from raftreg.service import recovery_points
+from raftreg.model import recovery_points
 from zonegw.blobs.ledger.trash import RetainedUsage, retained_usage
 from zonegw.blobs.subsystem import Blobs
 from zonegw.database import replicas

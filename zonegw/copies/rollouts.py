@@ -7,7 +7,7 @@ the predecessor at the end. Timers run only while the changefeed is current, so 
 import asyncio
 import time
 
-from raftreg.service.public_images import UPLOAD_MAX_S
+from raftreg.model.public_images import UPLOAD_MAX_S
 from zonegw.blobs.predecessors import Rollout
 from zonegw.blobs.stand_in import Former
 from zonegw.blobs.subsystem import Blobs

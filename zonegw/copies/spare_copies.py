@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from contextlib import asynccontextmanager, suppress
 from typing import NamedTuple
 
-from raftreg.service import public_images
+from raftreg.model import public_images
 from zonegw.blobs import retention
 from zonegw.blobs.cache.cached_images import OPERATOR
 from zonegw.blobs.ledger import arrivals, prefetched_copies, trash, unregistered

@@ -7,9 +7,9 @@ from typing import Any, cast
 
 import msgspec
 
-from raftreg.service import recovery_points
-from raftreg.service.recovery_points import Places
-from raftreg.service.server_description import DELETED
+from raftreg.model import recovery_points
+from raftreg.model.recovery_points import Places
+from raftreg.model.server_description import DELETED
 from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
 from zonegw.blobs import places

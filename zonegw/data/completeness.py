@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from hashlib import sha256
 from uuid import UUID
 
-from raftreg.service import server_disks
+from raftreg.model import server_disks
 from zonegw.blobs.ledger.attempts import Attempt
 from zonegw.config.limits import GIB
 from zonegw.data.inspection import SECTOR_BYTES

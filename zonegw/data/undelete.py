@@ -8,7 +8,7 @@ time, by which backup rotation sorts it. A replicated copy keeps its retention p
 from typing import Any, Final, cast
 from uuid import uuid4
 
-from raftreg.service import recovery_points
+from raftreg.model import recovery_points
 from zonegw.access.identity import Identity
 from zonegw.blobs.deletions import Deletions
 from zonegw.blobs.ledger import deletion_status, owners

@@ -8,7 +8,7 @@ from typing import Any, ClassVar, cast
 
 import msgspec
 
-from raftreg.service import server_disks
+from raftreg.model import server_disks
 from zonegw.blobs.ingest import Allowance, Grant, check_size, data_attributes
 from zonegw.blobs.leases import Leases
 from zonegw.blobs.ledger import Ledger, attempts

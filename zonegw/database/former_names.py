@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import NotRequired, TypedDict
 
-from raftreg.service.public_images import architecture
+from raftreg.model.public_images import architecture
 from zonegw.database import listing
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn

@@ -1,7 +1,7 @@
 """Determines which copies the registry's replication rules require in this zone, and defines their backlog.
 
-The registry lists the target zones in each image (`raftreg.state.replication`). The backlog consists of rows of `meta`,
-written in the transaction that stores the image. A key has four parts: *source*, the zones that have the data;
+The registry lists the target zones in each image (`raftreg.state.copies.replication`). The backlog consists of rows of
+`meta`, written in the transaction that stores the image. A key has four parts: *source*, the zones that have the data;
 *series*, the backups of one server; creation time; UUID. A row is only a reminder: the catalogue decides whether the
 copy is still required.
 """
@@ -10,7 +10,7 @@ from hashlib import blake2b
 from typing import Any
 
 from raftreg.model import feature_levels
-from raftreg.service.recovery_points import names_server, origin
+from raftreg.model.recovery_points import names_server, origin
 from zonegw.database.listing import prefix_end
 from zonegw.database.store import Txn, pack, u64
 from zonegw.records import Image, Replica

@@ -10,7 +10,7 @@ A further row has the highest order value of this zone's backups, so that they s
 from hashlib import blake2b
 from uuid import UUID
 
-from raftreg.service import recovery_points
+from raftreg.model import recovery_points
 from zonegw.config.limits import ITEMS_MAX
 from zonegw.database import level
 from zonegw.database.catalogue import Catalogue

@@ -11,7 +11,7 @@ from collections import Counter
 from contextlib import suppress
 from itertools import islice
 
-from raftreg.service import recovery_points
+from raftreg.model import recovery_points
 from zonegw.blobs.ledger import owners, trash
 from zonegw.database import replicas
 from zonegw.database.catalogue import key_of

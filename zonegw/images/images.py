@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, cast
 from uuid import uuid4
 
-from raftreg.service import recovery_points, server_disks
+from raftreg.model import recovery_points, server_disks
 from zonegw.access.identity import Identity
 from zonegw.blobs.predecessors import Predecessors
 from zonegw.database import level, replicas, rotation, withdrawals

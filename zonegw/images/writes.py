@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol, cast
 
-from raftreg.service import server_disks
+from raftreg.model import server_disks
 from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
 from zonegw.blobs.ledger import owners

@@ -8,9 +8,9 @@ import time
 from contextlib import suppress
 from datetime import UTC, datetime
 
+from raftreg.model.recovery_points import RecoveryPoint, backup_claimed_by
+from raftreg.model.server_disks import DISK_ID, was_quiesced
 from raftreg.service.human_values import counted
-from raftreg.service.recovery_points import RecoveryPoint, backup_claimed_by
-from raftreg.service.server_disks import DISK_ID, was_quiesced
 from zonegw.servers.cloud import CINDER, GATEWAY, NOVA, ROOT_DEVICE, TASK, Cloud, Document, Refused
 from zonegw.servers.deleted import GONE
 from zonegw.servers.describing import Describer

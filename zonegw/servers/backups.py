@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from raftreg.service import recovery_points, server_description, server_disks
+from raftreg.model import recovery_points, server_description, server_disks
 from zonegw.servers.cloud import GATEWAY, Cloud
 from zonegw.servers.description import Description, description_in
 from zonegw.servers.details import Details, details_in

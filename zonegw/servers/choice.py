@@ -8,9 +8,9 @@ from datetime import UTC, datetime
 
 from msgspec import structs
 
-from raftreg.service import recovery_points
+from raftreg.model import recovery_points
+from raftreg.model.recovery_points import RecoveryPoint
 from raftreg.service.human_values import listed
-from raftreg.service.recovery_points import RecoveryPoint
 from zonegw.servers.backups import Backup, Series, is_nova_id
 from zonegw.servers.description import Description
 from zonegw.servers.details import Details

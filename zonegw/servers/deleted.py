@@ -5,8 +5,8 @@ Only Nova's record proves a delete. A Nova that has lost a cell or its database 
 
 import time
 
-from raftreg.service import server_description
-from raftreg.service.findings import Result
+from raftreg.model import server_description
+from raftreg.model.findings import Result
 from raftreg.service.human_values import counted
 from zonegw.servers.backups import Series
 from zonegw.servers.cloud import GATEWAY, Cloud, Document, seconds_of

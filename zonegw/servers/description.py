@@ -1,6 +1,6 @@
 """The description of a server in the properties of its backup.
 
-Nova takes values of 255 characters. So beside the two properties of `raftreg.service.server_description`, there is one
+Nova takes values of 255 characters. So beside the two properties of `raftreg.model.server_description`, there is one
 JSON object in the pieces `server_0`, `server_1` and so on. It is ASCII: Nova copies the properties into its database,
 which may refuse other characters. Tenants can edit it, so it has only wishes, and nothing that a right depends on.
 """
@@ -12,9 +12,9 @@ from typing import Any
 
 import msgspec
 
-from raftreg.service import server_description
-from raftreg.service.findings import Lack
-from raftreg.service.server_description import DESCRIBED, NAME, NAME_CHARS_MAX, PIECES_MAX
+from raftreg.model import server_description
+from raftreg.model.findings import Lack
+from raftreg.model.server_description import DESCRIBED, NAME, NAME_CHARS_MAX, PIECES_MAX
 
 RESTORED_FROM, UNFINISHED, DRILL = "restored-from:", "zonegw-restoring", "zonegw-drill"
 """Tags of the servers that a restore or a drill makes. The first is followed by the ID of the lost server."""

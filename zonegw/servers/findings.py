@@ -5,8 +5,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice
 
-from raftreg.service.findings import CHARS_MAX, Lack, Result
-from raftreg.service.recovery_points import LEVEL
+from raftreg.model.findings import CHARS_MAX, Lack, Result
+from raftreg.model.recovery_points import LEVEL
 from zonegw.servers.cloud import GATEWAY, Cloud, Document, Refused
 from zonegw.servers.selection import NO_BACKUP, Selection
 

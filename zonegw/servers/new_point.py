@@ -3,8 +3,8 @@
 from contextlib import suppress
 from datetime import UTC, datetime
 
-from raftreg.service import server_description, server_disks
-from raftreg.service.server_description import BUILT_FROM, DESCRIBED, NAME
+from raftreg.model import server_description, server_disks
+from raftreg.model.server_description import BUILT_FROM, DESCRIBED, NAME
 from zonegw.servers.cloud import GATEWAY, NOVA, Cloud, Document, Refused
 from zonegw.servers.description import Description, properties_of
 from zonegw.servers.details import FORMAT, Details, fitting_pieces

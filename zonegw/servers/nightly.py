@@ -6,8 +6,8 @@ from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
 from functools import cache, partial
 
-from raftreg.service.findings import Result
-from raftreg.service.recovery_points import recovery_points
+from raftreg.model.findings import Result
+from raftreg.model.recovery_points import recovery_points
 from zonegw.servers import backups
 from zonegw.servers.backing_up import BACKUP_TASKS, DONE, RECENT, ServerBackups
 from zonegw.servers.backups import Series

@@ -8,8 +8,8 @@ from functools import cache, partial
 from itertools import groupby
 from urllib.parse import quote
 
+from raftreg.model.server_disks import was_quiesced
 from raftreg.service.human_values import listed
-from raftreg.service.server_disks import was_quiesced
 from zonegw.errors import ConfigError
 from zonegw.servers import backups
 from zonegw.servers.backups import Backup, Series

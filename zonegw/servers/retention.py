@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from raftreg.service.recovery_points import Backup, RecoveryPoint
+from raftreg.model.recovery_points import Backup, RecoveryPoint
 
 Point = RecoveryPoint[Backup]
 

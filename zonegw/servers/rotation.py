@@ -3,8 +3,8 @@
 import re
 from collections.abc import Iterable, Sequence
 
-from raftreg.service import server_description
-from raftreg.service.recovery_points import Backup, backup_claimed_by, newest_first, recovery_points
+from raftreg.model import server_description
+from raftreg.model.recovery_points import Backup, backup_claimed_by, newest_first, recovery_points
 from zonegw.servers.cloud import GATEWAY, Cloud, Document
 from zonegw.servers.description import description_in
 from zonegw.servers.details import Details, details_in

@@ -7,7 +7,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from raftreg.service.findings import Lack
+from raftreg.model.findings import Lack
 from zonegw.servers.retention import Decision
 
 FAILED, SKIPPED = "failed", "skipped"

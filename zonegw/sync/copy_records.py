@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from raftreg.service import recovery_points
+from raftreg.model import recovery_points
 from zonegw.database import replicas
 from zonegw.records import Attributes, CopyRef, CopyStanding, Image
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from raftreg.service.backoff import Backoff
-from raftreg.state.image_rules import MEMBER_CHARS_MAX
+from raftreg.state.validators.image_rules import MEMBER_CHARS_MAX
 from zonegw.blobs.steps import Result, SendStep, Step
 from zonegw.database import learnt_projects
 from zonegw.database.store import Store

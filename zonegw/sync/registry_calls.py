@@ -6,9 +6,9 @@ from typing import Any, cast
 
 from raftreg import errors
 from raftreg.client.client import Client
+from raftreg.model.findings import Finding
+from raftreg.model.public_images import Holdings
 from raftreg.protocol import wire
-from raftreg.service.findings import Finding
-from raftreg.service.public_images import Holdings
 from raftreg.state.schema import Project
 from zonegw.config.gateway import Config
 from zonegw.errors import AnswerUnreadable, FeedGone, RegistryAway, RegistryFull, RegistryRefused

@@ -1,4 +1,6 @@
-"""The registry requests for importing an existing Glance's images (`raftreg.state.imports`). They bypass the queue."""
+"""The registry requests for importing an existing Glance's images (`raftreg.state.images.imports`). They bypass the
+queue.
+"""
 
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, suppress

@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 from chaos.simulation.checker import Violation
 from raftreg.state import queries
-from raftreg.state.tables import View
+from raftreg.state.encoding.tables import View
 
 Kind = Literal["create", "update", "delete"]
 Shown = Mapping[str, Any] | None

@@ -30,7 +30,7 @@ from chaos.simulation.world import World
 from raftreg.config import Limits, Timing, TlsFiles
 from raftreg.raft import engine
 from raftreg.state import commands, machine, queries
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from raftreg.storage.view import View
 from zonegw.gateway.role import Role
 from zonegw.group import state

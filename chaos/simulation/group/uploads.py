@@ -18,7 +18,7 @@ from chaos.simulation.gateways import REQUEST, new_uuid
 from chaos.simulation.rpc import Call
 from raftreg.errors import Unreachable
 from raftreg.state import queries
-from raftreg.state.tables import View
+from raftreg.state.encoding.tables import View
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.steps import Step
 from zonegw.blobs.stores import OwnStores

@@ -18,7 +18,8 @@ from chaos.cluster.wiring import PROJECT
 from ops.soak.images import ZONES
 from raftreg.config import PeerConfig
 from raftreg.raft.engine import regular_entry
-from raftreg.state import machine, tables
+from raftreg.state import machine
+from raftreg.state.encoding import tables
 from raftreg.storage.store import Store
 
 KEPT, SERVERS_OF_PROJECT = 7, 25

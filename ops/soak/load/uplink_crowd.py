@@ -26,9 +26,9 @@ import uvloop
 
 from ops.soak.images import image
 from raftreg.credentials import certificates
+from raftreg.model.public_images import LOCATIONS_MAX, Holdings, is_base_image
 from raftreg.protocol import wire
 from raftreg.service.backoff import Backoff
-from raftreg.service.public_images import LOCATIONS_MAX, Holdings, is_base_image
 from zonegw.config import gateway as config
 from zonegw.errors import RegistryAway
 from zonegw.records import Handshake, Image, Location, Position, SessionOperation

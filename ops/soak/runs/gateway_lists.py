@@ -24,7 +24,7 @@ from ops.soak.comparison import Side, compare
 from ops.soak.images import ZONES, image, made_once, owner
 from ops.soak.outcome import Outcome
 from ops.soak.watch import anonymous_bytes
-from raftreg.state.image_rules import DEFAULTS
+from raftreg.state.validators.image_rules import DEFAULTS
 from zonegw.config import gateway as config
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.listing import SORT_CODES

@@ -30,7 +30,7 @@ from ops.soak.outcome import Outcome
 from ops.soak.watch import anonymous_bytes
 from raftreg import config, stored_peer
 from raftreg.listeners import gc_tuning
-from raftreg.state import tables
+from raftreg.state.encoding import tables
 from raftreg.storage.durable import replace_file
 from raftreg.storage.identity import store_path
 

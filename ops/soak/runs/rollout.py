@@ -16,7 +16,7 @@ from ops.soak.load.uplink_crowd import names_of
 from ops.soak.outcome import Outcome
 from ops.soak.runs.many_zones import ZONES, simulated
 from raftreg.client.client import Client
-from raftreg.service.public_images import LOCATIONS_MAX
+from raftreg.model.public_images import LOCATIONS_MAX
 from raftreg.state.schema import Image
 
 TRANSFER_MAX_S = 20.0

@@ -27,7 +27,7 @@ from ops.soak.load.steady_writes import Writes
 from ops.soak.outcome import Outcome
 from ops.soak.watch import Watch
 from raftreg.client.client import Client
-from raftreg.state.listing import SORT_KEYS
+from raftreg.state.images.listing import SORT_KEYS
 
 IMAGES, SMALL = 1_000_000, 10_000
 GROWTH_MAX = 1.5

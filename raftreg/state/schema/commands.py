@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Literal, NotRequired, TypedDict, final
 
 from raftreg.model.copies import Undeleted
+from raftreg.model.findings import Finding
 from raftreg.model.images import (
     BackupOf,
     ImageStatus,
@@ -13,8 +14,7 @@ from raftreg.model.images import (
     ServerRef,
     Visibility,
 )
-from raftreg.service.findings import Finding
-from raftreg.service.public_images import Holdings
+from raftreg.model.public_images import Holdings
 from raftreg.state.schema.rows import Capability, ImageRef, Revocation, Rule
 from raftreg.state.schema.servers import Doubts
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal, NotRequired, TypedDict
 
-from raftreg.service.public_images import Verdict, Why
+from raftreg.model.public_images import Verdict, Why
 
 LackReason = Why | Literal["zone_unreachable", "not_reported"]
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Literal, NotRequired, TypedDict
 
 from raftreg.model.copies import Place, Standing
+from raftreg.model.findings import Finding
 from raftreg.model.images import (
     Location,
 )
-from raftreg.service.findings import Finding
 
 ServerState = Literal[
     "safe",

@@ -19,6 +19,6 @@ A *group* is the servers with the same zone, state and zones of their copy; a *s
 | `d`, zone | the zone's health report on its copies |
 | `v`, zone | when its scrub has last verified each data store |
 | `r`, zone | when its last backup run ended |
-| `p`, zone | where its data stores are (`raftreg.state.places`) |
+| `p`, zone | where its data stores are (`raftreg.state.copies.places`) |
 | `w`, scope | the position from which servers must be re-evaluated |
 """

@@ -1,21 +1,20 @@
 """Decides whether an image is accepted as a server's backup, and records the decision in its field `backup_of`.
 
 Users can edit properties. So an image that has data keeps its server, and a user can't add backups to another
-project's, or declare a server deleted. `raftreg.service.recovery_points` reads the result.
+project's, or declare a server deleted. `raftreg.model.recovery_points` reads the result.
 """
 
 from __future__ import annotations
 
 from typing import cast
 
-from raftreg.model import feature_levels
-from raftreg.service import recovery_points, server_description, server_disks
-from raftreg.service.recovery_points import ORDER, SERVER_CHARS_MAX, Server
-from raftreg.service.server_description import DELETED
+from raftreg.model import feature_levels, recovery_points, server_description, server_disks
+from raftreg.model.recovery_points import ORDER, SERVER_CHARS_MAX, Server
+from raftreg.model.server_description import DELETED
 from raftreg.state.context import Context
-from raftreg.state.image_rules import PROPERTIES_MAX
 from raftreg.state.schema import Actor, BackupOf, Image
 from raftreg.state.servers import reuploads, rows
+from raftreg.state.validators.image_rules import PROPERTIES_MAX
 
 LEVEL = feature_levels.SERVERS
 """The feature level from which the registry tracks Nova servers and their backups."""

@@ -9,11 +9,13 @@ from collections import Counter
 from collections.abc import Iterable
 from itertools import islice, takewhile
 
-from raftreg.service import recovery_points
-from raftreg.service.recovery_points import disk_of, holders, order, server_of, zone_of
-from raftreg.state import places, queries, replication
+from raftreg.model import recovery_points
+from raftreg.model.recovery_points import disk_of, holders, order, server_of, zone_of
+from raftreg.state import queries
 from raftreg.state.context import Context, Refused
-from raftreg.state.image_rows import unpack_image
+from raftreg.state.copies import places, replication
+from raftreg.state.encoding.image_rows import unpack_image
+from raftreg.state.encoding.tables import IMAGES, View, pack, prefix_end, unpack_row
 from raftreg.state.limits import STORES_MAX
 from raftreg.state.queries import get_image, get_zone, is_retired
 from raftreg.state.schema import (
@@ -35,8 +37,7 @@ from raftreg.state.schema import (
 from raftreg.state.servers import retained_copies, reuploads, rows, shared_volumes, standing, verdicts
 from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, WORK, Drill, Row
 from raftreg.state.servers.verdicts import Group, are_siblings, protected_holders
-from raftreg.state.tables import IMAGES, View, pack, prefix_end, unpack_row
-from raftreg.state.zones import require_zone
+from raftreg.state.zones.registration import require_zone
 
 # Older backups of a server leave its row, and remain ordinary images.
 _BACKUPS_MAX = 256

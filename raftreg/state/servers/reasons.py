@@ -7,14 +7,14 @@ import re
 from collections.abc import Iterator
 from functools import partial
 
-from raftreg.service import recovery_points
-from raftreg.service.recovery_points import holders
-from raftreg.state import places
+from raftreg.model import recovery_points
+from raftreg.model.recovery_points import holders
+from raftreg.state.copies import places
+from raftreg.state.encoding.tables import View
 from raftreg.state.queries import get_image, level
 from raftreg.state.schema import Image, ZoneFinding
 from raftreg.state.servers.rows import Row
 from raftreg.state.servers.verdicts import EXEMPT, Verdict
-from raftreg.state.tables import View
 
 _is_uuid = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}").fullmatch
 _LACKS = {

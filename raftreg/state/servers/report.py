@@ -11,10 +11,12 @@ from functools import cache, cached_property
 from itertools import chain, islice
 from typing import get_args
 
-from raftreg.service import recovery_points, server_description, server_disks
-from raftreg.service.recovery_points import holders, order
+from raftreg.model import recovery_points, server_description, server_disks
+from raftreg.model.recovery_points import holders, order
+from raftreg.state.copies.replication import PASS
+from raftreg.state.encoding.tables import View, prefix_end, unpack_row
+from raftreg.state.encoding.words import uuid_text
 from raftreg.state.queries import get_zone, level
-from raftreg.state.replication import PASS
 from raftreg.state.schema import (
     AgeRange,
     ExemptState,
@@ -30,8 +32,6 @@ from raftreg.state.schema import (
 from raftreg.state.servers import changes, reasons, rows, verdicts
 from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, TIME_BYTES, Row
 from raftreg.state.servers.verdicts import EXEMPT, Group, Verdict
-from raftreg.state.tables import View, prefix_end, unpack_row
-from raftreg.state.words import uuid_text
 
 STATES: tuple[ServerState, ...] = get_args(ServerState)
 ALL_STATES = (*STATES, *EXEMPT)

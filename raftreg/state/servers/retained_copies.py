@@ -8,9 +8,9 @@ has not started.
 from __future__ import annotations
 
 from raftreg.state.context import Context
-from raftreg.state.image_rows import compact_row, unpack_image
+from raftreg.state.encoding.image_rows import compact_row, unpack_image
+from raftreg.state.encoding.tables import SERVERS, View, prefix_end, u64
 from raftreg.state.schema import Image
-from raftreg.state.tables import SERVERS, View, prefix_end, u64
 
 KEPT = SERVERS + b"k"
 _LAST = b"l"

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from itertools import islice
 
-from raftreg.service import server_description
-from raftreg.service.recovery_points import DISK, disk_of, order, server_of, zone_of
+from raftreg.model import server_description
+from raftreg.model.recovery_points import DISK, disk_of, order, server_of, zone_of
 from raftreg.state.context import Context
+from raftreg.state.encoding.tables import View, hash16, pack, unpack_row
 from raftreg.state.schema import Image
 from raftreg.state.servers import rows
-from raftreg.state.tables import View, hash16, pack, unpack_row
 
 # A month of nights. Older backups are recognised by their description alone.
 _COMPARED_MAX = 32

@@ -8,11 +8,11 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from raftreg.model import feature_levels
-from raftreg.service.recovery_points import Server, order
-from raftreg.state.image_rows import read_image
+from raftreg.model.recovery_points import Server, order
+from raftreg.state.encoding.image_rows import read_image
+from raftreg.state.encoding.tables import SERVERS, View, hash16, pack, prefix_end, unpack_row
 from raftreg.state.schema import Doubts, Image, ZoneFinding
 from raftreg.state.servers import retained_copies
-from raftreg.state.tables import SERVERS, View, hash16, pack, prefix_end, unpack_row
 
 # The package's docstring describes these tables.
 ROWS = SERVERS + b"s"

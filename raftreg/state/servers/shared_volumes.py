@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from raftreg.state.context import Context
-from raftreg.state.tables import SERVERS, View
+from raftreg.state.encoding.tables import SERVERS, View
 
 _HOLDERS = SERVERS + b"x"
 _DEPENDENTS = SERVERS + b"y"

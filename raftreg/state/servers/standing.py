@@ -8,13 +8,12 @@ from __future__ import annotations
 
 from itertools import takewhile
 
-from raftreg.model import feature_levels
-from raftreg.service import recovery_points
-from raftreg.state import archived
-from raftreg.state.image_rows import read_image
+from raftreg.model import feature_levels, recovery_points
+from raftreg.state.encoding.image_rows import read_image
+from raftreg.state.encoding.tables import View, read_head, tombstone_key, unpack, uuid_key
+from raftreg.state.history import archived
 from raftreg.state.schema import CopyRef, CopyStanding, Image, Location, Standing, Tombstone
 from raftreg.state.servers import retained_copies, rows, verdicts
-from raftreg.state.tables import View, read_head, tombstone_key, unpack, uuid_key
 
 LEVEL = feature_levels.OFFERS
 """The feature level from which zones can register copies again that the registry has lost (`offer_copy`)."""

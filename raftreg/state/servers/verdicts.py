@@ -12,13 +12,13 @@ from functools import partial
 from itertools import chain, groupby, islice
 from typing import NamedTuple, get_args
 
-from raftreg.service import recovery_points, server_description, server_disks
-from raftreg.service.recovery_points import Backup, Server, backup_in, disk_of, holders, order, zone_of
-from raftreg.state import places
+from raftreg.model import recovery_points, server_description, server_disks
+from raftreg.model.recovery_points import Backup, Server, backup_in, disk_of, holders, order, zone_of
+from raftreg.state.copies import places
+from raftreg.state.encoding.tables import View, hash16, pack
 from raftreg.state.schema import ExemptState, Image, ServerState, ZoneFinding
 from raftreg.state.servers import rows
 from raftreg.state.servers.rows import GROUP_BYTES, TIME_BYTES, Row, health_report_of
-from raftreg.state.tables import View, hash16, pack
 
 EXEMPT: tuple[ExemptState, ...] = get_args(ExemptState)
 

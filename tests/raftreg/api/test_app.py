@@ -14,8 +14,8 @@ import pytest
 from raftreg import errors
 from raftreg.config import Limits
 from raftreg.protocol import wire
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from raftreg.state.limits import SESSION_WINDOW
-from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.registry import Http, Registry, registry, until
 
 UUID = "0b1c2d3e-0000-4000-8000-00000000000a"

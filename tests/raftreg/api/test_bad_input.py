@@ -12,7 +12,7 @@ import pytest
 
 from raftreg.config import Limits
 from raftreg.protocol import wire
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.registry import Http, registry, until
 from tests.raftreg.api.test_app import SESSION, UUID, create, image
 

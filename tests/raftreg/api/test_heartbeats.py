@@ -22,7 +22,7 @@ from raftreg.credentials.revocations import Revocation
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.protocol import wire
 from raftreg.protocol.zone_report import ERRORS_CHARS_MAX, FIGURE_MAX, STORES_CHARS_MAX, ZoneReport
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.registry import READY_S, Registry, registry, until
 
 pytestmark = pytest.mark.slow

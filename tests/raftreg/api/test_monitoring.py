@@ -19,7 +19,7 @@ from raftreg.api.metrics import STREAMS, PeerMetrics
 from raftreg.client.client import Client
 from raftreg.config import Limits
 from raftreg.peer import census
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from raftreg.storage.view import View
 from tests.harness.registry import READY_S, Http, free_ports, registry, until
 from tests.harness.scrapes import samples

@@ -40,9 +40,11 @@ from raftreg.console import page
 from raftreg.credentials.certificates import load_authority
 from raftreg.credentials.revocations import Revocation
 from raftreg.protocol import feed_filter, wire
-from raftreg.state import definitions, image_rules, listing, tables
-from raftreg.state.fields import _ACTOR
-from raftreg.state.image_rules import (
+from raftreg.state.encoding import tables
+from raftreg.state.images import listing
+from raftreg.state.validators import definitions, image_rules
+from raftreg.state.validators.fields import _ACTOR
+from raftreg.state.validators.image_rules import (
     ATTRIBUTES,
     CONTAINER_FORMATS,
     DISK_FORMATS,

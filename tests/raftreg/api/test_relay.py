@@ -25,7 +25,7 @@ from raftreg.peer.zone_table import ZoneTable
 from raftreg.protocol.feed_filter import FeedFilter
 from raftreg.protocol.zone_report import ZoneReport
 from raftreg.state import queries
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.registry import READY_S, Registry, registry, until, with_empty_changefeed
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from raftreg.protocol import wire
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.registry import registry
 from tests.harness.request_lines import RequestLines
 

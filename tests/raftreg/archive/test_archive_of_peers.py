@@ -16,7 +16,8 @@ from raftreg.credentials import certificates
 from raftreg.offline import init, recovery
 from raftreg.offline.check import check
 from raftreg.peer import archive_keeper, archiver
-from raftreg.state import archived, queries
+from raftreg.state import queries
+from raftreg.state.history import archived
 from raftreg.storage.identity import initialise
 from raftreg.stored_peer import Configured
 from tests.harness import gateway, restoring
@@ -217,7 +218,7 @@ async def test_images_of_a_zone_reach_the_archive_and_leave_few_rows_at_its_gate
 
 async def test_several_files_outlive_changes_of_leader_a_recovery_and_a_new_voter(tmp_path, monkeypatch):
     monkeypatch.setattr("raftreg.archive.file.IMAGES_MAX", 2)
-    monkeypatch.setattr("raftreg.state.archiving._STEP_ROWS_MAX", 1)
+    monkeypatch.setattr("raftreg.state.history.archiving._STEP_ROWS_MAX", 1)
     propose, proposed, numbers = archiver.Archiver._propose, [], range(1, 7)
 
     async def interrupted(self, command):

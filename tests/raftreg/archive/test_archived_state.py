@@ -9,9 +9,10 @@ import pytest
 from ops.bench.archive import archive_all
 from raftreg.archive import file
 from raftreg.archive.directory import Directory
-from raftreg.state import archived, archiving, history, queries
+from raftreg.state import queries
 from raftreg.state.context import Context
-from raftreg.state.tables import unpack
+from raftreg.state.encoding.tables import unpack
+from raftreg.state.history import archived, archiving, image_history
 from raftreg.upgraded_store import UpgradedStore
 from tests.formats import make
 from tests.harness.state_life import RAISES, Gateway, Life, a_state, create, delete, imported, location, uuid_of
@@ -65,13 +66,13 @@ def test_what_a_release_stored_of_deleted_images_moves_to_the_archive(tmp_path, 
             while life.ok(command)["more"]:
                 pass
         deleted = [queries.get_image(life.view, {"number": number}) for number in due(life, life.now_us)]
-        before = {one["number"]: (one["uuid"], history.page(life.view, one, 0)[0]) for one in deleted}
+        before = {one["number"]: (one["uuid"], image_history.page(life.view, one, 0)[0]) for one in deleted}
         life.validate = True
         archive_all(life, directory)
         assert archived.totals(life.view).images == len(before) > 0
     for number, expected in before.items():
         tombstone, acts = unpack(directory.record(directory.names()[0], number))
-        assert (tombstone["uuid"], [history.StoredAct._make(act)._asdict() for act in acts]) == expected
+        assert (tombstone["uuid"], [image_history.StoredAct._make(act)._asdict() for act in acts]) == expected
 
 
 def test_a_tombstone_stays_for_its_holders_its_import_and_the_changefeed(life):

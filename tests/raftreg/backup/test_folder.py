@@ -16,7 +16,7 @@ from raftreg.backup.folder import files_beside, folder_name
 from raftreg.cli.main import main
 from raftreg.offline import init
 from raftreg.state import machine
-from raftreg.state.archived import File
+from raftreg.state.history.archived import File
 from raftreg.storage.store import Store
 from tests.harness.state_life import RAISES, delete
 from tests.raftreg.backup.test_backup import entry_of, fill, regular_entry

@@ -9,7 +9,7 @@ from raftreg.api import metrics
 from raftreg.cli import distribution
 from raftreg.cli.connection import AT_RISK, FAILED
 from raftreg.protocol.zone_report import ZoneReport
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.base_images import NAME, edge_site
 from tests.harness.holdings import holding, publish
 from tests.harness.registry import registry, until

@@ -20,7 +20,7 @@ import pytest
 
 from raftreg.cli import main
 from raftreg.protocol import wire
-from raftreg.state.tables import FEATURE_LEVEL as LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL as LEVEL
 from tests.harness.registry import free_ports
 from tests.harness.serving_peers import client, wait_until_ready
 from tests.raftreg.cli.test_main import COMMAND, peer_arguments, raftreg, serving

@@ -14,7 +14,7 @@ from raftreg import errors
 from raftreg.cli import main, rule, rule_mistakes, unreachable_zones
 from raftreg.config import Limits
 from raftreg.protocol.zone_report import ZoneReport
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.registry import registry, until
 
 pytestmark = pytest.mark.slow

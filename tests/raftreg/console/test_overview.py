@@ -18,7 +18,7 @@ from raftreg.console import overview, page, servers
 from raftreg.console.local import TOKEN_HEADER, build_local_app
 from raftreg.protocol import wire
 from raftreg.protocol.zone_report import ZoneReport
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.registry import Http, Registry, from_level_1, registry, until
 from tests.harness.server_backups import BACKUPS, back_up, live_zones
 

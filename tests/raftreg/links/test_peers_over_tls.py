@@ -19,7 +19,7 @@ from raftreg.credentials.certificates import Authority, Subject
 from raftreg.links.frames import PROTOCOL
 from raftreg.peer.peer import Peer
 from raftreg.raft.messages import encode_frame
-from raftreg.state.tables import View
+from raftreg.state.encoding.tables import View
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import initialise
 from raftreg.storage.store import Store

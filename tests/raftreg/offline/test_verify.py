@@ -17,7 +17,7 @@ from raftreg.cli.verify import Verification, common_index, compare
 from raftreg.client.client import Client
 from raftreg.errors import Forbidden, RegistryError, Unreachable
 from raftreg.offline import check as offline_check
-from raftreg.state.tables import IMAGES
+from raftreg.state.encoding.tables import IMAGES
 from raftreg.storage.errors import StoreError
 from tests.harness.registry import Http, Registry, registry, until
 
@@ -157,7 +157,7 @@ def _answers(found: Verification) -> dict[str, dict[str, Any]]:
 
 
 def _damaged_head(view: Any) -> bool:
-    from raftreg.state.tables import read_head, write_head
+    from raftreg.state.encoding.tables import read_head, write_head
 
     head = read_head(view)
     head.rows_digest ^= 1

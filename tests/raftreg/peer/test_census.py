@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from raftreg.peer import census
-from raftreg.state.listing import list_images
-from raftreg.state.tables import View, image_key
+from raftreg.state.encoding.tables import View, image_key
+from raftreg.state.images.listing import list_images
 from tests.harness.registry import until
 from tests.harness.state_life import Life, create, location, update
 

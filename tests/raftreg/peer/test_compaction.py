@@ -58,7 +58,7 @@ async def test_changes_that_are_too_old_go_however_few_there_are(cluster: Regist
 async def test_one_check_reaches_the_floor_although_large_changes_end_each_step_early(
     cluster: Registry, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftreg.state.compaction.COMPACT_BYTES_MAX", 1)
+    monkeypatch.setattr("raftreg.state.history.compaction.COMPACT_BYTES_MAX", 1)
     compacting = compactor(cluster, clock)
     last = await create(cluster, 30)
     await compacting.check()

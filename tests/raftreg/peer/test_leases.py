@@ -13,8 +13,8 @@ from chaos.simulation.clock import Clock
 from raftreg import errors
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.state import queries
+from raftreg.state.encoding.tables import FEATURE_LEVEL
 from raftreg.state.schema import Command
-from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.registry import Registry, registry
 
 

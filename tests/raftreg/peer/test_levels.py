@@ -17,8 +17,9 @@ from raftreg.config import Limits
 from raftreg.peer import levels
 from raftreg.raft.journal import Journal
 from raftreg.raft.snapshots import Snapshots
-from raftreg.state import commands, machine, queries, tables
-from raftreg.state.tables import MIGRATION, UnknownLevel, pack
+from raftreg.state import commands, machine, queries
+from raftreg.state.encoding import tables
+from raftreg.state.encoding.tables import MIGRATION, UnknownLevel, pack
 from raftreg.storage import store as store_module
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import initialise

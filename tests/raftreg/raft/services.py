@@ -15,7 +15,7 @@ from raftreg.config import Limits
 from raftreg.peer.leadership import Leadership
 from raftreg.peer.proposer import Proposer
 from raftreg.peer.reads import Reads
-from raftreg.state.tables import View
+from raftreg.state.encoding.tables import View
 from tests.raftreg.raft.harness import SMALL_SNAPSHOTS, Cluster, apply_value
 
 _STEP_S = 0.05

@@ -16,8 +16,8 @@ from raftreg.raft.digests import Digests, StateChecks, majority_digest
 from raftreg.raft.engine import Core
 from raftreg.raft.node import RaftNode
 from raftreg.raft.recovery import VoterRecovery
-from raftreg.state.scrub import Pass
-from raftreg.state.tables import DamagedRecord, View
+from raftreg.state.encoding.tables import DamagedRecord, View
+from raftreg.state.integrity.scrub import Pass
 from raftreg.storage.errors import StoreError
 from raftreg.storage.snapshot_file import Row, unchecked_rows
 from tests.raftreg.raft import harness

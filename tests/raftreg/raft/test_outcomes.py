@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from raftreg import errors
-from raftreg.state.tables import View
+from raftreg.state.encoding.tables import View
 from tests.raftreg.raft.harness import A_HEARTBEAT_LATER, LONG_AFTER, SMALL_SNAPSHOTS, Cluster, write
 from tests.raftreg.raft.services import Request, Services, entries, go_on, written
 

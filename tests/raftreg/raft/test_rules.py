@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftreg.config import Limits
-from raftreg.state.tables import View
+from raftreg.state.encoding.tables import View
 from tests.raftreg.raft.conftest import MakeCluster
 from tests.raftreg.raft.harness import (
     A_HEARTBEAT_LATER,

@@ -19,10 +19,9 @@ from chaos.simulation.clock import Clock
 from raftreg.config import Limits, Timing
 from raftreg.raft.scrub import Scrubber
 from raftreg.state import machine
-from raftreg.state.image_rows import unpack_image
-from raftreg.state.indexes import PREFIXES, compact_keys
-from raftreg.state.scrub import FINDINGS_MAX, Pass, checked_rows
-from raftreg.state.tables import (
+from raftreg.state.encoding.image_rows import unpack_image
+from raftreg.state.encoding.indexes import PREFIXES, compact_keys
+from raftreg.state.encoding.tables import (
     CLOCK_JUMPS,
     DIGESTED,
     HEAD,
@@ -33,6 +32,7 @@ from raftreg.state.tables import (
     View,
     pack,
 )
+from raftreg.state.integrity.scrub import FINDINGS_MAX, Pass, checked_rows
 from raftreg.storage.identity import initialise
 from raftreg.storage.store import Store
 from tests.harness.state_life import RAISES, Gateway, Life, a_state, create, delete, imported, location, update

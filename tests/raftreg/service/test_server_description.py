@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftreg.service.server_description import APART_MAX_S, described, is_current, name_of
+from raftreg.model.server_description import APART_MAX_S, described, is_current, name_of
 
 MADE_S, TIME = 1_769_824_800, "2026-01-31T02:00:00Z"
 OWN = {"instance_uuid": "web", "server_name": "shop", "server_described": f"web {TIME}"}

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from raftreg.state import commands, schema
 from raftreg.state.commands import validate
 from raftreg.state.limits import BLOCK_SIZE_MAX, IDS_PER_COMMAND_MAX
-from raftreg.state.values import Invalid
+from raftreg.state.validators.values import Invalid
 
 UUID = "00000000-0000-4000-8000-000000000001"
 CREATE: dict[str, Any] = {"op": "create_image", "uuid": UUID, "attributes": {}}

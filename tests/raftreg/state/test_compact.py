@@ -6,10 +6,13 @@ from zlib import crc32
 import pytest
 
 from ops.bench import live_image
-from raftreg.state import history, index_definitions, indexes, levels, listing, queries, tables, words
-from raftreg.state.image_rows import compact_row, history_in, unpack_image, with_history
-from raftreg.state.image_rules import TIME_US_MAX
-from raftreg.state.scrub import Pass
+from raftreg.state import levels, queries
+from raftreg.state.encoding import index_definitions, indexes, tables, words
+from raftreg.state.encoding.image_rows import compact_row, history_in, unpack_image, with_history
+from raftreg.state.history import image_history
+from raftreg.state.images import listing
+from raftreg.state.integrity.scrub import Pass
+from raftreg.state.validators.image_rules import TIME_US_MAX
 from tests.harness.many_images import populate
 from tests.harness.state_life import RAISES, Life, a_state, create, delete, imported, location, update, uuid_of
 
@@ -120,9 +123,9 @@ def test_a_history_leaves_the_row_whole_when_it_grows(life):
     places = []
     for turn in range(8):
         life.ok(update(1, set={"name": str(turn)}, actor={"user": f"{turn // 2:032}", "request_id": f"req-{UUID}"}))
-        acts = history.page(life.view, life.image(1), 0)
+        acts = image_history.page(life.view, life.image(1), 0)
         life.ok(COMPACTION)
-        assert history.page(life.view, life.image(1), 0) == acts
+        assert image_history.page(life.view, life.image(1), 0) == acts
         places.append(bool(history_in(life.view.get(tables.image_key(1)))))
     assert (len(acts[0]), places[0], places[-1]) == (9, True, False)
 
@@ -131,7 +134,7 @@ def test_a_history_leaves_the_row_whole_when_it_grows(life):
 def test_a_history_keeps_the_user_and_project_that_its_image_no_longer_names(life, user):
     life.do(create("a", owner=user, properties={"user_id": user}, actor={"user": user, "project": user}), COMPACTION)
     life.ok(update(1, set={"owner": "other"}, unset=["properties.user_id"]))
-    created = history.page(life.view, life.image(1), 0)[0][0]
+    created = image_history.page(life.view, life.image(1), 0)[0][0]
     assert (created["act"], created["user"], created["project"]) == ("created", user, user)
 
 
@@ -143,7 +146,7 @@ def shown(life):
         for sort in listing.SORT_KEYS
         for filters in ({}, {"owner": "p1"}, {"visibility": "public"}, {"data_zone": "fra", "status": "queued"})
     ]
-    acts = [history.page(life.view, image, 0) for image in images]
+    acts = [image_history.page(life.view, image, 0) for image in images]
     return images, lists, acts, [queries.image_with_data(life.view, key) for key in keys]
 
 

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from raftreg.service.server_disks import TEMPORARY, shares_value, stated_size
+from raftreg.model.server_disks import TEMPORARY, shares_value, stated_size
 from raftreg.state.servers import changes, standing
 from tests.harness.disks import disk_properties
 from tests.harness.seeds import SEED

@@ -2,8 +2,10 @@
 
 import pytest
 
-from raftreg.state import base_images, commands, distribution, listing
-from raftreg.state.values import Invalid
+from raftreg.state import commands
+from raftreg.state.copies import base_images, distribution
+from raftreg.state.images import listing
+from raftreg.state.validators.values import Invalid
 from tests.harness.holdings import base_image
 from tests.harness.state_life import update
 from tests.raftreg.state.test_prefetched import prefetched, report

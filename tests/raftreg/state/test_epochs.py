@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from raftreg.offline.recovery import begin_epoch_entry
 from raftreg.state import machine, queries
+from raftreg.state.encoding.tables import epoch_key, hash16, pack, unpack
 from raftreg.state.limits import (
     BLOCK_SIZE_MAX,
     EPOCH_IDS,
@@ -21,8 +22,7 @@ from raftreg.state.limits import (
     FLOOR_RAISE_MAX,
     SESSIONS_PER_GATEWAY_MAX,
 )
-from raftreg.state.tables import epoch_key, hash16, pack, unpack
-from raftreg.state.values import NUMBER_MAX
+from raftreg.state.validators.values import NUMBER_MAX
 from tests.harness.state_life import CHAIN_START, START_US, Document, Gateway, Life, a_state, create, update
 
 

@@ -10,9 +10,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftreg.state import machine, queries, tables
+from raftreg.state import machine, queries
+from raftreg.state.encoding import tables
+from raftreg.state.encoding.tables import pack
 from raftreg.state.limits import CLOCK_BACK_IGNORED_US, IDEMPOTENCY_RETENTION_US, SESSION_WINDOW, SESSION_WINDOW_AHEAD
-from raftreg.state.tables import pack
 from tests.harness.state_life import (
     CHAIN_START,
     START_US,
@@ -194,7 +195,7 @@ def test_an_unknown_session_with_operations_has_diverged(life: Life, gateway: Ga
 
 
 def test_the_number_of_stored_sessions_is_limited(life: Life, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftreg.state.sessions.SESSIONS_PER_GATEWAY_MAX", 2)
+    monkeypatch.setattr("raftreg.state.zones.sessions.SESSIONS_PER_GATEWAY_MAX", 2)
     for n in range(4):
         Gateway(life, session=f"s{n}").open()
     stored, _ = queries.list_sessions(life.view, None, 10)

@@ -17,10 +17,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftreg.state import machine, projects, queries, sessions
+from raftreg.state import machine, queries
 from raftreg.state.commands import COMMANDS
-from raftreg.state.scrub import Pass
-from raftreg.state.tables import DamagedRecord, View, pack
+from raftreg.state.encoding.tables import DamagedRecord, View, pack
+from raftreg.state.images import projects
+from raftreg.state.integrity.scrub import Pass
+from raftreg.state.zones import sessions
 from tests.harness.state_life import Document, Gateway, Life, a_state, create, location, update
 
 DEFECT = "defect"

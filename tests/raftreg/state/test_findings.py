@@ -4,7 +4,7 @@ import hashlib
 
 import pytest
 
-from raftreg.service.server_description import described
+from raftreg.model.server_description import described
 from raftreg.state.servers.report import Report
 from tests.harness.state_life import RAISES, Life, a_state, create, delete, location, update
 from tests.raftreg.state import test_servers

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from raftreg.state.image_rules import IMAGE_BYTES_MAX, MEMBERS_MAX, METADATA_BYTES_MAX
-from raftreg.state.tables import pack
+from raftreg.state.encoding.tables import pack
+from raftreg.state.validators.image_rules import IMAGE_BYTES_MAX, MEMBERS_MAX, METADATA_BYTES_MAX
 from tests.harness.state_life import Document, Life, create, delete, location, update
 from zonegw.database.overlay import base_version
 
@@ -66,7 +66,7 @@ def test_a_full_image_is_deactivated_hidden_unprotected_and_deleted(life: Life, 
 def test_a_gateway_sees_a_conflict_that_was_merged_with_its_own_later_change(
     life: Life, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftreg.state.image_writes.ATTRIBUTE_VERSIONS_MAX", 2)
+    monkeypatch.setattr("raftreg.state.images.image_writes.ATTRIBUTE_VERSIONS_MAX", 2)
     life.do(create("a"), *(update(1, set=change) for change in ({"name": "b"}, {"min_ram": 1}, {"min_disk": 1})))
     image = life.image(1)
     assert image["attribute_versions"] == {"*": 3, "min_disk": 4}

@@ -10,15 +10,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftreg.state import history, queries
-from raftreg.state.image_rules import MEMBERS_MAX
+from raftreg.state import queries
+from raftreg.state.encoding.tables import ENDED_HISTORIES, HISTORIES, history_key, prefix_end
+from raftreg.state.history import image_history
 from raftreg.state.schema import Act, ActKind
-from raftreg.state.tables import ENDED_HISTORIES, HISTORIES, history_key, prefix_end
-from raftreg.state.values import NUMBER_MAX
+from raftreg.state.validators.image_rules import MEMBERS_MAX
+from raftreg.state.validators.values import NUMBER_MAX
 from tests.harness.state_life import Document, Life, a_state, create, delete, location, update
 
 YEAR_S = 366 * 24 * 3600
-LEVELS = [{"op": "raise_level", "level": level} for level in range(2, history.LEVEL + 1)]
+LEVELS = [{"op": "raise_level", "level": level} for level in range(2, image_history.LEVEL + 1)]
 
 
 @pytest.fixture
@@ -44,7 +45,7 @@ def acts(life: Life, number: int = 1) -> list[Act]:
     found: list[Act] = []
     after: int | None = 0
     while after is not None:
-        page, after = history.page(life.view, image, after)
+        page, after = image_history.page(life.view, image, after)
         found += page
     return found
 
@@ -79,7 +80,7 @@ def test_a_history_is_the_same_wherever_compaction_and_pages_cut_it(
 ) -> None:
     assert {act for _, act, _ in LIFE} == set(get_args(ActKind))
     with a_state(tmp_path_factory.mktemp("state")) as view, pytest.MonkeyPatch.context() as patch:
-        patch.setattr(history, "_SCAN_ROWS_MAX", page_rows)
+        patch.setattr(image_history, "_SCAN_ROWS_MAX", page_rows)
         life = Life(view)
         life.do(*LEVELS, {"op": "register_zone", "zone": "fra"})
         life.do(*(one for at, (command, _, _) in enumerate(LIFE) for one in (command | by(f"u{at}"), create(f"{at}"))))
@@ -119,7 +120,7 @@ def test_the_acts_of_one_user_push_out_neither_earlier_ones_nor_those_of_others(
     assert short(found[-3:]) == [("alice", "shared", "x"), ("alice", "shared", "y"), ("mallory", "deleted", None)]
     shares = [act for act in found if (act["user"], act["act"]) == ("mallory", "shared")]
     assert (len(shares), shares[-1]["more"]) == (MEMBERS_MAX, 201 - MEMBERS_MAX)
-    assert len(found) < history.ACTS_MAX
+    assert len(found) < image_history.ACTS_MAX
 
 
 @pytest.mark.slow
@@ -132,7 +133,7 @@ def test_many_users_fill_a_history_up_to_its_bound_and_every_act_is_counted(life
     life.ok(delete(1, **by("last")))
     compact(life)  # validation checks the bound
     found = acts(life)
-    assert len(found) > history.ACTS_WITH_USER_MAX
+    assert len(found) > image_history.ACTS_WITH_USER_MAX
     assert sum(1 + act["more"] for act in found) == len(commands) + 3
     assert short(found[-1:]) == [("last", "deleted", None)]
 

@@ -15,11 +15,11 @@ from hypothesis import strategies as st
 
 from raftreg.protocol.wire import pack
 from raftreg.state.commands import COMMANDS, OPS, validate
-from raftreg.state.image_rules import LOCATIONS_MAX
-from raftreg.state.projects import SUM_MAX
-from raftreg.state.sessions import SESSION_OPS
-from raftreg.state.tables import hash16, row_hash, unpack
-from raftreg.state.values import NUMBER_MAX, Invalid
+from raftreg.state.encoding.tables import hash16, row_hash, unpack
+from raftreg.state.images.projects import SUM_MAX
+from raftreg.state.validators.image_rules import LOCATIONS_MAX
+from raftreg.state.validators.values import NUMBER_MAX, Invalid
+from raftreg.state.zones.sessions import SESSION_OPS
 from tests.harness.state_life import RAISES, Document, Gateway, Life, a_state, create, location, update, uuid_of
 
 INTEGERS = st.sampled_from((-(2**63), -1, 0, 1, 2, 3, NUMBER_MAX, NUMBER_MAX + 1, 2**63, 2**64 - 1))
@@ -180,7 +180,7 @@ def test_namespaces_are_counted_without_reading_them(life: Life, monkeypatch: py
     """Together they may have 32 MiB, which each command of an entry would read."""
     life.do(*RAISES, create("rows before and after the namespaces"))
     life.validate = False
-    monkeypatch.setattr("raftreg.state.metadefs.METADEFS_MAX", 2)
+    monkeypatch.setattr("raftreg.state.images.metadefs.METADEFS_MAX", 2)
     monkeypatch.delattr("raftreg.storage.view.View.scan")
     results = life.do(*({"op": "set_metadef", "namespace": name, "definition": {}} for name in "abc"))
     assert [result.get("error", {}).get("code") for result in results] == [None, None, "too_many_metadefs"]

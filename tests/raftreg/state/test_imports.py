@@ -4,9 +4,11 @@ import pytest
 
 from raftreg import errors
 from raftreg.peer.levels import admit
-from raftreg.state import history, imports, queries
+from raftreg.state import queries
 from raftreg.state.commands import validate
-from raftreg.state.values import NUMBER_MAX
+from raftreg.state.history import image_history
+from raftreg.state.images import imports
+from raftreg.state.validators.values import NUMBER_MAX
 from tests.harness.state_life import RAISES, Life, a_state, create, delete, imported, location, update, uuid_of
 
 A = uuid_of("a")
@@ -85,7 +87,7 @@ def test_undo_leaves_nothing_and_the_next_import_has_a_new_number(life, between)
     assert life.ok(imported("a"))["number"] == 2
     assert life.image(2)["version"] > version + 1
     for _ in range(2):
-        assert [act["act"] for act in history.page(life.view, life.image(2), 0)[0]] == ["created"]
+        assert [act["act"] for act in image_history.page(life.view, life.image(2), 0)[0]] == ["created"]
         life.ok(COMPACT)
 
 

@@ -11,9 +11,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from raftreg import errors
-from raftreg.state import listing
-from raftreg.state.index_definitions import INDEXES
-from raftreg.state.tables import image_key, read_head
+from raftreg.state.encoding.index_definitions import INDEXES
+from raftreg.state.encoding.tables import image_key, read_head
+from raftreg.state.images import listing
 from tests.harness.many_images import populate
 from tests.harness.state_life import RAISES, Document, Life, a_state, create, delete, location, update, uuid_of
 

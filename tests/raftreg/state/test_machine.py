@@ -7,11 +7,12 @@ from typing import Any
 
 import pytest
 
-from raftreg.state import machine, queries, tables
-from raftreg.state.image_rules import LOCATIONS_MAX, MEMBERS_MAX, METADATA_BYTES_MAX
+from raftreg.state import machine, queries
+from raftreg.state.encoding import tables
+from raftreg.state.encoding.tables import pack
 from raftreg.state.limits import COMPACT_BYTES_MAX
 from raftreg.state.machine import UnknownEntry
-from raftreg.state.tables import pack
+from raftreg.state.validators.image_rules import LOCATIONS_MAX, MEMBERS_MAX, METADATA_BYTES_MAX
 from tests.harness.state_life import Document, Gateway, Life, a_state, create, delete, location, update, uuid_of
 
 ADMIN = {"actor": {"user": "root", "admin": True}}
@@ -134,7 +135,7 @@ def test_a_block_is_granted_only_for_the_right_token(life: Life, gateway: Gatewa
 def test_a_session_with_too_many_blocks_loses_the_oldest(
     life: Life, gateway: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftreg.state.numbers.BLOCKS_PER_SESSION_MAX", 2)
+    monkeypatch.setattr("raftreg.state.ids.allocator.BLOCKS_PER_SESSION_MAX", 2)
     for _ in range(3):
         gateway.grant(1)
     assert gateway.send(create("a", number=1))["error"]["code"] == "block_not_held"
@@ -352,7 +353,7 @@ def test_projects_are_paged(life: Life) -> None:
 def test_the_number_of_attribute_versions_is_limited_and_merging_hides_no_conflict(
     life: Life, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftreg.state.image_writes.ATTRIBUTE_VERSIONS_MAX", 8)
+    monkeypatch.setattr("raftreg.state.images.image_writes.ATTRIBUTE_VERSIONS_MAX", 8)
     life.do(create("a"))
     for n in range(20):
         life.do(update(1, set={f"properties.p{n}": "x"}), update(1, unset=[f"properties.p{n}"]))
@@ -456,8 +457,8 @@ def test_a_lease_change_is_refused_if_the_zone_has_changed(life: Life) -> None:
 
 
 def test_zones_and_gateways_are_bounded(life: Life, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftreg.state.zones.ZONES_MAX", 1)
-    monkeypatch.setattr("raftreg.state.zones.GATEWAYS_PER_ZONE_MAX", 1)
+    monkeypatch.setattr("raftreg.state.zones.registration.ZONES_MAX", 1)
+    monkeypatch.setattr("raftreg.state.zones.registration.GATEWAYS_PER_ZONE_MAX", 1)
     life.ok({"op": "register_gateway", "zone": "fra", "gateway": "gw1"})
     assert life.refused({"op": "register_zone", "zone": "ber"})["code"] == "too_many_zones"
     assert life.refused({"op": "register_gateway", "zone": "fra", "gateway": "gw2"})["code"] == "too_many_gateways"
@@ -498,7 +499,7 @@ def test_compaction_removes_changes_below_the_floor_and_never_lowers_it(life: Li
 
 
 def test_one_compaction_removes_a_bounded_number_of_rows(life: Life, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftreg.state.compaction.COMPACT_ROWS_MAX", 2)
+    monkeypatch.setattr("raftreg.state.history.compaction.COMPACT_ROWS_MAX", 2)
     life.do(*(create(str(n)) for n in range(5)))
     assert life.ok({"op": "compact_changes", "floor": 5})["floor"] == 3
     assert life.ok({"op": "compact_changes", "floor": 5}) == {"floor": 5, "more": False, "revision": 5}

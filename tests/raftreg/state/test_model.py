@@ -13,9 +13,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftreg.state import listing, machine, queries
+from raftreg.state import machine, queries
+from raftreg.state.encoding.tables import hash16, pack, unpack
+from raftreg.state.images import listing
 from raftreg.state.limits import EPOCH_IDS
-from raftreg.state.tables import hash16, pack, unpack
 from tests.harness.state_life import CHAIN_START, RAISES, START_US, Document, Life, a_state, create, location, uuid_of
 
 ZONES = {"gw1": "fra", "gw2": "ber"}

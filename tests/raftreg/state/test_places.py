@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftreg.state import places, replication
+from raftreg.state.copies import places, replication
 from tests.harness.state_life import delete, imported, update
 from tests.raftreg.state.test_rules import retire, rule, settle
 from tests.raftreg.state.test_servers import backup, lease, life, the_server

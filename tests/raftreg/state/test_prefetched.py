@@ -2,9 +2,9 @@
 
 import pytest
 
-from raftreg.service.public_images import LOCATIONS_MAX
-from raftreg.state import holdings
+from raftreg.model.public_images import LOCATIONS_MAX
 from raftreg.state.context import Context
+from raftreg.state.copies import holdings
 from tests.harness.holdings import holding
 from tests.harness.state_life import RAISES, Life, a_state, create, location, update, uuid_of
 from tests.raftreg.state.test_offers import offer

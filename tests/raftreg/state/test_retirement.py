@@ -8,9 +8,11 @@ from typing import Any
 
 import pytest
 
-from raftreg.state import listing, machine, queries, retirement
+from raftreg.state import machine, queries
+from raftreg.state.encoding.tables import pack, zone_key
+from raftreg.state.images import listing
 from raftreg.state.limits import RETIREMENT_BYTES_MAX, RETIREMENT_IMAGES_MAX
-from raftreg.state.tables import pack, zone_key
+from raftreg.state.zones import retirement
 from tests.harness.state_life import RAISES, Document, Gateway, Life, a_state, create, delete, location, update
 
 

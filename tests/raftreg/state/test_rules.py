@@ -4,8 +4,10 @@ import random
 
 import pytest
 
-from raftreg.state import queries, replication, retirement
-from raftreg.state.rule_format import RULES_MAX
+from raftreg.state import queries
+from raftreg.state.copies import replication
+from raftreg.state.validators.rule_format import RULES_MAX
+from raftreg.state.zones import retirement
 from tests.harness.state_life import RAISES, Life, a_state, create, delete, location, update
 
 ZONES = ("ams", "ber", "fra", "lon")

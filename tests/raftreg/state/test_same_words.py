@@ -12,11 +12,11 @@ import pytest
 
 from raftreg.protocol.wire import pack
 from raftreg.state import machine
-from raftreg.state.values import short_repr
+from raftreg.state.validators.values import short_repr
 from tests.harness.state_life import Gateway, Life
 
 # Their results are not stored.
-READING = {"base_images.py", "listing.py", "queries.py", "scrub.py", "validation.py"}
+READING = {"base_images.py", "listing.py", "queries.py", "scrub.py", "invariants.py"}
 BY_UNICODE_TABLES = {
     "repr", "lower", "upper", "casefold", "title", "capitalize", "swapcase", "strip", "lstrip", "rstrip", "split",
     "splitlines", "isprintable", "isalpha", "isalnum", "isdigit", "isdecimal", "isnumeric", "isspace", "islower",
@@ -57,13 +57,13 @@ def test_a_value_is_quoted_in_the_same_words_by_every_release(life: Life, value:
 def test_an_unreadable_payload_is_refused_in_the_same_words_by_every_build_of_msgpack(
     life: Life, monkeypatch: pytest.MonkeyPatch, unpack: Any, payload: bytes
 ) -> None:
-    monkeypatch.setattr("raftreg.state.sessions.unpack", unpack)
+    monkeypatch.setattr("raftreg.state.zones.sessions.unpack", unpack)
     assert refusal_of(life, payload) == "the payload is not msgpack"
 
 
 def test_apply_uses_nothing_that_depends_on_unicode_tables() -> None:
     found = []
-    for file in sorted(Path(machine.__file__).parent.glob("*.py")):
+    for file in sorted(Path(machine.__file__).parent.rglob("*.py")):
         if file.name in READING:
             continue
         tree = ast.parse(file.read_text())

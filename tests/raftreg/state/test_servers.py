@@ -5,8 +5,9 @@ import itertools
 import pytest
 
 from ops.bench import servers as bench
-from raftreg.service.server_description import described
-from raftreg.state import levels, queries, replication
+from raftreg.model.server_description import described
+from raftreg.state import levels, queries
+from raftreg.state.copies import replication
 from raftreg.state.servers import changes, retained_copies
 from raftreg.state.servers.report import Report, Selection
 from tests.harness.state_life import RAISES, Life, a_state, create, delete, location, update

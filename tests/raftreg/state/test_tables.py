@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.state import index_definitions, tables
+from raftreg.state.encoding import index_definitions, tables
+from raftreg.state.encoding.tables import Head, UnknownLevel, View
 from raftreg.state.schema import IdempotencyRow
-from raftreg.state.tables import Head, UnknownLevel, View
 from tests.harness.state_life import a_state
 
 NAMES = st.text(st.characters(exclude_characters="\x00", codec="utf-8"), max_size=255)

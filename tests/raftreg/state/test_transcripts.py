@@ -12,8 +12,9 @@ from typing import Any
 
 import pytest
 
-from raftreg.state import history, queries
-from raftreg.state.tables import View, pack
+from raftreg.state import queries
+from raftreg.state.encoding.tables import View, pack
+from raftreg.state.history import image_history
 from tests.harness.state_life import Document, Gateway, Life, a_state, uuid_of
 
 TRANSCRIPTS = sorted((Path(__file__).parent / "transcripts").glob("*.txt"))
@@ -109,7 +110,7 @@ class Player:
     def _history(self, number: int) -> list[str]:
         image = queries.get_image(self.life.view, {"number": number})
         assert image is not None
-        acts, _ = history.page(self.life.view, image, 0)
+        acts, _ = image_history.page(self.life.view, image, 0)
         shown = [(act["revision"], act["act"], act["detail"], act["user"], act["zone"]) for act in acts]
         return [" ".join(str(value) for value in values if value) for values in shown] or ["nothing"]
 

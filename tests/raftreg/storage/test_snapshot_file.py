@@ -8,7 +8,7 @@ from typing import BinaryIO
 
 import pytest
 
-from raftreg.state.tables import Head, read_head, write_head
+from raftreg.state.encoding.tables import Head, read_head, write_head
 from raftreg.storage.identity import initialise
 from raftreg.storage.records import LogEntry
 from raftreg.storage.snapshot_copy import CopyProcess

@@ -13,7 +13,7 @@ import msgpack
 import pytest
 
 from raftreg.state import machine
-from raftreg.state.tables import HEAD, DamagedRecord, pack
+from raftreg.state.encoding.tables import HEAD, DamagedRecord, pack
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import initialise, read_identity
 from raftreg.storage.records import Position, log_entry, log_key, log_record, seal, unseal

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from raftreg.cli.connection import AT_RISK
-from raftreg.service import recovery_points
+from raftreg.model import recovery_points
 from tests.harness.disks import disk_properties
 from tests.harness.gateway import until
 from tests.zonegw.copies import test_last_copies

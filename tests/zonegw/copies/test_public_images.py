@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from raftreg.service import public_images
+from raftreg.model import public_images
 from tests.harness.base_images import NAME, PINS, SIZE, edge_site
 from tests.harness.gateway import FORMATS, OCTETS, size_of, until
 from tests.harness.recovery_site import FILES

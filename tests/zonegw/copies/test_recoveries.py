@@ -10,7 +10,7 @@ from uuid import UUID
 import msgspec
 import pytest
 
-from raftreg.service import recovery_points
+from raftreg.model import recovery_points
 from tests.harness.disks import disk_properties
 from tests.harness.gateway import until
 from tests.harness.recovery_site import FILES, GroupZone, image_in, recovery_site

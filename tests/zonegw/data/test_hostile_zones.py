@@ -14,7 +14,7 @@ from aiohttp import web
 
 from raftreg.client.client import Client
 from raftreg.credentials.certificates import server_context
-from raftreg.state.image_rules import LOCATIONS_MAX
+from raftreg.state.validators.image_rules import LOCATIONS_MAX
 from tests.harness.gateway import FORMATS, OCTETS, Zone
 from tests.harness.registry import Registry
 from tests.zonegw.data.test_owners import evil, location

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from raftreg.service.server_disks import DISK_BYTES, stated_size
+from raftreg.model.server_disks import DISK_BYTES, stated_size
 from tests.harness.disks import disk_properties
 from tests.harness.gateway import FORMATS, OCTETS, running, seed_block
 from tests.harness.uploads import ALICE

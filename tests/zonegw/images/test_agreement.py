@@ -4,7 +4,8 @@ from typing import Any
 
 import pytest
 
-from raftreg.state import commands, image_rules
+from raftreg.state import commands
+from raftreg.state.validators import image_rules
 from tests.harness.gateway import Zone, queued_commands
 from zonegw.images.attributes import CONTAINER_FORMATS, DISK_FORMATS, VISIBILITIES
 

@@ -7,7 +7,8 @@ import pytest
 
 from raftreg.client.client import Client
 from raftreg.state import limits
-from raftreg.state.image_rules import (
+from raftreg.state.encoding.tables import FEATURE_LEVEL
+from raftreg.state.validators.image_rules import (
     IMAGE_BYTES_MAX,
     LOCATIONS_MAX,
     MEMBER_CHARS_MAX,
@@ -18,8 +19,7 @@ from raftreg.state.image_rules import (
     TAG_CHARS_MAX,
     TAGS_MAX,
 )
-from raftreg.state.image_rules import WIDE as WIDE_RULES
-from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.state.validators.image_rules import WIDE as WIDE_RULES
 from tests.harness.gateway import FORMATS, Zone, queued_commands, running, settings
 from tests.zonegw.images.test_agreement import valid_for_the_registry
 from tests.zonegw.images.test_hidden_properties import rules

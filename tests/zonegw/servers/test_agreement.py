@@ -9,8 +9,9 @@ from random import Random
 import msgspec
 import pytest
 
-from raftreg.service.server_description import described
-from raftreg.state import places, queries
+from raftreg.model.server_description import described
+from raftreg.state import queries
+from raftreg.state.copies import places
 from raftreg.state.servers import retained_copies, rows
 from tests.harness.state_life import RAISES, Life, a_state, create, delete, location, update
 from tests.raftreg.state.test_findings import finding

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from raftreg.service.server_description import described
+from raftreg.model.server_description import described
 from tests.harness.gateway import FORMATS, until
 from tests.harness.registry import until as until_registry
 from tests.zonegw.copies import test_last_copies

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from raftreg.service.server_description import described
+from raftreg.model.server_description import described
 from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S, address, backup, server
 from zonegw.errors import ConfigError
 from zonegw.servers.backups import by_server

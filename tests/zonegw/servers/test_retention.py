@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.service.recovery_points import DISK, ORDER
-from raftreg.service.server_description import DESCRIBED, described
+from raftreg.model.recovery_points import DISK, ORDER
+from raftreg.model.server_description import DESCRIBED, described
 from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S
 from zonegw.servers.retention import Policy, decide
 from zonegw.servers.rotation import OwnBackups, to_delete

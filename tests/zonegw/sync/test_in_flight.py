@@ -8,8 +8,9 @@ import pytest
 
 from raftreg import errors
 from raftreg.client.client import Client
-from raftreg.state import queries, sessions
-from raftreg.state.validation import validate_state
+from raftreg.state import queries
+from raftreg.state.integrity.invariants import validate_state
+from raftreg.state.zones import sessions
 from tests.harness.gateway import running, until
 from tests.zonegw.sync.test_drainer import lose
 from zonegw.access.identity import Identity

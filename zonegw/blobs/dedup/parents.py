@@ -9,7 +9,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any
 
-from raftreg.service import server_disks
+from raftreg.model import server_disks
 from zonegw.blobs.dedup import samples
 from zonegw.blobs.dedup.layout import Description
 from zonegw.blobs.ledger import manifests, owners, series

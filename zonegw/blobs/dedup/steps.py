@@ -5,7 +5,7 @@ from typing import ClassVar
 
 import msgspec
 
-from raftreg.service import server_disks
+from raftreg.model import server_disks
 from zonegw.blobs.dedup.layout import Description
 from zonegw.blobs.dedup.pack_store import PackStore
 from zonegw.blobs.dedup.parents import entries_of, family_of, index_build, may_build_on, parents_of

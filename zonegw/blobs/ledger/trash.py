@@ -5,7 +5,7 @@ from itertools import islice
 from typing import NamedTuple
 from uuid import UUID
 
-from raftreg.service import recovery_points
+from raftreg.model import recovery_points
 from zonegw.blobs.ledger import manifests
 from zonegw.blobs.retention import Evidence, reasons
 from zonegw.config.deletion import DeletionRules

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
-from raftreg.service.server_disks import DISKS_MAX
+from raftreg.model.server_disks import DISKS_MAX
 from zonegw.servers.backups import is_nova_id
 from zonegw.servers.cloud import CINDER, GATEWAY, NOVA, ROOT_DEVICE, Cloud, Document
 from zonegw.servers.description import VOLUMES, is_secret

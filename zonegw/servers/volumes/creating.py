@@ -8,7 +8,7 @@ no other.
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
-from raftreg.service.server_description import DESCRIBED
+from raftreg.model.server_description import DESCRIBED
 from zonegw.servers.backups import is_nova_id, lend
 from zonegw.servers.cloud import CINDER, Cloud, Document, Refused
 from zonegw.servers.description import DRILL

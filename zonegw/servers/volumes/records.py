@@ -6,7 +6,7 @@ from typing import Literal
 
 import msgspec
 
-from raftreg.service.server_disks import shares_value
+from raftreg.model.server_disks import shares_value
 
 GIB = 1 << 30
 DISK_ID, SOURCE, UNFINISHED = "zonegw_disk_id", "zonegw_restored_from", "zonegw_restoring"

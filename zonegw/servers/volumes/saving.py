@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import reduce
 from operator import or_
 
-from raftreg.service import recovery_points, server_disks
+from raftreg.model import recovery_points, server_disks
 from raftreg.service.human_values import counted
 from zonegw.servers.cloud import CINDER, GATEWAY, Cloud, Document, Refused
 from zonegw.servers.new_point import NewPoint

@@ -8,7 +8,7 @@ import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
-from raftreg.service import server_disks
+from raftreg.model import server_disks
 from zonegw.servers.cloud import CINDER, GATEWAY, NOVA, Cloud, Document, Refused
 from zonegw.servers.volumes import cinder
 from zonegw.servers.volumes.attached import Changed

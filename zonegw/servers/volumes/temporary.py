@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
-from raftreg.service.server_disks import TEMPORARY
+from raftreg.model.server_disks import TEMPORARY
 from zonegw.servers import processes
 from zonegw.servers.cloud import CINDER, GATEWAY, Cloud, Document, Refused, seconds_of
 from zonegw.servers.volumes import cinder

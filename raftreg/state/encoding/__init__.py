@@ -1,0 +1,1 @@
+"""The stored form of the state: keys, rows and listing indexes."""

@@ -1,0 +1,1 @@
+"""The history of images, compaction of the changefeed, and the archive."""

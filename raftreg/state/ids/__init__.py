@@ -1,0 +1,1 @@
+"""The ID allocator, and the epochs that keep IDs unique after a restore."""

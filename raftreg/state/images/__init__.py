@@ -1,0 +1,1 @@
+"""Images: the commands that change them, their listings, quotas and metadata definitions."""

@@ -1,0 +1,1 @@
+"""Checks of a whole state: its digest, its invariants and the scrub."""

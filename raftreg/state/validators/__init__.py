@@ -1,0 +1,1 @@
+"""Validators of the fields of commands, whose limits and messages are part of the stored format."""

@@ -1,0 +1,1 @@
+"""Zones and their gateways: registration, sessions, retirement and revoked certificates."""

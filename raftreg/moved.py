@@ -13,13 +13,13 @@ Nothing is imported before an old name is used. An entry may lead to a place tha
 import sys
 import warnings
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder
+from operator import attrgetter
 from types import ModuleType
 from typing import Any
-
-_MISSING = object()
 
 
 class MovedNames:
@@ -28,10 +28,10 @@ class MovedNames:
     def __init__(self, package: str, table: Mapping[str, str]) -> None:
         self._package = package
         self._table = table
-        self._modules = {f"{package}.{old.partition(':')[0]}" for old in table}
+        self.modules = {f"{package}.{old.partition(':')[0]}" for old in table}
 
     def find_spec(self, name: str, path: Sequence[str] | None, _target: ModuleType | None = None) -> ModuleSpec | None:
-        if name not in self._modules:
+        if name not in self.modules:
             return None
         spec = PathFinder.find_spec(name, path)
         if spec is None or spec.loader is None:
@@ -39,18 +39,24 @@ class MovedNames:
         spec.loader = _Loader(spec.loader, self)  # type: ignore[assignment]
         return spec
 
+    def attach_to(self, module: ModuleType) -> None:
+        """Make the module resolve its former names."""
+        vars(module)["__getattr__"] = partial(self.look_up, module)
+
     def look_up(self, module: ModuleType, name: str) -> Any:
         """Return the object that has moved from `module.name`, with a DeprecationWarning. Raises AttributeError."""
         old = module.__name__.removeprefix(f"{self._package}.")
         successors = self._table.get(old, "").split()
         if name == "__all__" and "__file__" not in vars(module):
-            return [key for new in successors for key in vars(self._module(new)) if not key.startswith("_")]
+            return [key for new in successors for key in _public_names(self._module(new))]
         # `from package import name` tries the attribute before it searches for a module.
         if not name.startswith("_") and not self._is_submodule(module, name):
             for place in self._table.get(f"{old}:{name}", "").split() or successors:
                 new, _, renamed = place.partition(":")
-                if (found := getattr(self._module(new), renamed or name, _MISSING)) is not _MISSING:
-                    deprecated(f"{module.__name__}.{name}", f"{self._module(new).__name__}.{renamed or name}")
+                successor = self._module(new)
+                with suppress(AttributeError):
+                    found = attrgetter(renamed or name)(successor)
+                    deprecated(f"{module.__name__}.{name}", f"{successor.__name__}.{renamed or name}")
                     return found
         raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
 
@@ -59,7 +65,7 @@ class MovedNames:
 
     def _is_submodule(self, module: ModuleType, name: str) -> bool:
         full = f"{module.__name__}.{name}"
-        return full in self._modules or PathFinder.find_spec(full, vars(module).get("__path__", [])) is not None
+        return full in self.modules or PathFinder.find_spec(full, vars(module).get("__path__", [])) is not None
 
 
 class _Loader:
@@ -78,11 +84,20 @@ class _Loader:
     def exec_module(self, module: ModuleType) -> None:
         if self._source is not None:
             self._source.exec_module(module)
-        vars(module)["__getattr__"] = partial(self._names.look_up, module)
+        self._names.attach_to(module)
+
+
+def _public_names(module: ModuleType) -> list[str]:
+    """Return the names that a module offers, following it if it has moved again."""
+    names = vars(module) if "__file__" in vars(module) else module.__all__
+    return [name for name in names if not name.startswith("_")]
 
 
 def keep_importable(package: str, table: Mapping[str, str]) -> None:
-    sys.meta_path.insert(0, MovedNames(package, table))
+    names = MovedNames(package, table)
+    sys.meta_path.insert(0, names)
+    for loaded in names.modules & sys.modules.keys():  # imported for the table itself
+        names.attach_to(sys.modules[loaded])
 
 
 def deprecated(old: str, new: str) -> None:

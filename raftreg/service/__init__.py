@@ -1,3 +1,1 @@
-"""The library that registry and gateway share, such as settings, logging and retries. It doesn't import the
-registry.
-"""
+"""What every process needs, in the registry and in gateways: settings, logging, retries, and terminal output."""

@@ -100,6 +100,14 @@ def test_each_alias_leads_somewhere(aliases):
         )
 
 
+@pytest.mark.parametrize("aliases", [of_raftreg, of_zonegw], ids=surface.PROGRAMS)
+def test_each_former_name_gives_the_renamed_object(aliases):
+    for old, new in aliases.MOVED.items():
+        if ":" in old:
+            renamed = pkgutil.resolve_name(f"{aliases.__package__}.{new}")
+            assert pkgutil.resolve_name(f"{aliases.__package__}.{old}") == renamed, old
+
+
 def takes_the_same_calls(before, now):
     positional = [[one.strip("=") for one in each if one[0] != "*"] for each in (before, now)]
     named = [{one.strip("*=") for one in each} for each in (before, now)]
@@ -125,6 +133,9 @@ def test_a_program_with_old_imports_runs_and_is_told_the_new_ones():
 from raftreg.client import Client
 from raftreg import wire
 from raftreg.endpoints import *
+from raftreg.state_numbers import *
+from raftreg.state_keys import once
+assert allocate_ids and once
 from raftreg.backup import Backup, file
 assert wire.pack(1) == bytes([1]) and Endpoint and Backup is file.Backup and not hasattr(wire, "nothing")
 """

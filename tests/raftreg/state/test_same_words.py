@@ -16,7 +16,7 @@ from raftreg.state.validators.values import short_repr
 from tests.harness.state_life import Gateway, Life
 
 # Their results are not stored.
-READING = {"base_images.py", "listing.py", "queries.py", "scrub.py", "invariants.py"}
+READING = {"base_images.py", "listing.py", "queries.py", "reasons.py", "scrub.py", "invariants.py"}
 BY_UNICODE_TABLES = {
     "repr", "lower", "upper", "casefold", "title", "capitalize", "swapcase", "strip", "lstrip", "rstrip", "split",
     "splitlines", "isprintable", "isalpha", "isalnum", "isdigit", "isdecimal", "isnumeric", "isspace", "islower",

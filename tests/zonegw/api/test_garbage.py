@@ -84,7 +84,7 @@ async def test_cycles_are_freed_again_and_again_in_a_process_that_takes_no_data(
 
 FRAGMENT_THE_HEAP = """
 import asyncio
-from raftreg.listeners import garbage
+from raftreg.listeners import gc_tuning
 
 def resident_kib():
     return int(open("/proc/self/status").read().partition("RssAnon:")[2].split()[0])
@@ -94,7 +94,7 @@ async def main():
     kept = [small for _, small in pairs]
     del pairs
     before = resident_kib()
-    garbage.collect_periodically(0)
+    gc_tuning.collect_periodically(0)
     await asyncio.sleep(0.01)
     print((before - resident_kib()) << 10)
 

@@ -105,7 +105,9 @@ def test_each_former_name_gives_the_renamed_object(aliases):
     for old, new in aliases.MOVED.items():
         if ":" in old:
             renamed = pkgutil.resolve_name(f"{aliases.__package__}.{new}")
-            assert pkgutil.resolve_name(f"{aliases.__package__}.{old}") == renamed, old
+            former = pkgutil.resolve_name(f"{aliases.__package__}.{old}")
+            # A property may build its function anew on each access.
+            assert getattr(former, "__code__", former) is getattr(renamed, "__code__", renamed), old
 
 
 def takes_the_same_calls(before, now):

@@ -99,8 +99,8 @@ class Audit:
         return orphans[:orphans_max], len(orphans) > orphans_max
 
     async def delete(self, keys: list[str] | None, older_than_h: float | None = None) -> list[Orphan]:
-        """Queue the orphans with these `keys` for garbage collection, and return them. None selects the result of
-        `find`.
+        """Queue the orphans with these `keys` for garbage collection, and return them. If `keys` is None, take the
+        orphans that `find` returns.
 
         If any key is not an orphan of the required age, raises NotFound and deletes nothing.
         """
@@ -135,9 +135,10 @@ class Audit:
         return (older_than_h or min_age_h) * 3600
 
     async def _unaccounted(self, age_s: float) -> AsyncGenerator[Orphan]:
-        """Yield the candidate orphans: objects of at least `age_s` for which the ledger has no live image.
+        """Yield the candidate orphans: objects of at least `age_s` that the ledger doesn't show to be in use.
 
-        Raises DataUnavailable.
+        That includes an old copy of a live image which now uses an object adopted from Glance instead. Stores that
+        another zone also uses are skipped. Raises DataUnavailable.
         """
         seen = 0
         for store in self._stores:

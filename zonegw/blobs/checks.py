@@ -1,10 +1,10 @@
 """Verifies single copies of image data against their sha512, and takes corrupt copies out of service.
 
-A corrupt file in a data store is quarantined, a cached file is evicted, and any other object is marked corrupt in the
-ledger. Readers and repair then treat the copy as missing. A store's copy is deleted only when a good copy replaces it,
-or with its image.
+A corrupt file that a gateway wrote to a data store is quarantined, a cached file is evicted, and other data are marked
+corrupt in the ledger. Readers and repair then treat the copy as missing. A store's copy is deleted only when a good
+copy replaces it, or with its image.
 
-Data in use are checked first: a small file before its first download of the day, a large file in the background.
+A download triggers a check of a file that had none for a day: beforehand if it is small, else in the background.
 """
 
 import asyncio
@@ -47,7 +47,7 @@ class Copy(NamedTuple):
 
 
 class NoteChecked(Step[None]):
-    """A step that reports to the leader which sha512 a check of stored data has measured, and if they are corrupt."""
+    """A step that reports an integrity check to the leader: the measured sha512, and whether the data are corrupt."""
 
     key: str
     sha512: str
@@ -144,8 +144,8 @@ class Checks:
     async def check(self, copy: Copy, data: Data, *, is_paced: bool = True) -> bool:
         """Verify the copy against its known sha512; return False if it is corrupt or gone. Raises DataUnavailable.
 
-        A corrupt copy is taken out of service. For data adopted from another service that have no digest yet, the
-        measured one is recorded.
+        A corrupt copy is taken out of service. A copy without a known sha512 passes unread, except for data adopted
+        from another service, whose digest is then measured and recorded.
         """
         expected = self.expected(copy)
         if expected is None and (copy.store == CACHE or not keys.is_adopted(copy.key)):

@@ -1,7 +1,8 @@
 """Garbage collection: deletes the image data that the ledger lists as garbage, in this zone and in others.
 
 Just before a deletion, the registry is asked whether an image uses the data, under this key or another (`other_users`),
-or whether they are a retained copy. Such data are kept.
+or whether they are a retained copy. Such data are kept. `Garbage.is_unsent` and `Garbage.is_spare` select the data that
+are deleted without the registry's consent.
 
 A row is deleted after its data, so that a crash repeats a removal and never forgets one. An unreachable store or zone
 is retried after `far_garbage_retry_s`. Data that a store refuses to delete get their own growing backoff, and delay no

@@ -120,7 +120,10 @@ class Deletions:
         return removable
 
     def discard(self, txn: Txn, image: Image, own: list[Location], ground: str) -> None:
-        """List data of a deleted image as garbage. The deletion is confirmed after the last of them is removed."""
+        """List a deleted image's data at the `own` locations as garbage. `ground` is the reason for the log.
+
+        Once all are removed, this zone confirms the deletion to the registry.
+        """
         keys = [location["key"] for location in own]
         for location in own:
             placed_by = location.get("placed_by")
@@ -129,7 +132,9 @@ class Deletions:
                 self._garbage.annotate(txn, location["key"], ground, image["uuid"])
 
     def data_removed(self, txn: Txn, key: str, row: GarbageRow) -> None:
-        """Handle the removal of the garbage `row`: if it was a deleted image's last key, queue the confirmation."""
+        """Note that garbage collection has finished with `key`. If that was the last of a deleted image's data here,
+        queue the confirmation to the registry.
+        """
         others = (other for other in row.get("keys", ()) if other != key)
         if not any(txn.get("garbage", other.encode()) is not None for other in others):
             self.confirm(txn, row.get("number"), row.get("image") if retention.is_revocable(row) else None)
@@ -182,8 +187,8 @@ class Deletions:
         current.
 
         The registry might have been restored from a backup in which the images exist. A gateway without free space
-        needs no current catalogue, since it can't get one before something is removed. Garbage collection still asks
-        the registry before each removal.
+        needs no current catalogue, since it can't get one before something is removed. Garbage collection still makes
+        its own check with the registry.
         """
         return self._registry.up and (self._feed.is_current or self._store.problem() is not None)
 

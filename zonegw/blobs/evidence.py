@@ -188,8 +188,8 @@ class Inquiry:
     async def offer(self, image: Image, response: CopyStanding, *, is_deleted: bool) -> bool:
         """Register this zone's copy of the image again, and return whether the registry has accepted it.
 
-        Only readable locations are sent, unless the registry doesn't know the image. Then missing data are included:
-        they may return, and only the image's delete would end its record.
+        Only readable locations are sent, unless the registry doesn't know the image. Then locations with missing data
+        are sent too: the data may reappear, and this zone's record of them ends only when the image is deleted.
         """
         examined = [location for location in image["locations"] if location["store"] not in self._failed_stores]
         offered = [

@@ -15,7 +15,10 @@ def sha512_of(image: Image) -> str | None:
 
 
 def strongest(image: Image) -> tuple[str, str] | None:
-    """Return the algorithm and value of the image's best hash that Python can compute; None if it has none."""
+    """Return the algorithm and value of the hash with which to verify the image; None if it has no usable hash.
+
+    The order of preference is sha512, the image's `os_hash_algo` if every Python supports it, and md5.
+    """
     algorithm = image["os_hash_algo"] or ""
     value = image["os_hash_value"]
     if sha512 := sha512_of(image):

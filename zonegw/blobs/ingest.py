@@ -5,7 +5,7 @@
         placed = await arrival.write(...)
         await arrival.finish(a step that gives the data an owner)
 
-Between the two steps no leader is needed. If the block fails, its data become garbage.
+Between the two steps, only a deduplicated write needs a leader. If the block fails, its unowned data become garbage.
 """
 
 import asyncio
@@ -113,11 +113,11 @@ class Arrival:
     async def write(
         self, body: AsyncIterator[bytes] | ChunkListSource, caller: str, size: int | None = None, md5: str | None = None
     ) -> StoredLocation:
-        """Write `body` durably to the granted store, and return its location.
+        """Write `body` durably to the store that the leader chose in `begin`, and return its location.
 
-        `size` and `md5` are what the client announced. Buffers count towards the share of `caller`. `body` may be
-        `ChunkListSource` only for a copy into a deduplicating store of this zone. Raises BadRequest, BodyTooLarge,
-        QuotaExceeded, LeaseLost, and errors of the store and of `body`.
+        `size` and `md5` are what the client announced. Buffer memory is charged to `caller`, a project or a zone.
+        `body` may be `ChunkListSource` only for a copy into a deduplicating store of this zone. Raises BadRequest,
+        BodyTooLarge, QuotaExceeded, LeaseLost, and errors of the store and of `body`.
         """
         assert self.grant is not None
         transfers = self._transfers
@@ -231,9 +231,10 @@ class Ingest:
             del transfers.arrivals[key]
 
     async def run(self) -> None:
-        """Renew the lease periodically while this gateway has transfers, even from before a restart.
+        """Periodically renew this process's lease at the leader, while this gateway has transfers. Runs until
+        cancelled.
 
-        Runs until cancelled.
+        Transfers from before a restart count too: the new process's renewal lets the leader end them early.
         """
         transfers = self.transfers
         while True:

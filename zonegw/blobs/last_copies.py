@@ -1,4 +1,5 @@
-"""Last copies: deleted backups that stay in the trash until this zone has a newer, complete recovery point.
+"""Last copies: deleted backups that stay in the trash while this zone lacks a newer, complete recovery point of a
+server that still needs one.
 
 Only the registry knows all backups of a server. The retention period of a replicated backup therefore starts only when
 the registry has reported that it is not the last copy. Zone and registry both record the copies in the trash, so each
@@ -156,7 +157,8 @@ class LastCopies:
         await process_rows(keys, review, lambda _key: skip_bad_record("a copy in the trash"))
 
     async def watch_homes(self) -> None:
-        """Periodically record which home zones of last copies are unreachable, which makes those copies readable.
+        """Periodically record which home zones of last copies are unreachable. Clients may read the last copies from
+        those zones, although the images are deleted.
 
         Runs until cancelled.
         """

@@ -41,8 +41,9 @@ class Renew(Step[list[str]]):
 
 
 class Jobs(Protocol):
-    """The import jobs, as leases see them. Unlike uploads they need no client, so another process can take them
-    over.
+    """The interface by which the leader finds the processes that run import jobs, and reassigns a dead one's jobs.
+
+    Unlike uploads, imports need no client, so another process can take them over.
     """
 
     def holders(self) -> set[str]: ...

@@ -1,7 +1,8 @@
 """Detects which of this zone's data stores are the same physical storage (*place*) as a store of another zone.
 
-A Ceph pool is identified by its cluster's fsid and its name. Any other store is identified by the content of its object
-`store.id`, which the first gateway to find it missing writes. The registry collects these IDs from feature level 5 on.
+A Ceph pool is identified by its cluster's fsid and its name, and a store on the separate disks of a group by zone and
+store name. Any other store is identified by the content of its object `store.id`, which the first gateway to find it
+missing writes. The registry collects these IDs from feature level 5 on.
 """
 
 import asyncio

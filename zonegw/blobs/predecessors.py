@@ -1,8 +1,8 @@
 """Serves the previous build of a public image under its old name while this zone waits for the new build's data.
 
 The previous build is the *predecessor*, and it *stands in* for its successor. This module collects the facts, and
-`zonegw.blobs.stand_in` decides. The facts come from the zone's database, so each gateway of a group gives the same
-response, and a deactivation takes effect with its own commit.
+`zonegw.blobs.stand_in` decides. Apart from this gateway's data cache and mounts, the facts come from the zone's
+database. So the gateways of a group normally agree, and a deactivation takes effect with its own commit.
 """
 
 from collections import defaultdict
@@ -27,7 +27,7 @@ _NEEDED = ("stands_in", "on_demand", "swap", "uploading")
 
 
 class Rollout(NamedTuple):
-    """The state of an image name that has moved between builds of one owner and architecture.
+    """The state of the replacement of a public image by a new build with the same name, owner and architecture.
 
     `formers` are the builds that had the name, latest first. `decision` states whether one of them, the `predecessor`,
     is served in place of the new build. `has_arrived` means that the new build has the name, and its data are here.
@@ -146,10 +146,10 @@ class Predecessors:
         return [Rival(image, self.holds(txn, image)) for image in listed]
 
     def image_deleted(self, txn: Txn, image: Image, *, has_tombstone: bool, by_other_zone: bool = False) -> None:
-        """Retain a deleted build's data if a successor has yet to arrive.
+        """Retain a deleted public image's data if it may have to be served until the next build of that name arrives.
 
-        `has_tombstone`: the changefeed has brought the delete, and so all earlier changes. Until then the build doesn't
-        stand in, since another zone may have withdrawn it.
+        `has_tombstone` means that the changefeed has brought the delete, and so all earlier changes. Until then the
+        image is not served, since another zone may have withdrawn it.
         """
         for row in former_names.rows(txn, image["uuid"]):
             is_remote = by_other_zone or image["home_zone"] != self._own.zone
@@ -184,7 +184,8 @@ class Predecessors:
         return self._store.version(), self._cache.version
 
     def find(self, who: Identity, uuid: str) -> Image | None:
-        """Return the previous build `uuid` as the caller sees it while it replaces a new build; otherwise None.
+        """Return the previous build `uuid` under its old name, if the caller sees it in place of a new build; else
+        None.
 
         Service accounts find a deleted build even as administrators, since they may look up an image that a tenant
         chose.
@@ -205,7 +206,7 @@ class Predecessors:
     def stand_ins(self, who: Identity) -> dict[str, StandIn]:
         """Return, by UUID, the previous builds that the caller sees in place of new builds.
 
-        Administrators and a build's owner don't see it, because their jobs would import the new build again.
+        Administrators and a build's owner see the real catalogue, or their jobs would import the new build again.
         """
         stand_ins = {} if who.is_admin else self._all()
         return {uuid: entry for uuid, entry in stand_ins.items() if entry.image["owner"] != who.project}

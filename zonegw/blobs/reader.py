@@ -33,9 +33,7 @@ class Reader:
         self._checks = checks
 
     def in_this_zone(self, image: Image) -> list[Location]:
-        """Return the image's locations in this zone, without those whose data the ledger attributes to something
-        else.
-        """
+        """Return the image's locations in this zone, except those whose owner or sha512 the ledger contradicts."""
         read = self._store.committed()
         return [
             location
@@ -123,9 +121,11 @@ class Reader:
         return data
 
     def _ledger_key(self, key: str) -> str:
-        """Translate a requested key to the form that the ledger has; "" for an adopted object that it doesn't know.
+        """Return the key under which the ledger records the requested data; "" for an unknown object of another
+        service.
 
-        When a `.borrowed.` key becomes `.owned.`, another zone may learn of that earlier or later than this one.
+        The key of such an adopted object may change from `.borrowed.` to `.owned.`, and another zone may learn of that
+        earlier or later than this one.
         """
         if not keys.is_adopted(key):
             return key

@@ -36,7 +36,7 @@ class Evidence(NamedTuple):
     - `left_s`: the rest of their retention period.
     - `is_confirmed`: the registry can be asked whether an image uses them, or it can't know of them.
     - `is_shared`: another image or zone may use their object.
-    - `is_predecessor`: their image is served in place of a newer build.
+    - `is_predecessor`: their image is, or may soon be, served in place of a newer build.
     """
 
     standing: Standing

@@ -1,6 +1,8 @@
-"""The scrub: verifies all image data once per `[scrub] period_h`, at a bounded rate, and replaces corrupt copies.
+"""The scrub: verifies stored image data once per `[scrub] period_h`, at a bounded rate, and replaces corrupt copies.
 
-Each gateway reads its own disks and its cache; the leader also reads the shared stores. A pass resumes after a restart.
+Each gateway reads its own disks and its cache. The leader also reads the shared directories and, with `[scrub]
+object_stores`, the stores in Swift, S3 and Ceph. A pass resumes after a restart.
+
 A gateway replaces its corrupt files from the other gateways of its group. If none has the data, they are lost to the
 zone, and `zonegw.copies.lost_data` fetches them from another store or zone.
 """
@@ -52,7 +54,7 @@ _MEASURED_PART = 0.1
 
 
 class Recheck(Step[None]):
-    """A step that makes the leader search for lost data, because a gateway has found copies missing.
+    """A step that makes the leader search for lost data, as after a gateway has found copies missing.
 
     With `remote`, the search includes Swift, S3 and Ceph stores. With `scrub`, a scrub of the shared stores starts too.
     """
@@ -64,12 +66,12 @@ class Recheck(Step[None]):
 class _Position(TypedDict):
     """The saved progress of a scrub pass, and the results of earlier passes.
 
-    - `after`: the last key that was checked; None between two passes.
+    - `after`: the last key that was checked, or a marker for a later stage of the pass; None between two passes.
     - `packs_us`: by store, the start time of the last pass that read all its packs.
     - `verified_us`: by store, the start time of the last pass that read all its data.
     - `gapless`: the stores in which the current pass has skipped nothing so far. Each value is the pass's `began_us`,
       since an earlier release leaves this field unchanged when it starts a pass.
-    - `knows_keys`: the database had caught up with the registry when the pass started.
+    - `knows_keys`: at the pass's start, the database had caught up with the registry (at a follower: had a catalogue).
     - `read_bytes`: the bytes that the current pass has read.
     """
 
@@ -369,8 +371,8 @@ class Scrub:
             self._checks.findings.checked_bytes += copy.size
 
     async def _check_listed(self, scan: _Pass, position: _Position) -> None:
-        """Verify the sha512 of each server's latest copy that was assembled from chunk lists, and so was never hashed
-        here.
+        """Verify the sha512 of each server's latest copy that was assembled from chunk lists, and so was not hashed on
+        arrival. Such copies of images without a server are verified too.
 
         If that copy fails, continue with the server's earlier ones.
         """

@@ -32,7 +32,9 @@ class NoteVerified(Step[None]):
 
 
 class Verified:
-    """Collects when the zone's data stores were last verified, for the registry's report by server."""
+    """Collects when the scrub last verified each of the zone's data stores. The registry uses these times in its report
+    on the servers' backups.
+    """
 
     def __init__(self, db: Database, own: OwnStores, passes: scrub.Scrub, ask: SendStep) -> None:
         self._db = db

@@ -16,7 +16,8 @@ _BUILD_SUFFIX = re.compile(r"[ ._(-]+(v?[0-9][^ ]*|old|new)\)?", re.IGNORECASE)
 
 
 class Former(NamedTuple):
-    """An earlier build that has lost its image name. `image` is its last state, or None if that may be outdated.
+    """An earlier build of a public image that no longer has its name, as after a rename or a delete. `image` is its
+    last state, or None if that may be outdated.
 
     `is_allowed`: its owner still lets all tenants of this zone download it, and no operator has withdrawn it.
     `is_held`: the zone has its data. `is_awaited`: tenants are to wait for the successor instead of fetching it.
@@ -56,7 +57,7 @@ class Decision(NamedTuple):
 
 
 def predecessor(formers: list[Former]) -> Former:
-    """Return the latest of the earlier builds that is usable in this zone, or else the latest."""
+    """Choose the earlier build to serve in place of a new one: the latest that is usable here, or else the latest."""
     return next((former for former in formers if former.is_usable), formers[0])
 
 

@@ -1,7 +1,7 @@
 """This zone's data stores by name.
 
 A zone without [[stores]] has the store `default`: files below `data_dir`. If all entries have other names, `default`
-gets no new data, but its data are still read and deleted. Staged data are always files of this gateway.
+gets only staged data, but its old data are still read and deleted. Staged data are always files.
 """
 
 import asyncio
@@ -213,7 +213,7 @@ class OwnStores:
             yield known
 
     def relatives(self, name: str, owner: str | None, server: str | None) -> Candidates:
-        """Return the source of the project's other images in the store `name` that may share chunks with a new image.
+        """Return a way to find the project's images in the store `name` that may share chunks with a new image.
 
         The result is for `Relatives.candidates`.
         """
@@ -228,8 +228,8 @@ class OwnStores:
     ) -> Stored:
         """Write `body` to the store as one object, without deduplication. Raises the errors of `DataStore.write`.
 
-        Its buffers count towards the share of `caller`, a project or a zone. If the store is unreachable before the
-        first byte is read, wait for it for up to `upload_wait_max_s`.
+        Buffer memory is charged to `caller`, such as a project or a zone. After StoreAway or GatewaysAway, the write is
+        retried for up to `upload_wait_max_s`, unless it has begun to read `body`.
         """
         has_begun = False
 
@@ -289,9 +289,10 @@ class OwnStores:
         return backend.url(keys.name_of(key)) if isinstance(backend, Addressed) else None
 
     async def find_in(self, name: str, key: str, size: int | None = None) -> Data | None:
-        """Return the key's data in the store `name`, whole or deduplicated. Raises DataUnavailable.
+        """Return the key's data in the store `name`, whole or deduplicated.
 
-        Returns None only if no gateway of the zone has them, with the expected `size` if that is given.
+        Returns None if no gateway of the zone has a usable copy, with the expected `size` if that is given. Raises
+        DataUnavailable if that can't be determined.
         """
         problem: DataUnavailable | None = None
         if self._is_chunked(name, key):

@@ -60,7 +60,7 @@ class Held:
 class UnconfirmedDeletes:
     """Finds the data of deleted images that wait for the registry during a partition, and frees them if space is low.
 
-    `size` is the bytes that were still held after the last search.
+    `size` is the bytes that were still held after the last search, or 0 while the registry is reachable.
     """
 
     def __init__(
@@ -125,9 +125,10 @@ class UnconfirmedDeletes:
             await asyncio.sleep((clock() - began) / _SEARCH_SHARE)
 
     async def release(self, waived: Collection[Reason] | None) -> tuple[list[Held], list[Held]]:
-        """List held data as garbage without the registry's confirmation, if only the `waived` reasons retain them.
+        """List the data of deleted images as garbage during a partition, if no reasons but the `waived` ones retain
+        them.
 
-        With None, release nothing. Return the released images, and the images that are still held.
+        If `waived` is None, release nothing. Return the released images, and the images whose data are still held.
         """
         released: list[Held] = []
         kept: list[Held] = []
@@ -200,9 +201,10 @@ class UnconfirmedDeletes:
         return Held(image, own, is_safe, is_in_trash, deleted_us, evidence) if own else None
 
     def _is_kept_for(self, txn: Txn, image: Image, key: str) -> bool:
-        """Return whether the key's data are held for `image`, and could be released.
+        """Return whether the key's data still take space for the deleted `image`, and this zone could delete them.
 
-        Released data count as held again if the process restarted before their removal.
+        That includes garbage that waits for the registry, as released data do if the process restarted before their
+        removal.
         """
         is_left = txn.get("garbage", key.encode()) is not None and not self._garbage.is_unsent(key)
         return not keys.is_borrowed(key) and (is_left or owners.owner(txn, key) == image["uuid"])

@@ -58,8 +58,8 @@ class Unseen:
         evidence.on_evidence_change(db, own, registry, self.wake)
 
     def image_missing(self, txn: Txn, image: Image, *, in_new_epoch: bool = False) -> None:
-        """Record that the image has left the catalogue, and keep its data until the registry reports its deletion
-        status.
+        """Record that the image has left the catalogue without a tombstone. Its data here are kept until the registry
+        reports it as deleted.
         """
         if (in_new_epoch or row_of(txn, image["uuid"])) and self._unregistered.note_missing(txn, image):
             return

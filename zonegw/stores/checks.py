@@ -61,9 +61,10 @@ class StoreChecks:
                     await store.recheck.wait()
 
     async def _update_space_kept(self, store: Checked) -> None:
-        """Update the store's entry in `space_kept`; keep the previous entry if the request fails.
+        """Ask the store why deleted data still take space there, and record that in `space_kept`.
 
-        This runs even after a failed health check, because the store may be full.
+        A failed request keeps the previous entry. This runs even after a failed health check, because the store may be
+        full.
         """
         was_due = store.recheck.is_set()
         with suppress(TimeoutError, GatewayError):

@@ -78,7 +78,7 @@ class Connection(ABC):
         self._tls = tls
         self._retries = Retries(limits)
         self._session: aiohttp.ClientSession | None = None
-        # Set whenever a request fails.
+        # Set when a request fails for any reason other than a missing object.
         self.failed = asyncio.Event()
 
     @abstractmethod

@@ -208,7 +208,7 @@ def _wake_from_thread(woken: asyncio.Future[None], _call: object) -> None:
 
 @dataclass(frozen=True, slots=True)
 class File:
-    """A complete file with image data."""
+    """A handle for reading a complete file of image data in the threads of its `disk`, with timeouts."""
 
     path: Path
     disk: Disk

@@ -1,9 +1,9 @@
 """Data store on a file system: one file per object, with holes for zeros.
 
 Data are written to a temporary file in `incoming`, fsynced, and renamed to their key; then the directory is fsynced. So
-a key is readable only when its data are complete and durable. What a crash leaves in `incoming` is removed at start,
-or by `delete` if the directory is shared. Only `delete` deletes data. After the start, the event loop makes no call to
-the file system itself (`disk`).
+a key is readable only when its data are complete and durable. What a crash leaves in `incoming` is removed at start, or
+by `delete` and `watch` if the directory is shared. Only `delete` deletes intact data. After the start, the event loop
+makes no call to the file system itself (`disk`).
 """
 
 import asyncio
@@ -332,7 +332,7 @@ class FilesystemStore:
         return self.file(key).read(start, end, self._chunk_bytes)
 
     async def write(self, key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
-        """Store `body` under `key`; a failure leaves nothing behind. Raises StorageFull, DataUnavailable."""
+        """Store `body` under `key`; a failure leaves no partial object. Raises StorageFull, DataUnavailable."""
         await self._ensure_space(key, size or 0, measure=True)
         if key in self._discarding:
             raise StoreAway(f"data store {self.name} is still cleaning up after an earlier attempt to write these data")
@@ -439,7 +439,7 @@ class FilesystemStore:
                             return
 
     def available_bytes(self) -> int:
-        """Return the number of bytes that can still be written, as of the last measurement."""
+        """Return the bytes that can still be written, as of the last measurement; negative if a limit is exceeded."""
         return min(self.max_bytes - self.used_bytes, self.free_bytes - self._disk_reserve_bytes)
 
     def _why_full(self, size: int) -> str | None:

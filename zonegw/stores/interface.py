@@ -35,8 +35,8 @@ class Stored:
 class DataStore(Protocol):
     """A backend that keeps named objects, each written as a whole.
 
-    A key is readable only after all of its data are durable. Every call ends within a deadline. If the store doesn't
-    respond or denies access, the call raises DataUnavailable with the store's name.
+    A key is readable only after all of its data are durable. Every wait for the backend has a timeout. If the store
+    doesn't respond or denies access, reads, writes and deletes raise DataUnavailable.
     """
 
     name: str
@@ -46,7 +46,8 @@ class DataStore(Protocol):
     async def write(self, key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
         """Store `body` under `key`; `size` is the size that the client announced.
 
-        After a failure nothing is readable, and `delete` removes any remains. Raises StorageFull, and errors of `body`.
+        A failure leaves no partial data readable, and `delete` removes any remains. Raises StorageFull, and errors of
+        `body`.
         """
         ...
 
@@ -79,12 +80,15 @@ class DataStore(Protocol):
 
 @runtime_checkable
 class Listing(Protocol):
-    """A data store that can list its objects, as the audit requires."""
+    """A data store that can list its objects, as the search for orphaned data requires."""
 
     name: str
 
     def names(self) -> AsyncGenerator[tuple[str, int, float]]:
-        """Yield the name, size and modification time (Unix time) of each complete object."""
+        """Yield the name, size and Unix time of writing of the store's objects.
+
+        Depending on the store, the list may include unfinished uploads and other services' objects.
+        """
         ...
 
 
@@ -142,9 +146,7 @@ class GlanceLayout(Protocol):
         ...
 
     async def foreign_names(self) -> list[str]:
-        """List the object names in the directories, containers or pools that Glance uses, without the gateways'
-        keys.
-        """
+        """List the names that may be Glance's objects, in the store's directories, containers, bucket or pool."""
         ...
 
 

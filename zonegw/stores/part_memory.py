@@ -24,7 +24,7 @@ from zonegw.config.limits import GIB, Limits
 from zonegw.errors import BadRequest, DataUnavailable, StorageFull
 from zonegw.stores.sending import PIECE_BYTES
 
-# The budget for parts in files: one project can have 512 of the default size, or one of the largest.
+# The budget for parts in files: one project can have 512 of the default size, or two of the largest.
 FILES_MAX_BYTES = 16 * GIB
 
 # A separate pool: in the event loop's default pool, other work would wait for hundreds of uploads.
@@ -109,9 +109,9 @@ class Part:
 class PartMemory:
     """Allocates buffer space for the parts of uploads, in memory or else in temporary files.
 
-    It uses at most `s3_memory_max_bytes` of memory, or one part if that is more. Files go to `directory`, by default
-    the system's temporary directory. A caller gets at most half of each budget. Callers take turns, and each caller's
-    parts are served in order.
+    It uses at most `s3_memory_max_bytes` of memory, or `s3_part_bytes` if that is more. Files go to `directory`, by
+    default the system's temporary directory. A caller gets about half of each budget, though a single part may take
+    more. Callers take turns, and each caller's parts are served in order.
     """
 
     def __init__(self, limits: Limits, directory: Path | None = None) -> None:

@@ -104,7 +104,7 @@ class S3Connection(Connection):
 
 
 def _permission(method: str, query: Mapping[str, str]) -> str:
-    """Return the S3 actions that the bucket's policy must allow for a request with this method and query."""
+    """Return the S3 actions that a request for objects or their listing needs, as a hint in "access denied" errors."""
     if method == "DELETE":
         return "s3:AbortMultipartUpload" if "uploadId" in query else "s3:DeleteObject"
     if method == "GET" and query:

@@ -8,7 +8,7 @@ NONE_THERE = frozenset({404, 501})
 
 
 class UnfinishedUploads:
-    """The interrupted uploads of one bucket."""
+    """Finds and aborts the unfinished multipart uploads in one bucket."""
 
     def __init__(self, connection: S3Connection) -> None:
         self._s3 = connection

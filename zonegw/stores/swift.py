@@ -261,7 +261,8 @@ class SwiftStore:
     # State.
 
     async def check(self) -> None:
-        """Test whether both containers can be written and listed, and raise the error that an upload would get.
+        """Test whether the containers for objects and for segments can be written and listed, and raise the error that
+        an upload would get.
 
         The test writes with a wrong ETag, which Swift checks last, so it leaves no object.
         """

@@ -72,7 +72,7 @@ class V1:
 
 
 class V3:
-    """The Keystone v3 login: it gets a project token and, unless configured, the account's URL from the catalogue."""
+    """The Keystone v3 login: it gets a project token and, unless configured, Swift's URL from the service catalogue."""
 
     def __init__(self, config: SwiftConfig) -> None:
         self._config = config

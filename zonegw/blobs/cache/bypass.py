@@ -17,8 +17,8 @@ from zonegw.stores.disk import File
 class UncachedDownload:
     """A download from another zone that bypasses the cache, because the cache can't take the data.
 
-    `cached` tries the cache again, which may have free space once the reader has waited for its turn. `report` is
-    called with the zone, the received bytes, and whether the transfer has failed.
+    A read first waits for a slot in `places`, and then calls `cached` to try the cache again. `report` is called with
+    the zone, the received bytes, and whether the transfer has failed.
     """
 
     expected: Expected

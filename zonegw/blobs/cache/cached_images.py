@@ -21,8 +21,8 @@ POLICY = "policy"
 class CachedImage:
     """The data cache's record of one image.
 
-    - `key`, `since_us`, `sha512`: the key of its cached data (None if not cached), their time and measured digest.
-    - `pinned`: who has protected the data from eviction, an operator or the policy.
+    - `key`, `since_us`, `sha512`: the key of its cached data (None if not cached), their fetch time and digest.
+    - `pinned`: who has protected the data from eviction, an operator or the prefetch policy.
     - `prefetched`: the policy has fetched it before, and repeats that only with its setting `again`.
     - `asked`: an operator has requested the data, and they are not fetched yet.
     """
@@ -41,7 +41,7 @@ class CachedImage:
 class CachedImages:
     """The data cache's records by image UUID, kept in memory and in the table `cache` of this machine's own database.
 
-    `find` looks up an image in the catalogue.
+    `find` looks up an image in the catalogue, or a deleted one that is retained until its successor arrives.
     """
 
     def __init__(
@@ -70,7 +70,7 @@ class CachedImages:
         return self._by_key.get(key)
 
     def has_data(self, uuid: str, key: str) -> bool:
-        """Return whether the image exists, and has a location with this key."""
+        """Return whether the image is known, and has a location with this key."""
         image = self.find(uuid)
         return image is not None and any(location["key"] == key for location in image["locations"])
 

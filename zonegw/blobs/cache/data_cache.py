@@ -1,4 +1,4 @@
-"""Data cache: image data of other zones on this zone's disk. The least recently used files are evicted first.
+"""Data cache: image data of other zones on this gateway's disk. The least recently used files are evicted first.
 
 One fetch serves any number of clients, which read while it runs. The last chunk is held back until the whole matches
 its digest, so that no client takes wrong data for a complete image. A file is in the cache under its key only after it
@@ -100,7 +100,7 @@ class DataCache:
         return 0
 
     def hits(self, key: str) -> int:
-        """Return how often the key's data were read from the cache since the gateway started."""
+        """Return how often the key's cached file was opened for reading. Eviction and a restart reset the count."""
         return self._hits[key]
 
     def fetching(self) -> dict[str, Fetch]:
@@ -243,8 +243,9 @@ class DataCache:
             evict()
 
     def _can_free(self, size: int) -> bool:
-        """Return whether evicting all unpinned files would leave `size` bytes free. Holes in sparse files don't
-        count.
+        """Return whether evicting all unpinned files would leave `size` bytes free on the disk.
+
+        A sparse file frees only its allocated blocks.
         """
         lack = size - free_bytes(self._directory)
         paths = (part.path for uuid, part in self._parts.items() if not self._images.is_pinned(uuid))
@@ -252,7 +253,10 @@ class DataCache:
         return lack <= 0 or lack <= sum(map(_allocated_bytes, (*paths, *files)))
 
     def evict_for_space(self, directory: Path, size: int) -> None:
-        """Evict until `size` bytes are free on the file system of `directory`, if the cache is there too."""
+        """Evict unpinned files until `size` bytes are free on the file system of `directory`, or none is left.
+
+        This does nothing if the cache is on another file system.
+        """
         if free_bytes(directory) >= size or directory.stat().st_dev != self._directory.stat().st_dev:
             return
         for _, evict in self._evictable():
@@ -300,7 +304,7 @@ class DataCache:
             self._note_change()
 
     def discard_damaged(self, key: str) -> None:
-        """Evict a corrupt file. Pinned data are fetched again at once, other data when a client requests them."""
+        """Evict a corrupt file. The prefetch, or the next download, fetches the data again."""
         self.evict(key)
 
     def _drop_part(self, uuid: str) -> None:

@@ -44,7 +44,7 @@ class Siblings(Protocol):
     def follow(self, progress: Progress) -> AsyncGenerator[bytes]:
         """Stream the remaining bytes from the gateway that fetches these data for the whole zone.
 
-        The stream ends early if no other gateway does.
+        The stream ends early if no other gateway fetches them.
         """
         ...
 
@@ -69,8 +69,9 @@ class Receiver:
         self._skip_siblings_until: dict[Expected, float] = {}
 
     async def receive(self, progress: Progress, keep: Callable[[bytes], Awaitable[None]]) -> None:
-        """Receive the data from `progress.offset` on, and pass each piece to `keep`. Raises its errors, and
-        Unavailable.
+        """Receive the data from `progress.offset` on, and pass each piece to `keep`.
+
+        Raises Unavailable, and the errors of `keep`.
         """
 
         async def drain(pieces: AsyncGenerator[bytes]) -> None:
@@ -120,8 +121,9 @@ class Receiver:
     async def from_zones(self, progress: Progress, *, needs_all: bool = True) -> AsyncGenerator[bytes]:
         """Yield the remaining data from other zones. Raises DataUnavailable.
 
-        For a server's image, chunks that this zone already stores are not transferred. For other images, and without
-        `needs_all`, the chunk lists would rarely save as much as they cost.
+        For a server's image, chunks that a deduplicating store here has from related images are not transferred. That
+        is not tried for other images, or if the reader stops before the end (`needs_all` is false): the chunk lists
+        would rarely save as much as they cost.
         """
         expected = progress.expected
         own = self._own

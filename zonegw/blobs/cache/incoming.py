@@ -22,7 +22,7 @@ from zonegw.stores.sparse import write_sparse
 
 logger = logging.getLogger(__name__)
 
-# The file is synced after this many bytes, so no more than this is transferred again after a crash.
+# The file is synced after this many bytes, so a crash loses about this much of a fetch at most.
 SYNC_BYTES = 16 << 20
 _PART_NAME = re.compile(r"([0-9a-f-]{36})\.([0-9a-f]{32})\.(0|[1-9][0-9]*)")
 

@@ -1,7 +1,7 @@
 """Full garbage collection of a deduplicating store: compares all its objects with the zone's database.
 
 It frees what the incremental collection (`sweep`) has left. It finds the chunks in use from the manifests themselves,
-not from database rows. Like a sweep, it removes no manifest while it counts.
+not from database rows. As in a sweep, no manifest is removed while the used chunks are counted.
 """
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
@@ -85,9 +85,10 @@ class FullPass:
         return manifests.usage(self._database.read()).get(self._name) or manifests.Usage()
 
     def _is_young(self, container: Counted, serial: int) -> bool:
-        """Return whether the upload that wrote this pack or manifest was unfinished when the pass started at `serial`.
+        """Return whether the upload that wrote this pack or manifest was unfinished when the pass started.
 
-        The upload's row is reliable for this, because it is deleted only with its manifest.
+        `serial` is the store's write counter at that start. The upload's row is reliable for this, because it is
+        deleted only with its manifest.
         """
         row = manifests.get(self._database.read(), layout.upload_of(container.id).hex())
         return row is not None and (row.size is None or row.serial > serial)
@@ -131,8 +132,8 @@ class FullPass:
     async def _collect_packs(self, packs: list[Counted]) -> int:
         """Delete or rewrite these packs as needed, and return the previous total size of those that this store wrote.
 
-        A pack in use is examined only if it is marked for collection, or isn't listed exactly once. Incremental
-        collection has examined the others whenever they lost chunks.
+        A pack in use is examined only if it is marked for collection, or if the listing shows no or several generations
+        of it. Incremental collection has examined the others when they lost enough chunks.
         """
         rows = self._database.read()
         name = self._name
@@ -155,7 +156,7 @@ class FullPass:
         return size
 
     async def _prune(self) -> None:
-        """Delete the rows of the pack reference index (`ledger.users`) that no manifest needs."""
+        """Delete the rows of the pack reference index (`ledger.pack_references`) that no manifest needs."""
         database = self._database
         async for entry in self._store.keys(pack_references.all_members):
             family, _, key = entry.partition(".")

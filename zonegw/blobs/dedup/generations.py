@@ -1,4 +1,4 @@
-"""Chooses the generation (version number) of a rewritten pack, so that a late write never replaces a better one.
+"""Chooses the generation (version number) of a rewritten pack, so that a delayed write can't destroy needed chunks.
 
 A store may apply a write long after its sender has given up or died. So two writes share a name only if both are
 complete (they have every live chunk), or if both have the same slots. The leader reserves the name before it writes.
@@ -37,9 +37,10 @@ async def reserve(store: MaintainedStore, pack: bytes, lowest: int, slots: Slots
 
 
 def release(txn: Txn, store: MaintainedStore, pack: bytes, stored: int | None) -> None:
-    """Delete the pack's reserved generation number if the complete generation `stored` supersedes it.
+    """Delete the pack's reserved generation (version number) once it is no longer needed.
 
-    Pass None if the pack was deleted.
+    `stored` is the generation that now has all used chunks, or None if the pack was deleted. A higher reservation
+    stays.
     """
     row = txn.row("meta", _key(store, pack))
     if row is not None and (stored is None or row[0] <= stored):

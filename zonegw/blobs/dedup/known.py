@@ -169,8 +169,8 @@ class ChunkIndex:
     # The table.
 
     async def advance(self, size: int) -> None:
-        """Advance the position in the new image by `size` bytes, and index the earlier images far enough ahead of
-        it.
+        """Note that `size` more bytes of the new image have arrived, and index the chunks of the earlier images to well
+        beyond that offset.
         """
         self._position += size
         for parent in list(self._next_pages):
@@ -206,8 +206,9 @@ class ChunkIndex:
         await on_disk(self._make_searchable, "IGNORE")
 
     def _index_slots(self, new: list[tuple[bytes, Index, Slots]]) -> None:
-        """Add the given slots of each pack to the index. The packs' other chunks may be garbage, or another
-        project's.
+        """Add the chunks in the given slots of each pack to the index.
+
+        The packs' other chunks must not be reused: they may be garbage, or another project's.
         """
         for pack, index, slots in new:
             for first, end in layout.slot_ranges(slots & index.filled):
@@ -226,10 +227,9 @@ class ChunkIndex:
             self._searchable = self._spans
 
     def add(self, pack: bytes, first: int, rows: bytes) -> None:
-        """Index the chunks that this image has just added to `pack` from slot `first`, given as rows of the pack's
-        index.
+        """Index the chunks that this image has just added to `pack`, so that their repetitions are not stored again.
 
-        It blocks, so call it through `on_disk`.
+        `rows` are their rows in the pack's index, from slot `first`. It blocks, so call it through `on_disk`.
         """
         self._add_spans(pack, first, rows)
         self._make_searchable("REPLACE")

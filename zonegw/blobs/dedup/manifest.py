@@ -153,7 +153,10 @@ class Manifest:
                 yield [entry for _, span, _, _ in window for entry in map(Entry, span.digests, span.sizes)]
 
     async def build_samples(self) -> bytes:
-        """Return the sampled digests by which later builds of this image can find it. No chunk data are read."""
+        """Return a sample of the image's chunk digests, by which a later upload with similar content can find it.
+
+        It is for images without a server (*builds*). No chunk data are read.
+        """
         sampler = BuildSampler(self.description)
         async with aclosing(self._windows([(0, self.size)])) as windows:
             async for window in windows:

@@ -1,4 +1,4 @@
-"""The packs and manifests of one data store: finds a copy of each, and reads verified chunks from any that has them."""
+"""Reads and writes the packs and manifests of one data store, and takes verified chunks from any copy that has them."""
 
 import asyncio
 import errno

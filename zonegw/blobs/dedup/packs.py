@@ -42,7 +42,7 @@ class Counted(NamedTuple):
 def has_shrunk(before: Slots, after: Slots) -> bool:
     """Return whether a pack's count of used chunks has dropped enough to check it for compaction.
 
-    The thresholds are fixed, so many small losses eventually cross one.
+    That is so if the count crosses one of a fixed series of thresholds, so many small losses eventually qualify too.
     """
     dropped = max(0, before.bit_count().bit_length() - _LEADING_BITS)
     return before.bit_count() >> dropped != after.bit_count() >> dropped
@@ -59,7 +59,8 @@ async def _sizes(pack_store: PackStore, pack: bytes) -> dict[str, int]:
 
 
 async def collect_pack(store: MaintainedStore, pack: Counted, is_damaged: bool) -> int:
-    """Delete the pack if none of its chunks is in use, or rewrite it if it wastes much space or is corrupt.
+    """Delete the pack if none of its chunks is in use; rewrite it if it wastes much space, is corrupt, or exists in
+    several generations. A pack whose index names another store is left alone.
 
     Return the change of the store's size in bytes. Raises Damaged if a used chunk can't be read, StorageFull,
     DataUnavailable.
@@ -131,7 +132,7 @@ async def readable_of(pack_store: PackStore, pack: bytes) -> Slots:
 async def repair_pack(
     store: MaintainedStore, pack: bytes, readable: Slots, recovered: Mapping[int, bytes], lacked: Slots
 ) -> int:
-    """Repair a pack by writing a new generation with its `readable` chunks and the recovered data in `recovered`.
+    """Repair a pack by writing a new generation (version) with its `readable` chunks and the `recovered` ones.
 
     `lacked` are the lost slots that images need. The corrupt generation stays until no image needs what it lists.
     Return the change of the store's size in bytes. Raises Damaged, StorageFull, DataUnavailable.

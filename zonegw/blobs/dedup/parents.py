@@ -32,8 +32,8 @@ _OF_SAMPLE = 4
 
 
 def entries_of(manifest: Description) -> list[str]:
-    """Return the manifest's entries for the index `ledger.series`: one for its project, and one for its server if
-    any.
+    """Return the manifest's entries for the index `ledger.series`: one for its project, and one for its server if it
+    has one. A manifest without a project gets none.
     """
     if manifest.owner is None:
         return []
@@ -62,8 +62,9 @@ def index_build(txn: Txn, store: str, key: str, of_build: bytes) -> None:
 
 
 def family_of(manifest: Description) -> str:
-    """Return the ID of the manifest's family: the backups of one server, or the copies of one image
-    (`ledger.users`).
+    """Return the ID of the manifest's family: the backups of one server's disk, or the copies of one image.
+
+    `ledger.pack_references` records for each family which packs it uses.
     """
     return series.name(manifest.store, manifest.owner, manifest.server or manifest.image)
 
@@ -71,15 +72,16 @@ def family_of(manifest: Description) -> str:
 def parents_of(read: Txn, zone: str, store: str, image: Mapping[str, Any]) -> list[str]:
     """Return the keys of the manifests in `store` whose chunks the new `image` should try to reuse.
 
-    These are its server's images that are nearest in time, plus its base image if the server was rebuilt since. Without
-    such images, they are its base image and the project's nearest images. An image without a server also gets the
-    nearest one with the same name, and an interrupted copy gets its checkpoint.
+    These are its server's preceding (or else following) images, plus its base image if the first of them has another
+    base or has lost data. Without such images, they are its base image and the project's neighbouring images. An image
+    without a server also gets one with a similar name, and an interrupted copy gets its checkpoint.
     """
     owner = image.get("owner")
     properties = image.get("properties") or {}
 
     def nearest(count: int, in_series: str) -> list[tuple[str, str]]:
-        """Return (UUID, key) of the `count` usable images in a series that are nearest in time to the new image.
+        """Return (UUID, key) of `count` reusable images in a series, or fewer: the latest ones before the new image,
+        then the earliest ones after it.
 
         Images with lost data are included but not counted, because they may have no chunks left.
         """
@@ -118,9 +120,9 @@ def parents_of(read: Txn, zone: str, store: str, image: Mapping[str, Any]) -> li
 def relatives_of(
     rows: Callable[[], Txn], store: str, owner: str | None, server: str
 ) -> Iterator[list[tuple[str, bytes]]]:
-    """Yield batches of the project's latest stored images, as index entries with their sampled digests.
+    """Yield batches of the project's latest stored images, from which a new `server` may have been restored.
 
-    Yields nothing if the server already has a stored image. A new server may have been restored from one of them.
+    Each is an index entry with its sampled chunk digests. Yields nothing if the server already has a stored image.
     """
     if series.latest(rows(), series.name(store, owner, server), None, 1):
         return
@@ -135,9 +137,9 @@ def relatives_of(
 def latest_build(
     rows: Callable[[], Txn], zone: str, store: str, owner: str | None, digests: Iterable[bytes], tried: Container[str]
 ) -> tuple[str, str] | None:
-    """Return the UUID and key of the project's latest build that has a sampled digest among `digests`, or None.
+    """Find the project's latest reusable image without a server (*build*) that has a sampled chunk among `digests`.
 
-    The keys in `tried` are skipped.
+    Return its UUID and data key, or None. The keys in `tried` are skipped.
     """
     read = rows()
     of_project = series.name(store, owner, None)

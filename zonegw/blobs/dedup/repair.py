@@ -23,7 +23,10 @@ logger = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class _Damage:
-    """The result of examining a suspect pack or manifest. `is_sound` means that no corrupt copy is left."""
+    """The result of examining a pack or manifest that was reported as corrupt.
+
+    `is_sound` means that none of its copies is still corrupt or lists a lost chunk.
+    """
 
     is_sound: bool
     readable: Slots
@@ -121,9 +124,9 @@ class Repair:
         return manifests.is_written(rows, self._name, key) and owners.is_unreadable(rows, key)
 
     def _update_corruption_mark(self, key: str, cause: bytes | None) -> None:
-        """Mark an image's data as corrupt if it lacks chunks of the object `cause`, so that they are fetched again.
+        """Mark the data under `key` as corrupt, so that they are fetched again; or clear that mark if `cause` is None.
 
-        If `cause` is None, clear such a mark.
+        `cause` is the ID of the pack or manifest from which they lack chunks.
         """
         rows = self._database.read()
         image = owners.owner(rows, key)
@@ -142,9 +145,10 @@ class Repair:
             logger.warning("image %s is intact again in store %s", image, self._name)
 
     async def _hand_over(self) -> None:
-        """Finish with the corrupt objects from which no image lacks a chunk.
+        """End the repair of the reported packs and manifests whose corruption affects no image.
 
-        Repaired objects lose their mark. Other packs are queued for garbage collection, which rewrites or deletes them.
+        Intact objects lose their corruption mark. Other packs are queued for garbage collection, which rewrites or
+        deletes them.
         """
         lacked = {container for lacks in self._lacks.values() for container in lacks}
         for container, damage in self._damage.items():

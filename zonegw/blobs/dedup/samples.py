@@ -1,8 +1,8 @@
 """Chooses *samples*: a few chunk digests of a stored image, by which a new image with similar content finds it.
 
-Nova does not say which backup a server was restored from, so only the data can. An image's chunks have come with
-several uploads: its base, other servers, its own earlier days. Those of each upload are sampled densely at first, and
-then ever more thinly: from any of them, the next sample is at most an eighth further.
+Nova does not record which backup a server was restored from, so only the data can show it. An image's chunks were
+stored by several uploads: of its base image, of other servers, and of its own earlier backups. Each upload's chunks are
+sampled with growing gaps: after its chunk number N, the gap is N/8 chunks, but at least four.
 
 An image without a server is a *build*. Its samples are keys of an index, so the next build finds it among any number of
 images.
@@ -55,7 +55,8 @@ class Sampler:
 
 
 class BuildSampler:
-    """Chooses the chunk digests by which later builds of an image can find this build. Add the chunks in order.
+    """Chooses a few chunk digests by which later uploads can recognize an image without a server (a *build*). Add the
+    chunks in order.
 
     It samples all chunks, and separately the chunks that the build has added to the store, which distinguish it from
     earlier builds.
@@ -82,7 +83,7 @@ class BuildSampler:
 
 
 def eligible(digests: Iterable[bytes]) -> list[bytes]:
-    """Return the prefixes of those `digests` that can be samples of a build, which is about one in eight."""
+    """Return the prefixes of the chunk `digests` that qualify as search keys for similar images: about one in eight."""
     return [digest[:SAMPLE_BYTES] for digest in digests if digest[0] < _ELIGIBLE_BELOW and digest != ZEROS]
 
 

@@ -24,7 +24,7 @@ from zonegw.database.catalogue import Catalogue
 from zonegw.errors import StorageFull
 from zonegw.stores.interface import is_container, is_key
 
-# Families whose deleted manifests are removed before their space is freed.
+# One round removes the deleted manifests of at most this many families, and then frees their space.
 _REMOVALS_AT_ONCE = 16
 _PACKS_AT_ONCE = 4096
 # A pack that more families use, such as one of a deleted base image, waits for the full pass.
@@ -72,8 +72,9 @@ class Sweep:
     # Manifests.
 
     async def spare_last_copies(self, deletions: Deletions) -> None:
-        """Undelete the manifests that have become last copies again. If the registry is unreachable, keep all
-        candidates.
+        """Undelete the manifests that have become last copies again after a rollback.
+
+        Until the registry has responded, the manifests in question are not removed.
         """
         while batch := dict(islice(self._undecided.items(), self._database.limits.deletions_batch_max)):
             if (last := await deletions.last_copies(batch)) is None:

@@ -32,7 +32,7 @@ _REST = 4
 _REST_MAX_S = 3600.0
 _RETRY_S = 2.0
 _RETRY_MAX_S = 300.0
-# A full pass runs weekly, and whenever this many manifests have been removed for each one that it must read.
+# A full pass runs weekly, and once more than `_PASS_REMOVALS` manifests were removed for each one that it must read.
 _PASS_PERIOD_US = 7 * 86_400_000_000
 _PASS_REMOVALS = 8
 # The rate limit for the manifests that a full pass reads, and the packs that it frees.
@@ -221,9 +221,10 @@ class Upkeep:
             due_at = time.monotonic() + self._database.limits.lost_data_check_s
 
     async def _sample(self, store: MaintainedStore) -> None:
-        """Periodically index the sampled digests of builds that lack them, until cancelled.
+        """Periodically index the images without a server by their sampled chunk digests, where that is still missing.
 
-        An earlier release has stored these builds, or a full garbage collection pass has restored their rows.
+        Later uploads can then find and reuse them. The entries are missing if an earlier release has stored the image,
+        or a full garbage collection pass has restored its row. Runs until cancelled.
         """
         await asyncio.sleep(POLL_S)
         while True:

@@ -31,7 +31,8 @@ TABLES = (
 class Ledger:
     """The zone's record of the state of each data key: arriving, staged, unregistered, in the trash, or garbage.
 
-    This class bundles the parts that are objects. The other modules, such as `owners`, are functions on a transaction.
+    The ledger's stateless parts, such as `owners`, are not attributes here, but modules whose functions take a
+    transaction.
     """
 
     def __init__(self, db: Database) -> None:

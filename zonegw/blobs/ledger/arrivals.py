@@ -67,7 +67,9 @@ class Arrivals:
         return uuid in self._keys
 
     def of_image(self, txn: Txn, uuid: str) -> dict[str, UploadRow]:
-        """Return the image's running uploads and imports by key, without copies and uploads from other zones."""
+        """Return the image's running uploads and imports by key. Copies of existing data are left out, and so are
+        uploads that other zones send here.
+        """
         rows = ((key, txn.row(TABLE, key)) for key in sorted(self._keys.get(uuid, ())))
         return {
             key.decode(): row for key, row in rows if row is not None and "from" not in row and "is_copy" not in row
@@ -80,7 +82,7 @@ class Arrivals:
 
     @staticmethod
     def holders(txn: Txn) -> Iterator[Ticket]:
-        """Yield the key and the writing process of each running transfer. Releases without leases record "" as
+        """Yield the key and the writing process of each running transfer. Rows of releases without leases have "" as
         process.
         """
         for key, packed in list(txn.scan(TABLE)):
@@ -90,7 +92,7 @@ class Arrivals:
     # Changes.
 
     def begin(self, txn: Txn, ticket: Ticket, target: Target, row: UploadRow) -> None:
-        """Record data that are about to be written. Raises Conflict if the key is in use, or has been."""
+        """Record data that are about to be written. Raises Conflict if the ledger already has a record of the key."""
         if self._is_used(txn, ticket.key) or txn.get("garbage", ticket.key.encode()) is not None:
             raise Conflict("this data key is already in use")
         zone, store = target

@@ -1,4 +1,4 @@
-"""Records uploads whose clients announced no size or checksum, so that a truncated retry can be detected.
+"""Records uploads whose headers don't prove that they are complete, so that a truncated retry can be detected.
 
 The row outlives the failure of such an upload, because its client may retry with only the rest of the file
 (`zonegw.data.completeness`). The row is deleted when the image gets data from an upload, or is deleted.

@@ -1,5 +1,5 @@
-"""Records the open deletion status of images with data here: images to ask the registry about (table `unseen`), and
-removals to confirm to it (table `confirmations`).
+"""Records what this zone must still settle with the registry about deletions: images that may have been deleted (table
+`unseen`), and removals of data to confirm (table `confirmations`).
 """
 
 from uuid import UUID
@@ -35,7 +35,11 @@ def note_undeleted(txn: Txn, number: int, uuid: str) -> None:
 
 
 def undeleted_as(txn: Txn, row_key: bytes) -> str | None:
-    """Return the UUID of the undeleted image that the registry must have before this delete is confirmed."""
+    """Return the UUID of the image that an undelete has created from a deleted one, or None.
+
+    `row_key` is the deleted image's key in `confirmations`. Its confirmation waits until the registry has the new
+    image.
+    """
     uuid: str | None = txn.row("meta", _UNDELETED + row_key)
     return uuid
 

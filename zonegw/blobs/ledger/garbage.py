@@ -1,8 +1,9 @@
 """Garbage: image data that no image owns, listed for removal in the transaction that took away their owner.
 
-A crash after that transaction leaks nothing: the list is durable, and `zonegw.blobs.collector` works through it.
-The registry is asked first whether an image has the data, since this database may be an older copy, and the registry
-may have been restored. During a partition, only data that the registry can't know of are removed.
+A crash after that transaction leaks nothing: the list is durable, and `zonegw.blobs.collector` works through it. The
+registry is asked first whether an image has the data, since this database may be an older copy, and the registry may
+have been restored. Some data are removed without asking, even during a partition: those that the registry can't know
+of, prefetched copies, and those that `zonegw.blobs.unconfirmed_deletes` has released.
 """
 
 import asyncio
@@ -131,7 +132,7 @@ class Garbage:
         return pack("is_spare") + pack(True) in (txn.get("garbage", key) or b"")  # a corrupt row fails later
 
     def add_orphan(self, txn: Txn, key: str, store: str) -> None:
-        """List an orphan, which is an object without any record, as garbage at an operator's request."""
+        """List an orphan, which is an object that belongs to no image, as garbage at an operator's request."""
         self.add(txn, key, store)
         txn.put_row("garbage", key.encode(), txn.row("garbage", key.encode()) | {"is_orphan": True})
         self.annotate(txn, key, "an operator has deleted the orphan")

@@ -30,8 +30,8 @@ class Row(msgspec.Struct):
     - `entries`: its keys in the index `series`.
     - `added_bytes`: the bytes that its write added to the store, if known.
     - `verified_us`: all its packs were verified at this time or later.
-    - `is_indexed`: the index `users` lists it under its `family`.
-    - `is_listed`: it was copied from another zone's chunk lists, and this zone has not computed its sha512.
+    - `is_indexed`: the index `pack_references` lists it under its `family`.
+    - `is_listed`: it was copied from another zone's chunk lists, without computing its sha512.
     - `revocable`: the image's UUID, if the copy was deleted only because it was not a last copy.
 
     A leader of release 0.2.0 drops `verified_us`, `family`, `is_indexed` and `is_listed` from a row that it changes.
@@ -93,7 +93,7 @@ class Marks:
 
 # Packs and manifests that a gateway has found corrupt or missing.
 DAMAGED = Marks(b"dedup.damaged.")
-# Manifests that garbage collection must remove; and manifests that it must read, since `users` lacks them.
+# Manifests that garbage collection must remove; and manifests that it must read, since `pack_references` lacks them.
 DELETED = Marks(b"dedup.deleted.")
 UNINDEXED = Marks(b"dedup.unindexed.")
 # Packs that may have unused chunks: for the next garbage collection, and for the next full pass.
@@ -138,7 +138,7 @@ def pinned(txn: Txn) -> set[str]:
 def begin(txn: Txn, store: str, key: str, parents: list[str], entries: Sequence[str] = (), family: str = "") -> Row:
     """Create the manifest row of an upload, before it writes its first pack, and return the row.
 
-    The row keeps only the `parents` that are still written; the upload may reuse their chunks.
+    `parents` are the manifests whose chunks the upload may reuse. Unfinished and deleted ones are left out.
     """
     usable = [parent for parent in parents if is_written(txn, store, parent)]
     row = Row(store, usable, entries=list(entries), family=family)
@@ -175,7 +175,7 @@ def note_written(
 
 
 def index(txn: Txn, key: str, family: str, uploads: Iterable[bytes]) -> None:
-    """Record in the reference index (`users`) that the manifest uses the packs of these `uploads` and of no others."""
+    """Record in the index `pack_references` that the manifest uses the packs of these `uploads` and of no others."""
     if (row := get(txn, key)) is not None:
         pack_references.add(txn, family, key, uploads)
         _put(txn, key, msgspec.structs.replace(row, family=family, is_indexed=True))

@@ -84,7 +84,10 @@ def is_unreadable(txn: Txn, key: str) -> bool:
 
 
 def is_refuted(txn: Txn, key: str, sha512: str) -> bool:
-    """Return whether the data were marked corrupt when they had this sha512, perhaps because another hash was wrong."""
+    """Return whether the data are marked corrupt, and had this sha512 when they were marked.
+
+    Measuring it again doesn't prove them intact: they may have failed a check against another hash of their image.
+    """
     return bool(txn.row("meta", _DAMAGED + key.encode()) == sha512)
 
 

@@ -1,8 +1,8 @@
 """An index of which manifests may refer to the packs that an upload has written, as keys in the table `meta`.
 
-Manifests form *families*: the backups of one server, or the copies of one image. A row states that a family uses packs
-of an upload, so a further backup adds two rows, however many packs it uses. A surplus row only makes garbage collection
-read more.
+Manifests form *families*: the backups of one server's disk, or the copies of one image. A row states that a family uses
+packs of an upload, so a further backup usually adds two rows, however many packs it uses. A surplus row only makes
+garbage collection read more.
 """
 
 from collections.abc import Iterable, Iterator

@@ -20,7 +20,7 @@ def name(store: str, project: str | None, server: str | None) -> str:
 
 
 def with_sample(sample: bytes, of_project: str) -> str:
-    """Return the name of the index series for a project's builds that contain the chunk digest `sample`.
+    """Return the name under which the index lists a project's images that have the sampled chunk digest `sample`.
 
     `of_project` is the name of the project's series. If it is a whole entry instead, return the corresponding entry.
     """
@@ -74,7 +74,9 @@ def remove(txn: Txn, entries: list[str]) -> None:
 
 
 def around(txn: Txn, series: str, created_us: int) -> Iterator[tuple[str, str]]:
-    """Yield (image UUID, data key) for a series: first backwards in time from `created_us`, then forwards."""
+    """Yield (image UUID, data key) for the manifests in a series, such as one server's backups: first backwards in time
+    from `created_us`, then forwards.
+    """
     first = _ENTRIES + series.encode()
     middle = _ENTRIES + entry(series, created_us + 1, "", "").encode()
     for start, end, reverse in ((first, middle, True), (middle, first + b"\xff", False)):

@@ -105,14 +105,14 @@ class Trash:
         return new
 
     def revoke_removal(self, txn: Txn) -> None:
-        """Record that a purged copy has become a last copy again, so that `zonegw.blobs.last_copies` restores its
-        row.
+        """Record that a purged copy must be retained after all, so that `zonegw.blobs.last_copies` returns it to the
+        trash.
         """
         txn.put_row("meta", _REVOKED, revoked_removals(txn) + 1)
         self.request_review(txn)
 
     def request_review(self, txn: Txn) -> None:
-        """Have the last copies compared with the registry after the commit."""
+        """Request that, after the commit, the registry is asked again which images in the trash are last copies."""
         txn.after_commit(self._on_last_copy)
 
     def postpone(self, txn: Txn, trashed: TrashRow, seconds: float) -> None:
@@ -195,7 +195,7 @@ def note_found(txn: Txn, uuid: str, *, is_there: bool) -> None:
 
 
 def grant_temporary_access(txn: Txn, trashed: TrashRow, until_us: int) -> None:
-    """Grant temporary access to a retained copy, until the time `until_us`."""
+    """Let clients read a retained copy of a deleted image until `until_us`, in Unix microseconds."""
     txn.put_row("graves", UUID(trashed["image"]["uuid"]).bytes, trashed | {"lent_until_us": until_us})
 
 

@@ -69,8 +69,9 @@ class Unregistered:
         return image
 
     def note_missing(self, txn: Txn, image: Image) -> bool:
-        """Handle an image that the registry has lost. Return whether its data here were recorded as an unregistered
-        copy.
+        """Record this zone's data of an image that the registry has lost as an unregistered copy, if that is needed.
+
+        Return whether they were recorded.
         """
         is_being_sent = self._catalogue.pending_create(txn, image["uuid"]) is not None
         # The registry refuses the data of an undeleted image while it has the deleted one again.
@@ -128,10 +129,10 @@ class Unregistered:
         )
 
     def _joined(self, txn: Txn, records: list[Image]) -> Image | None:
-        """Merge versions of one image: return the first with data, with this zone's locations from all; None without
-        any.
+        """Merge versions of one image: return the first that has data, with this zone's locations from all versions.
 
-        Versions from an unfinished import of this zone are skipped, because the import is repeated instead.
+        Returns None if the image owns no data here. Versions from this zone's unfinished import from Glance are
+        skipped, because the import is repeated instead.
         """
         records = [
             version

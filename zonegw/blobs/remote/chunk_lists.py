@@ -1,7 +1,7 @@
 """Lists of chunks, as one zone sends them to another. The sender keeps no state, and needs no deduplicating store.
 
-A list covers one page of the image, from the offset that is asked for. A row has the digest of a chunk, and its size in
-four bytes, big-endian.
+A list covers about `PAGE_BYTES` of the image (a *page*), from the requested offset. A row has the digest of a chunk,
+and its size in four bytes, big-endian.
 """
 
 import struct

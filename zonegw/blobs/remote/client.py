@@ -72,11 +72,13 @@ class Interrupted(DataUnavailable):
 
 
 class NotThere(DataUnavailable):
-    """The other zone lacks the requested data, or runs an earlier release that lacks the route."""
+    """The other zone doesn't provide the requested data, usually because it lacks them, or runs an earlier release
+    without the route.
+    """
 
 
 class OrderFailed(DataUnavailable):
-    """Another zone was asked to fetch an image's data itself, and failed.
+    """Another zone was asked to fetch an image's data itself, and did not confirm that it has.
 
     An upload may still succeed: the zone may not see the image, or may be unable to connect to this one.
     """
@@ -378,7 +380,7 @@ class InterzoneClient:
 
 
 class _Connector(Connector):
-    """Hands out only connections to gateways of one zone, and paces uploads."""
+    """An aiohttp connector that accepts only gateways of one zone, by their certificate, and paces uploads."""
 
     def __init__(self, zone: str, context: ssl.SSLContext, paths: Paths, pacing: Pacing) -> None:
         super().__init__(paths, context, limit=0)

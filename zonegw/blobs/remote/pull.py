@@ -1,4 +1,4 @@
-"""Reads image data from other zones. Downloads, copies and repair all use it, and differ only in their priority.
+"""Reads image data from other zones, for downloads, copies and repair.
 
 All copies of an image have the same bytes, so a pull continues at any source where another one stops. It tries the
 sources in *rounds*. A source that is slow to respond is skipped, and waited for at the end of the round.
@@ -108,8 +108,8 @@ class Pull:
     async def chunks(self, start: int) -> list[Entry]:
         """Return the digests and sizes of the image's next chunks from offset `start`.
 
-        The list is empty if the source can't list chunks: it runs an earlier release, or only its shared store
-        responds.
+        The list is empty if the caller should read plain ranges instead: the source has no list, as with an earlier
+        release, or its gateway is slow or fails while its store can be read directly.
         """
         while True:
             source = self._source()

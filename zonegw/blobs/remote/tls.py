@@ -1,4 +1,4 @@
-"""Mutual TLS between gateways. The certificate (CN, OU, O) identifies a gateway, never its address."""
+"""Mutual TLS between gateways. A gateway is identified by its certificate (CN, OU, O), never by its address."""
 
 from typing import Any
 

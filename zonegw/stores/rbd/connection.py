@@ -47,7 +47,7 @@ class Connection:
         self._connected: Call[Pool] | None = None
         # The ID of the Ceph cluster; None until the first connection.
         self.fsid: str | None = None
-        # Set whenever a call fails.
+        # Set when a call fails for any reason other than a missing image.
         self.failed = asyncio.Event()
         # Pools that have denied access to the data of an image. New images may have another data pool.
         self.denying: set[str] = set()

@@ -205,7 +205,10 @@ class RbdStore:
             raise DataUnavailable(f"the data were removed from store {self.name} while being {used}") from None
 
     async def names(self) -> AsyncGenerator[tuple[str, int, float]]:
-        """Yield name, size and creation time of each RBD image that gateways have written, even if it is unfinished."""
+        """Yield name, size and creation time of each RBD image that gateways have written under a data key.
+
+        Unfinished images are included, but not the replicas that rbd-mirror maintains.
+        """
         for name in filter(is_key, await self._ceph.call(Pool.names)):
             if entry := await self._ceph.call(partial(_describe, name)):
                 yield entry

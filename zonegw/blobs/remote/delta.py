@@ -67,8 +67,8 @@ async def read_from(
                         while offset < run.end:
                             if run.is_here:
                                 stored = [entry for entry in run.entries if entry.digest != ZEROS]
-                                local_chunks = await here(known.read(stored)) if stored else []
-                                piece = await _joined(pull, run, local_chunks)
+                                # A variable for the chunks would keep their 1 MiB alive across the `yield`.
+                                piece = await _joined(pull, run, await here(known.read(stored)) if stored else [])
                             else:
                                 piece = await anext(missing)
                             offset += len(piece)

@@ -124,7 +124,8 @@ class Audit:
         orphans = await self._without_owner(candidates)
         if missing := set(keys) - {orphan.key for orphan in orphans}:
             raise NotFound(
-                f"{min(missing)!r:.60} is not an orphan of that age: see `zonegw data orphan list`; nothing was deleted"
+                f"{min(missing)!r:.60} is not an orphan, or is too recent: see `zonegw data orphan list`; "
+                "nothing was deleted"
             )
         return orphans
 

@@ -155,7 +155,7 @@ class Connection(ABC):
     async def _read_range(self, path: str, start: int, end: int) -> AsyncGenerator[bytes]:
         async with self.request("GET", path, headers={"Range": f"bytes={start}-{end - 1}"}, also=(416,)) as response:
             if response.status != 206:
-                raise DataUnavailable(f"store {self._name} has no data from byte {start} on (HTTP {response.status})")
+                raise DataUnavailable(f"store {self._name} sent no range from byte {start} on (HTTP {response.status})")
             if not response.headers.get("Content-Range", "").startswith(f"bytes {start}-"):
                 raise DataUnavailable(f"store {self._name} returned a wrong range for a read from byte {start}")
             async for piece in response.content.iter_any():

@@ -75,7 +75,7 @@ def path_in(flat: dict[str, Path], key: str) -> Path:
     The gateways' objects are in subdirectories. Other services' objects are at the top level, where Glance keeps them.
     """
     if not _is_name(key):
-        raise ValueError(f"{key!r} is not a data key")
+        raise ValueError(f"{key!r} is not a valid object name")
     plain, place = split_place(key)
     if place and place in flat:
         return flat[place] / plain

@@ -26,7 +26,7 @@ async def resumed(
                     offset += len(piece)
                     yield piece
             if offset < end:
-                raise DataUnavailable(f"store {store} sent fewer bytes than the image has")
+                raise DataUnavailable(f"store {store} sent fewer bytes than were requested")
         except DataUnavailable:
             failures = failures + 1 if offset == before else 0
             if offset == start or failures >= failures_max:

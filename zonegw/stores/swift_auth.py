@@ -16,7 +16,7 @@ from zonegw.http_client import keystone_login
 from zonegw.stores.retries import TRANSIENT, Temporary
 from zonegw.stores.secret import read_secret
 
-REFUSED = "a data store refuses this gateway's login"
+REFUSED = "this gateway can't log in to a data store"
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ class V1:
             url = response.headers.get("X-Storage-Url")
             token = response.headers.get("X-Auth-Token")
             if url is None or token is None:
-                raise DataUnavailable(REFUSED, cause=f"{config.auth_url} sent no X-Storage-Url and X-Auth-Token")
+                raise DataUnavailable(REFUSED, cause=f"{config.auth_url} sent no X-Storage-Url or no X-Auth-Token")
             left = response.headers.get("X-Auth-Token-Expires", "")
         return Access(config.url or url, token, float(left) if left.isdigit() else None)
 

@@ -168,7 +168,7 @@ async def test_no_more_of_lost_data_is_taken_than_the_image_has(
     await attacker.answer(handler)
     await attacker.image(described("fra", mint_key(), b"tiny"))
     await fra.gateway.copies.lost_data.check()
-    assert "zone ams sent more bytes than the image has" in caplog.text
+    assert "zone ams sent more bytes than were requested" in caplog.text
     assert files(fra) == []
 
 

@@ -84,7 +84,7 @@ class Copy:
         tail = last[-length:] if length <= len(last) else await self.read(self.size - length, self.size)
         index = await in_thread(Index, tail)
         if index.description.id != layout.id_of(self.name).hex() or index.offsets[-1] + length != self.size:
-            raise Damaged(f"{self.name} has the index of another object")
+            raise Damaged(f"{self.name} doesn't match the ID or size in its index")
         return index
 
     async def is_intact(self) -> bool:

@@ -205,7 +205,8 @@ class Upkeep:
                 self._check_mounted(name)
                 if self._is_contested(name):
                     raise DataUnavailable(
-                        "gateways of this zone that are not a group may share the store: revoke all but one"
+                        "this zone has several gateways that are not a group and might share the store: "
+                        "revoke all but one"
                     )
                 has_more = await sweeper.take_turn()
             except (GatewayError, OSError) as error:

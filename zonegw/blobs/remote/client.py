@@ -181,7 +181,7 @@ class InterzoneClient:
                         self.traffic.received[zone] += link_bytes(piece)
                         yield piece
                 except (TimeoutError, aiohttp.ClientError, OSError) as error:
-                    raise Interrupted(f"zone {zone} interrupted the transfer", cause=error) from error
+                    raise Interrupted(f"the transfer from zone {zone} was interrupted", cause=error) from error
             return
         raise problem
 
@@ -415,7 +415,7 @@ def _text(content: bytes) -> str:
 
 
 def _refusal(zone: str, status: int, content: bytes) -> DataUnavailable:
-    return DataUnavailable(f"zone {zone} has refused the request", cause=f"HTTP {status}: {_text(content)}")
+    return DataUnavailable(f"zone {zone} can't process the request now", cause=f"HTTP {status}: {_text(content)}")
 
 
 class _Sent:

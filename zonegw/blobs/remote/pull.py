@@ -94,13 +94,13 @@ class Pull:
                 async with aclosing(self._read_from(source, list(left))) as pieces:
                     async for piece in pieces:
                         if len(piece) > left_bytes:
-                            raise DataUnavailable(f"zone {source.zone} sent more bytes than the image has")
+                            raise DataUnavailable(f"zone {source.zone} sent more bytes than were requested")
                         left_bytes -= len(piece)
                         for part in _split(piece, left):
                             yield part
                         self._note_progress()  # only now: a client's pause is no outage
                 if left:
-                    raise DataUnavailable(f"zone {source.zone} sent fewer bytes than the image has")
+                    raise DataUnavailable(f"zone {source.zone} sent fewer bytes than were requested")
             except DataUnavailable as error:
                 if left:
                     await self._handle_failure(source, error)

@@ -18,7 +18,9 @@ def check(ranges: Sequence[Range], size: int) -> None:
     reached = 0
     for start, end in ranges:
         if not reached <= start < end <= size:
-            raise BadRequest(f"the range {start} to {end} is out of order, or not within the {size} bytes of the data")
+            raise BadRequest(
+                f"the range {start} to {end} is empty, out of order, or not within the {size} bytes of the data"
+            )
         reached = end
 
 

@@ -374,7 +374,7 @@ class Scrub:
         """Verify the sha512 of each server's latest copy that was assembled from chunk lists, and so was not hashed on
         arrival. Such copies of images without a server are verified too.
 
-        If that copy fails, continue with the server's earlier ones.
+        If a server's latest copy fails, continue with its earlier ones.
         """
         read = self._store.committed
         saved_us = self._now_us()

@@ -123,7 +123,7 @@ async def serve(
 ) -> web.AppRunner:
     """Serve the API on `api_listen`, and return the runner. Its `addresses` have the port; its `cleanup` stops it.
 
-    `tls` is a server context of the peer's `Holder`, or None if the configuration turns TLS off.
+    `tls` is a server context of the peer's `CertificateHolder`, or None if the configuration turns TLS off.
     """
     if (tls is None) == config.api_tls:
         raise ValueError("a TLS context is needed with api_tls = true, and only then")

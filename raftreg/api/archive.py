@@ -60,7 +60,7 @@ class Archive:
         return self._context.respond(request, {"data": data})
 
     async def deleted_error(self, remains: ArchivedImage, ref: ImageRef) -> errors.ImageDeleted:
-        """Return the ImageDeleted error for an archived image.
+        """Return the ImageDeleted error for a deleted image that was moved from the database to the archive.
 
         Details that only the archive file has are None if that file is unavailable.
         """

@@ -1,6 +1,6 @@
-"""Puts the batches of a session back in order. Each has its own connection, so one may overtake another.
+"""Restores the order of a gateway's batches of writes. Each has its own connection, so one may overtake another.
 
-This only saves retries: apply refuses an operation that comes too early.
+This only saves retries: the state machine refuses an operation that comes too early.
 """
 
 import asyncio
@@ -12,7 +12,10 @@ WAIT_MAX_S = 30.0
 
 
 class BatchOrder:
-    """Delays a session's batch until the preceding batch is proposed. It tracks only requests in progress."""
+    """Delays a gateway's batch of writes until the preceding batch of its session is proposed.
+
+    It tracks only requests in progress.
+    """
 
     def __init__(self) -> None:
         self._proposed: WeakValueDictionary[tuple[str, int], asyncio.Event] = WeakValueDictionary()

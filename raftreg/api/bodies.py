@@ -1,6 +1,6 @@
 """Request bodies: a declared type for each, checked by msgspec, with errors that name the field.
 
-Only the names and types of fields are checked here. `raftreg.state.commands` validates the values of a command.
+The declarations mostly check names and types. `raftreg.state.commands` validates the values of a command.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ Binary = Any
 
 
 class Body(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """The base class of all request bodies. A field that is null counts as missing."""
+    """The base class of all request bodies. Unknown fields are refused."""
 
     def given(self) -> dict[str, Any]:
         """Return the fields that are not None, by name."""

@@ -35,7 +35,7 @@ Name = Annotated[str, Meta(min_length=1, max_length=MEMBER_CHARS_MAX)]
 
 
 class Part(Body):
-    """One index lookup of a selection request: the images whose `scope` has `value`.
+    """One index lookup in a request to the `selection` route, such as the images whose owner (`scope`) is `value`.
 
     `after` is the position at which an earlier response ended.
     """
@@ -113,7 +113,7 @@ class Bulk(Handlers):
 
 
 def _rows_max(request: web.Request, most: int) -> int:
-    """Return the page size that the caller requests for its link, capped at `most`.
+    """Return the page size that the caller requests, as on a slow link. `most` is the limit and the default.
 
     The size is sent as a header, because earlier releases ignore unknown headers.
     """
@@ -121,7 +121,7 @@ def _rows_max(request: web.Request, most: int) -> int:
 
 
 def _keys(view: View, parts: list[Part]) -> Iterator[tuple[int, bytes]]:
-    """Yield the index keys that match the parts of a selection, each as (position of its part, key)."""
+    """Yield the index keys of the images that match the lookups `parts`, each as (position in `parts`, key)."""
     for position, part in enumerate(parts):
         start = bytes.fromhex(part.after) + b"\x00"
         for prefix in COMPACT.value_prefixes(view, part.scope, part.value):

@@ -39,7 +39,7 @@ class Certificates(Handlers):
     async def renew(self, request: web.Request) -> web.Response:
         """Renew the client certificate of this connection, and respond with {"certificate": the new cert.pem}.
 
-        Any voter can sign, even without a leader, because revoking the original certificate also revokes its renewals.
+        A voter signs without consulting the leader, because revoking a certificate also revokes its renewals.
         """
         context = self._context
         if context.config.observer:

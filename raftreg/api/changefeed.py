@@ -1,4 +1,4 @@
-"""The changefeed: each consumer reads the changes after its own revision when it is woken.
+"""Streams the changefeed to consumers. Each is woken after a write, and reads the changes after its own revision.
 
 Each consumer has an event and no queue, so apply never waits, and the memory of a slow consumer is bounded by its
 socket buffer. A change is encoded once for each encoding and cached for consumers that are up to date. The fields that
@@ -148,7 +148,10 @@ class Feed:
             self._waking = asyncio.get_running_loop().create_task(self._wake())
 
     async def _wake(self) -> None:
-        """Wake some consumers at a time, at a limited rate. Many consumers thus get several changes in one write."""
+        """Wake the consumers for new changes, in groups and at a limited rate.
+
+        With many consumers, each thus gets several changes in one write.
+        """
         while self._has_new_changes:
             self._has_new_changes = False
             consumers = list(self._prompt)
@@ -355,7 +358,7 @@ class _Consumer:
         self.heartbeat_due = 0.0
 
     async def run(self, write: Write, heartbeat_s: float, *, compresses: bool) -> None:
-        """Send changes to the consumer until the feed closes, with a heartbeat at least every `heartbeat_s`."""
+        """Send changes to the consumer until the feed closes, with a heartbeat about every `heartbeat_s` or sooner."""
         feed = self._feed
         as_msgpack = self._as_msgpack
         behind = True

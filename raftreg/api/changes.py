@@ -43,8 +43,9 @@ _BOOTSTRAP_PARAMETERS = {
 
 
 class ZoneBody(Body):
-    """The feed filter of a gateway that learns its tenants. It is a body, because a query string holds too few
-    tenants.
+    """The changefeed filter of a gateway whose catalogue covers only the tenants that use its zone.
+
+    It is sent as a request body, because a query string holds too few tenants.
     """
 
     zone: Name
@@ -179,8 +180,8 @@ class Changes(Handlers):
     async def compact(self, request: web.Request) -> web.Response:
         """Remove changes below `floor`, or older than `age_s`, and respond with {"floor", "more"}. For operators.
 
-        It takes many commands, each bounded in rows and bytes. `more` means that the deadline came before the floor
-        was reached: send the request again. It is safe to repeat, so it needs no idempotency key.
+        It may take many commands, each bounded in rows and bytes. `more` means that the work was not done within half
+        of the deadline: send the request again. It is safe to repeat, so it needs no idempotency key.
         """
         context = self._context
         caller = context.caller(request)
@@ -208,9 +209,7 @@ class Changes(Handlers):
 
 
 class _Writer:
-    """Writes feed data to one consumer. While the socket is full, a write waits as long as the consumer keeps
-    reading.
-    """
+    """Writes changefeed data to one consumer's connection, and disconnects a consumer that reads too slowly."""
 
     def __init__(self, request: web.Request, response: web.StreamResponse, limits: Limits) -> None:
         transport = request.transport

@@ -86,7 +86,9 @@ class Console:
             await self._overview.close()
 
     async def overview(self, request: web.Request) -> web.Response:
-        """Respond with the status of all peers, and the leader's `activity` document."""
+        """Respond with the console's overview: the status of all peers, and the `activity` document of the leader or,
+        if no leader responds, of another peer.
+        """
         if self._overview is None:
             if not (peers := self._context.addresses.api()):
                 raise errors.Unavailable("this peer knows no API address of any peer: set api.peers")

@@ -40,7 +40,7 @@ from raftreg.state.validators.values import Invalid
 
 Document = dict[str, Any]
 Unchecked = Mapping[str, object]
-"""A command before `commands.validate`, with values from a request."""
+"""The type of a command that was built from a request, and has not passed `commands.validate` yet."""
 AnyBody = TypeVar("AnyBody", bound=bodies.Body)
 
 # The configuration allows plain HTTP on loopback only. Every local caller is an operator.
@@ -453,7 +453,7 @@ class Context:
     # -- responses ------------------------------------------------------------------------------------------------
 
     def headers(self) -> dict[str, str]:
-        """Return the headers of every response, which name cluster, peer and leader, and how current the state is."""
+        """Return the API's standard response headers: cluster, peer, leader, and how current the state is."""
         freshness = self.reads.freshness()
         headers = {
             wire.HEADER_CLUSTER: self.cluster_id,

@@ -44,7 +44,10 @@ class StandingsBody(Body):
 
 
 class OfferBody(Body):
-    """The body with which a zone registers a copy that the registry has lost. `copy` has the fields of `OfferCopy`."""
+    """The body with which a zone registers a copy again after a restore of the registry has lost its record.
+
+    `copy` has the fields of `OfferCopy`.
+    """
 
     copy: dict[str, Any]
 
@@ -116,7 +119,8 @@ class Deletions(Handlers):
         return await context.write(request, command)
 
     async def standings(self, request: web.Request) -> web.Response:
-        """Respond with the status of each listed copy, from which its zone decides whether to delete it.
+        """Respond with what the registry knows about each listed copy of an image, so that the zone can decide whether
+        to delete it.
 
         The body is {"copies": a `CopyStanding` for each, in order, "epoch"}.
         """
@@ -137,8 +141,9 @@ class Deletions(Handlers):
         return context.respond(request, {"copies": standings, "epoch": context.epoch})
 
     async def offer(self, request: web.Request) -> web.Response:
-        """Register a zone's copy that the registry has lost, and respond with its image's {"number"}. Safe to
-        repeat.
+        """Register a zone's copy again after a restore of the registry has lost its record. Safe to repeat.
+
+        Responds with the image's {"number"}.
         """
         copy = (await self._context.body(request, OfferBody)).copy
         if named := copy.keys() & {"op", "zone", "actor", "key"}:

@@ -1,4 +1,7 @@
-"""The routes that report which zones hold the base images, and that receive this information from the zones."""
+"""The routes that report which zones hold the base images, and that receive this information from the zones.
+
+A base image is public, active and not hidden.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,7 @@ class HoldingsBody(Body):
 
 
 class Distribution(Handlers):
-    """Handlers that report which zones hold the base images, and record each zone's holdings and prefetched copies.
+    """Handlers that report which zones hold the base images, and store what each zone reports about them.
 
     `census` computes the distribution report in the background for metrics and the console, which must not wait.
     """
@@ -61,7 +64,10 @@ class Distribution(Handlers):
         ]
 
     async def report(self, request: web.Request) -> web.Response:
-        """Respond with a `DistributionReport`. These requests are throttled to half of the peer's CPU time in total."""
+        """Respond with a report of which zones hold which base images (`DistributionReport`).
+
+        Together, these requests are throttled to half of the event loop's time.
+        """
         context = self._context
         query = await self._query(request)
         async with self._reporting:
@@ -118,7 +124,10 @@ class Distribution(Handlers):
 
 
 def _separate_withdrawals(report: DistributionReport) -> None:
-    """Move each image's `lacking["withdrawn"]` to a field of its own: the CLI of 0.4.0 fails on unknown reasons."""
+    """Move the zones that have withdrawn an image from its `lacking` to its field `withdrawn`, for each image.
+
+    The CLI of 0.4.0 fails on a reason in `lacking` that it doesn't know.
+    """
     for image in report["images"]:
         if zones := image["lacking"].pop("withdrawn", None):
             image["withdrawn"] = zones

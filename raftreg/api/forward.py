@@ -1,7 +1,7 @@
 """Forwards writes to the leader. A forwarded request has a header that keeps the next peer from forwarding it again.
 
-A peer forwards only the requests of gateways and clients, so that its certificate never grants an operator's rights.
-Operators are redirected instead, and authenticate at the leader.
+With TLS, a peer forwards only the requests of gateways and clients, so that its certificate never grants an operator's
+rights. Operators are redirected instead, and authenticate at the leader.
 """
 
 from __future__ import annotations
@@ -94,9 +94,10 @@ class Forwarder:
         context.leadership.on_change(self._shorten_waits)
 
     async def forward(self, request: web.Request, not_leader: errors.NotLeader) -> web.Response:
-        """Forward a request to the leader and return its response, or redirect a caller whose role is not forwarded.
+        """Forward a request to the leader and return its response.
 
-        Raises NotLeader or NoQuorum if the write was surely not applied, otherwise OutcomeUnknown.
+        With TLS, callers other than gateways and clients get a redirect instead. If forwarding fails, this raises
+        NotLeader or NoQuorum when the write was surely not applied, and otherwise OutcomeUnknown.
         """
         if self._context.config.observer:
             raise _refused_by_observer(not_leader, self._context.addresses.api().get(not_leader.leader or ""))

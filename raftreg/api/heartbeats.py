@@ -1,7 +1,8 @@
 """Receives the heartbeats of gateways, as single requests or as messages over a WebSocket.
 
-A message costs a fraction of a request. The WebSocket carries only successes: any error closes it, and the gateway's
-next request gets the reason. Any peer may respond to a heartbeat with `relay` (`raftreg.api.relay`).
+A message costs far less CPU time than a request. The WebSocket carries only successes: any error closes it, and the
+gateway's next request gets the reason. If a heartbeat has the flag `relay`, a follower or observer may respond in place
+of the leader (`raftreg.api.relay`).
 """
 
 from __future__ import annotations

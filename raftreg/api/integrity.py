@@ -1,4 +1,4 @@
-"""Digests and scrubs over HTTP, for `raftreg verify`."""
+"""The routes with which `raftreg verify` reads a peer's state digests, and has it scan its data for corruption."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ class StateChecks(Protocol):
 
 
 class Integrity:
-    """Handlers of /registry/v1/digest and scrub. Both concern this peer only and are never forwarded."""
+    """Handlers that report this peer's state digests and start its scrub: /registry/v1/digest and scrub.
+
+    These requests are never forwarded.
+    """
 
     def __init__(self, context: Context, checks: StateChecks, archive: ArchiveKeeper) -> None:
         self._context = context

@@ -1,4 +1,6 @@
-"""The routes that hold encrypted invitations for new peers and gateways in memory (`raftreg.offline.joining`)."""
+"""The routes that hold invitations in memory: the encrypted certificate and settings that a new peer or gateway fetches
+with its join token (`raftreg.offline.joining`).
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,9 @@ SEALED_BYTES_MAX = 32 << 10
 
 
 class JoinBody(Body):
-    """The body of a request that stores an invitation. `sealed` is the encrypted invitation."""
+    """The body of a request that stores an invitation. `sealed` has a new machine's encrypted certificate and
+    settings.
+    """
 
     sealed: str
 

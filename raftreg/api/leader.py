@@ -10,7 +10,9 @@ from raftreg.protocol import wire
 
 
 class TransferBody(Body):
-    """The body of a leadership transfer. `to` is the new leader; by default the voter with the longest log."""
+    """The body of a leadership transfer. `to` is the new leader; the default is a healthy voter with the longest
+    log.
+    """
 
     to: str | None = None
 

@@ -39,8 +39,8 @@ class Level:
     async def raise_(self, request: web.Request) -> web.Response:
         """Raise the feature level, and respond with {"level": the level now in force, "more"}. For operators.
 
-        A migration takes many commands, each of a bounded number of rows. `more` means that the deadline came before
-        the last one: send the request again. It is safe to repeat, so it needs no idempotency key.
+        Migrating the state may take many commands, each of a bounded number of rows. `more` means that this was not
+        done within half of the deadline: send the request again. It is safe to repeat, so it needs no idempotency key.
         """
         context = self._context
         caller = context.caller(request)

@@ -62,12 +62,12 @@ class Metadefs(Handlers):
         return self._context.respond(request, {"metadef": metadef})
 
     async def replace(self, request: web.Request) -> web.Response:
-        """Create or replace the namespace. Repeating it changes nothing."""
+        """Create or replace a namespace of metadata definitions. Repeating it changes nothing."""
         body = await self._context.body(request, MetadefBody)
         return await self._set(request, body.definition, body.base_revision)
 
     async def delete(self, request: web.Request) -> web.Response:
-        """Delete the namespace. Repeating it changes nothing."""
+        """Delete a namespace of metadata definitions. Repeating it changes nothing."""
         return await self._set(request, None, number_parameter(request.query, "base_revision"))
 
     async def _set(self, request: web.Request, definition: Any, base_revision: int | None) -> web.Response:

@@ -1,4 +1,4 @@
-"""The metrics of a registry peer, for GET /metrics. An unknown value is NaN.
+"""The metrics of a registry peer, for GET /metrics. An unknown value is NaN, or has no series.
 
 `PeerMetrics` counts events. All other values are read at each scrape, most of them from the status document.
 """

@@ -28,13 +28,16 @@ logger = logging.getLogger(__name__)
 
 PATH = f"{wire.PREFIX}/heartbeats"
 SUMMARY_EVERY_S = 0.25
-"""The interval between batches of heartbeats to the leader. It is well below the second that the console tolerates."""
+"""The interval at which a peer passes relayed heartbeats to the leader.
+
+It is well below one second, the delay after which the console shows a heartbeat as late.
+"""
 SUMMARY_ROWS_MAX = 400
 """The maximum number of heartbeats in one batch. It fits into a request even if all have the largest size."""
 STALENESS_MAX_S = 1.0
-"""The maximum staleness at which a peer still relays heartbeats.
+"""The maximum staleness of its state at which a peer still relays gateways' heartbeats to the leader.
 
-It covers an election, so that no gateway switches peers then. In a large cloud, the heartbeat interval is added.
+It outlasts an election, so that no gateway switches peers then. With many zones, `cloud_size.pause_s` is added.
 """
 _UNDELIVERED_LEASES_MAX = 0.25
 
@@ -42,7 +45,7 @@ Level = Annotated[int, msgspec.Meta(ge=0, le=FIGURE_MAX)]
 
 
 class Beat(msgspec.Struct):
-    """A gateway's last heartbeat, which arrived `age_s` ago."""
+    """A gateway's last heartbeat, as a peer relays it to the leader. It reached that peer `age_s` ago."""
 
     zone: str
     gateway: str
@@ -103,8 +106,8 @@ class Relay:
     async def _send_all(self) -> None:
         """Send the queued heartbeats to the leader at intervals, until none is left.
 
-        A failed batch is not retried. Newer heartbeats replace it, since they are queued even while this peer refuses
-        them for failed delivery.
+        A failed batch is not retried. Newer heartbeats replace it: `heartbeat` queues them even when it reports to the
+        gateway that delivery is failing.
         """
         while self._pending:
             await asyncio.sleep(min(SUMMARY_EVERY_S, self._lease_s / 20))

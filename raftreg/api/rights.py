@@ -1,8 +1,8 @@
 """Authorization by the role in the caller's certificate, with one table for routes and one for commands.
 
-Every request passes `check_route`, and every command `check_command`. Anything not in the tables is refused. The state
-machine decides which image data a gateway may refer to (`raftreg.state.images.locations`), since the API does not
-decode the commands inside a session's operations.
+Every request passes `check_route`, and every command that it proposes passes `check_command`. A route or command that
+is not in the tables is refused. The state machine decides which image data a gateway may refer to
+(`raftreg.state.images.locations`), since the API does not decode the commands inside a session's operations.
 """
 
 from __future__ import annotations

@@ -130,7 +130,10 @@ class Servers(Handlers):
         return context.respond(request, {"servers": found})
 
     async def forget(self, request: web.Request) -> web.Response:
-        """Remove servers from the report, and respond with {"forgotten": how many were known}. Safe to repeat."""
+        """Remove servers from the report on backups, and respond with {"forgotten": how many were known}.
+
+        Safe to repeat.
+        """
         body = await self._context.body(request, ServersBody)
         runs = {} if body.runs_of is None else {"runs_of": body.runs_of}
         return await self._context.write(request, {"op": "forget_servers", "servers": body.servers, **runs})

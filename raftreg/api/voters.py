@@ -105,8 +105,8 @@ class Voters:
         """Apply a membership change, unless this peer has already applied it under the same idempotency key.
 
         A repetition could undo later changes. Membership changes are not commands, so their keys are only in memory. A
-        delayed request still finds its key, since no peer forwards it. The key's age is not checked: voters must be
-        replaceable while clocks are wrong.
+        delayed request still reaches the peer that has its key, since peers with TLS don't forward an operator's
+        requests. The key's age is not checked: voters must be replaceable while clocks are wrong.
         """
         await self._context.leadership.wait_for_leader()
         key = request.headers.get(wire.HEADER_KEY)

@@ -46,7 +46,10 @@ class BlockBody(Body):
 
 
 class SealBody(Body):
-    """The body of a request to seal a session's ID blocks. `session` defaults to the gateway's current session."""
+    """The body of a request to seal a session's ID blocks, so that no new image gets a number from them.
+
+    `session` defaults to the gateway's current session.
+    """
 
     gateway: str
     session: str | None = None
@@ -72,7 +75,7 @@ class OperationBody(Body):
 
 
 class OperationsBody(Body):
-    """The body that carries a batch of a session's operations. `gateway` defaults to the caller."""
+    """The body with a batch of a gateway's pending writes (session operations). `gateway` defaults to the caller."""
 
     operations: list[OperationBody]
     gateway: str | None = None
@@ -114,10 +117,10 @@ class Zones:
         return self._context.respond(request, {"zones": {zone["zone"]: zone for zone in zones}, "next": following})
 
     async def directory(self, request: web.Request) -> web.Response:
-        """Respond with the gateways of all zones, encoded once for all callers: {"digest", "directory"}.
+        """Respond with the directory, which lists all zones with their gateways: {"digest", "directory"}.
 
-        `directory` is null if the parameter `known` equals the digest. The digest includes the epoch, since a restore
-        rolls versions back.
+        It is compressed once for all callers, and is null if the parameter `known` equals the digest. The digest
+        includes the epoch, since a restore rolls the zones' versions back.
         """
         context = self._context
         await context.view(request)
@@ -211,7 +214,10 @@ class Zones:
         return self._context.respond(request, {"session": session})
 
     async def open_session(self, request: web.Request) -> web.Response:
-        """Open a gateway's session, or return a known session's progress. A new session fences the previous one."""
+        """Open the session in which a gateway sends its pending writes, or respond with a known session's progress.
+
+        A new session fences the gateway's previous one.
+        """
         context = self._context
         caller = context.caller(request)
         body = await context.body(request, SessionBody)

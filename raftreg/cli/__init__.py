@@ -1,1 +1,1 @@
-"""The `raftreg` command. Each subcommand has a module."""
+"""The `raftreg` command and its subcommands."""

@@ -78,7 +78,11 @@ def _verify(arguments: argparse.Namespace) -> int:
 
 
 def verify_backup(file: Path) -> tuple[Label, int, list[str]]:
-    """Verify a backup; return its label, its number of rows, and the missing or corrupt archive files beside it."""
+    """Verify a backup of the registry.
+
+    Returns its metadata (`Label`), its number of rows, and the names of the archive files that should be beside it, but
+    are missing or corrupt.
+    """
     with bar(f"reading {file}") as progress:
         label, rows = backup.verify(file, progress)
     if not label.archive_beside:

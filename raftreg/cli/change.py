@@ -108,7 +108,10 @@ def _resync_message(gone: errors.Gone) -> str:
 
 
 class _Tail:
-    """Prints the changefeed, and tracks the `cursor` up to which it has printed. None starts at the latest change."""
+    """Prints the changefeed, and tracks the `cursor` up to which it has printed.
+
+    Without an initial cursor, it starts after the latest change.
+    """
 
     def __init__(self, cursor: str | None) -> None:
         self.cursor = cursor
@@ -137,9 +140,9 @@ class _Ended(BaseException):
 
 
 class _Output:
-    """Writes lines to a file descriptor without buffers. It blocks while the reader does not read.
+    """The unbuffered output of `change tail`, which a signal can interrupt even while the reader does not read.
 
-    A signal interrupts it only between pieces of a line, so that only complete lines advance the cursor.
+    A signal never interrupts it after the last byte of a line, so the cursor advances exactly over complete lines.
     """
 
     def __init__(self, descriptor: int) -> None:

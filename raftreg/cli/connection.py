@@ -42,7 +42,7 @@ Commands = Any
 
 
 class WrongUsage(Exception):
-    """Invalid arguments or input of a command, which then exits with status 2. The message has the remedy."""
+    """An error in the arguments or input of a command, which then exits with status 2."""
 
 
 def help_options(examples: str) -> dict[str, Any]:

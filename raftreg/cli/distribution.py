@@ -35,8 +35,9 @@ from raftreg.state.schema import DistributionReport, LackReason, SomeZones
 WAIT_S = 3600
 POLL_S = 1.0
 SETTLE_S = 3.0
-"""How long a result must stay unchanged before --wait ends: a gateway acknowledges writes before the registry has
-them.
+"""How long the distribution report must stay unchanged before --wait ends early.
+
+A gateway acknowledges writes before the registry has them, so the first report may be outdated.
 """
 _REMEDIES: Mapping[LackReason, str] = {
     "not_configured": "set it there, or choose other zones with --zone",
@@ -154,9 +155,9 @@ async def _wait(client: Client, arguments: argparse.Namespace) -> DistributionRe
 
 
 async def _require_publishers(client: Client, report: DistributionReport, waited_s: float) -> None:
-    """Mark the report as incomplete if an image's home zone may have pending writes from before the wait began.
+    """Mark the report as incomplete while a requested image name could still move to another image.
 
-    Such a write could be a rename that moves the requested name to another image.
+    That is so while the image's home zone may have pending writes, such as a rename, from before the wait began.
     """
     lags = report.get("publishers", {})
     if None in lags.values():

@@ -90,8 +90,9 @@ def held_back_by(levels: dict[str, Any]) -> list[dict[str, Any]]:
 
 
 def next_step(levels: dict[str, Any]) -> list[str]:
-    """Return a line that explains how to raise the feature level or what prevents that; [] if there is no higher
-    level.
+    """Return a line that explains how to raise the feature level, or what prevents that.
+
+    The list is empty if no voter is known to support a higher level.
     """
     missing = held_back_by(levels)
     if missing:

@@ -1,4 +1,4 @@
-"""The `raftreg` command. Each subcommand has a module in this package, with a function `add`."""
+"""The entry point of the `raftreg` command. Each name in `_COMMANDS` is a module whose `add` registers a subcommand."""
 
 from __future__ import annotations
 

@@ -97,7 +97,10 @@ def _load(arguments: argparse.Namespace) -> int:
 async def _store_definitions(
     client: Client, definitions: dict[str, dict[str, Any]], *, replace: bool
 ) -> dict[str, str]:
-    """Store the definitions in the registry; return "created", "replaced", "unchanged" or "kept" for each namespace."""
+    """Store metadata definitions in the registry, and return the outcome for each namespace.
+
+    It is "created", "replaced", "unchanged", or "kept" if the stored namespace differs and `replace` is false.
+    """
     known = await client.metadefs()
     done = {}
     for name, definition in definitions.items():

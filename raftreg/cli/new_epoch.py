@@ -45,7 +45,10 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 
 def check(arguments: argparse.Namespace, first: Configured, peers: list[PlannedPeer]) -> None:
-    """Validate the options --id-floor and --peer for the peer `first`, which gets the state. Raises InitError."""
+    """Validate --id-floor and --peer for a restore or recovery. Raises InitError.
+
+    `first` is the peer that begins the new epoch.
+    """
     if arguments.id_floor is not None and arguments.id_floor < 1:
         raise InitError("--id-floor must be an image number of 1 or more")
     if peers and first.settings.declared:
@@ -101,7 +104,10 @@ def confirm(arguments: argparse.Namespace, cluster_id: str) -> None:
 
 
 def resume(arguments: argparse.Namespace, found: StoredPeer) -> Identity:
-    """Resume a recovery whose first peer is already in the new epoch: apply any --id-floor, and return its identity."""
+    """Resume an interrupted restore or recovery, in which the peer `found` has already begun the new epoch.
+
+    Applies any --id-floor, and returns that peer's identity.
+    """
     print(f"{found.identity.peer} was recovered already, and has not been started since")
     if arguments.id_floor is not None:
         recovery.renumber(found, arguments.id_floor, now_us())

@@ -132,9 +132,9 @@ def _check(directory: Path, planned: PlannedObserver, raft_peers: dict[str, str]
 def _identity(
     directory: Path, known: PeerConfig | None, api_peers: dict[str, str], *, may_run: bool
 ) -> ClusterIdentity:
-    """Return the cluster's identity from a running voter, or else from a voter's store in the directory.
+    """Return the cluster's identity from a running voter, or else from a voter's database in the directory.
 
-    That store may be the copy that `raftreg init` has left, which knows of no later restore.
+    That database may be the unused one from `raftreg init`, whose epoch is outdated after a restore.
     """
     files = operator_files(directory)
     stored = read_identity(known.data_dir) if known is not None and has_store(known.data_dir) else None

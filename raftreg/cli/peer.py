@@ -94,7 +94,7 @@ def add(commands: Commands) -> None:
 class _FormerReplace(argparse.Action):
     """An argparse action that runs `peer rewrite` when one of its options is given to `peer replace`.
 
-    Release 32406e3 had that command under the name `peer replace`.
+    The first 0.1.0 release (32406e3) had that command under the name `peer replace`.
     """
 
     def __call__(self, parser: argparse.ArgumentParser, namespace: Any, value: Any, _flag: str | None = None) -> None:

@@ -1,4 +1,4 @@
-"""`raftreg rejoin`: creates an empty store for a peer that lost its own."""
+"""`raftreg rejoin`: creates an empty database for a peer that has lost its own, so that it can catch up again."""
 
 from __future__ import annotations
 

@@ -133,7 +133,7 @@ def _restore_first_peer(
 
 
 def losses() -> list[str]:
-    """Return the consequences of a restore, as sentences."""
+    """Return the sentences that warn the operator of what a restore of the registry loses."""
     return [
         "what the registry acknowledged after that time is lost: later images are missing, and later changes and "
         "deletions are undone",

@@ -44,7 +44,7 @@ class Report(TypedDict):
 
     - The counts cover only this run; `lost` also has the images of earlier, interrupted runs.
     - `servers`: the zone's servers; None below feature level 5.
-    - `exposed`: the number of other zones' servers whose only copy was in this zone.
+    - `exposed`: the number of other zones' servers whose recovery point was replicated only to this zone.
     - `rules`: the effect on each affected replication rule, by name.
     - `listed`: whether any image names this zone in its `listed_in`.
     - `unregistered`: by zone, the number of images that it holds and the registry lacks; None if not known yet.

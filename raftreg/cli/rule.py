@@ -250,7 +250,7 @@ def _list(arguments: argparse.Namespace) -> int:
 async def _report(client: Client, only: str | None = None) -> dict[str, Any]:
     """Return the registry's report on replication rules, extended with the unreachable zones.
 
-    Zones that a rule names are listed first; with `only`, just the zones of that rule.
+    Among those zones, the ones that a rule names come first. If `only` names a rule, just its zones get this priority.
     """
     report = await client.rules()
     zones = await client.zones()

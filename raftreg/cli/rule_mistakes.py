@@ -17,7 +17,7 @@ from raftreg.state.copies.replication import covers
 from raftreg.state.schema import Image, Rule
 
 PROJECT_NAME = "owner_project_name"
-"""The property in which Nova names the project of a server."""
+"""The image property in which Nova records the name of the server's project."""
 # Limits on the values collected for suggestions. Values that the rule names are always kept, ignoring case.
 _NAMES_MAX = 300
 _VALUES_MAX = 300
@@ -43,7 +43,7 @@ def _normalize(text: str) -> str:
 class MistakeFinder:
     """Detects likely mistakes in a replication rule by comparing its options with the images, in bounded memory.
 
-    Pass every image to `see`, then call `warnings`.
+    Pass every active or deactivated image to `see`, then call `warnings`.
     """
 
     def __init__(self, rule: Rule) -> None:
@@ -204,7 +204,10 @@ def _words_in(text: str) -> list[str]:
 
 
 def _matching_options(image: Image, origin: str | None) -> Iterator[tuple[str, str, str]]:
-    """Yield (flag, name, value) for each rule option that would match the image. Attributes get an empty flag."""
+    """Yield (flag, name, value) for each option of `rule set` that would match the image.
+
+    Some attributes, such as `name`, are yielded too. Their flag is empty, since rules can't select by them.
+    """
     fields: dict[str, Any] = cast("dict[str, Any]", image)
     for flag, value in (("--from", origin), ("--from", image["home_zone"]), ("--project", image["owner"])):
         if value is not None:
@@ -219,7 +222,10 @@ def _without(rule: Rule, *fields: str) -> Rule:
 
 
 def _relaxed(rule: Rule) -> Iterator[tuple[str, Rule]]:
-    """Yield variants of the rule that each drop one condition, or use --to as --from, with a label for the change."""
+    """Yield (label, variant of the rule) pairs, to find out why the rule covers no image.
+
+    Each variant drops one condition, or uses --to as --from.
+    """
     if "to_zones" in rule:
         yield _SWAPPED, _without(rule, "to_zones") | {"from_zones": rule["to_zones"]}
     for field, flag in (("from_zones", "--from"), ("projects", "--project")):

@@ -247,7 +247,10 @@ def _risk_of_servers(sums: ServerSums, max_age_s: int | None, accepted: Collecti
 
 
 def summary(sums: ZoneServers, *, is_of_several: bool = False) -> str:
-    """Format the totals of a server report as one line. A 0.3.0 registry omits exempt servers and backup runs."""
+    """Format the totals of the report on servers as one line. `is_of_several` means that they cover several zones.
+
+    The totals from a 0.3.0 registry lack the deleted and excluded servers, and the last backup run.
+    """
     states = ", ".join(f"{number} {state}" for state, number in sums["states"].items() if number)
     total = counted(sums["servers"], "server")
     parts = [f"{total}: {states}" if states else total]

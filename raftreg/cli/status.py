@@ -128,7 +128,7 @@ def no_vote_yet(name: str) -> str:
 
 
 async def _query_peers(registry: Client) -> dict[str, Any]:
-    """Return each peer's status by URL, or its error by name (if known) when the peer is unreachable.
+    """Return each peer's status by URL. For a failed request, return the error by the peer's name, or else its URL.
 
     Errors are dropped if all current voters and learners respond, since the configuration may list removed peers.
     """
@@ -219,7 +219,7 @@ def _problems(answers: dict[str, Any]) -> list[str]:
 
 
 def _last_backup(backup: dict[str, Any] | None) -> str:
-    """Return the time of a peer's last scheduled backup."""
+    """Format the time of a peer's last scheduled backup for the table, or the reason why there is none."""
     if backup is None:
         return "no schedule"
     return "none yet" if backup["last"] is None else format_time(backup["last"]["created_us"])

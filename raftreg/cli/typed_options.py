@@ -73,9 +73,10 @@ async def read_rule(
 
 
 def _items(text: str, separator: str = "[,;]") -> list[str]:
-    """Split an option's value into its items.
+    """Split an option's value, such as "a,b", into its items.
 
-    If there are none, the value itself is the only item: a rule with an empty selector would cover all images.
+    If all items are empty, the value itself is returned as the only item. Otherwise the rule would lose this filter,
+    and could cover all images.
     """
     items = [part.strip() for part in re.split(separator, plain(text))]
     return [item for item in items if item] or [text]

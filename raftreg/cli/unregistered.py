@@ -45,8 +45,9 @@ async def counts(client: Client, without: str | None = None) -> Counts | None:
 
 
 async def wait_for_registration(client: Client, retired: str) -> Counts:
-    """Wait while other zones make progress in registering the images that a restore has lost; return the counts
-    left.
+    """Wait while the zones other than `retired` make progress in registering the images that a restore has lost.
+
+    Returns the number of images that are still unregistered, by zone.
     """
     fewest = (math.inf, math.inf)
     deadline = 0.0

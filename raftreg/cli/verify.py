@@ -30,9 +30,10 @@ _COMMON_INDEX_S = 10.0
 """How long to look for a log index at which all peers have a digest. Without writes the first attempt finds one."""
 _DIGEST_POLL_S = 0.1
 _AHEAD = 3
-"""How far ahead of the peers a digest is requested, as a multiple of their progress since the last request.
+"""The factor that chooses a future log index at which the peers' digests are compared.
 
-The peers must learn of the requested log index before they reach it.
+The index is ahead of the peers by this multiple of the entries applied since the last poll, because they must learn of
+it before they reach it.
 """
 _REQUEST_TIMEOUT_S = 5.0
 """The timeout of a digest or scrub request. It allows for a peer that is busy scrubbing."""
@@ -230,7 +231,7 @@ class _PeerScrub:
             self._end(f"{answer['name']} restarted during the scrub")
 
     def _is_silent(self) -> bool:
-        """Return whether the peer has not responded for `_SCRUB_SILENCE_S`."""
+        """Return whether `_SCRUB_SILENCE_S` has passed without the peer starting its scrub or reporting on it."""
         return time.monotonic() - self._heard_at > _SCRUB_SILENCE_S
 
     def _end(self, trouble: str | None) -> None:

@@ -8,7 +8,7 @@ from raftreg.wan import compression
 from raftreg.wan.connector import RequestTimeout
 
 UNPACKED_MAX_BYTES = 64 << 20
-"""The maximum size of a response or feed message after decompression. Peers compress only much smaller data."""
+"""The maximum size to which a compressed response or feed message may expand. Peers compress at most half as much."""
 
 
 @dataclass(slots=True)

@@ -3,7 +3,8 @@
 Endpoints are voters and observers. Writes and linearizable reads go to the leader. Other reads, bootstraps and the
 changefeed go to the nearest endpoint that responds.
 
-Writes get an idempotency key if the caller gives none, so they are safe to repeat (`raftreg.client.requests`).
+Most writes are safe to repeat: they are idempotent, or get an idempotency key if the caller gives none
+(`raftreg.client.requests`).
 
     async with Client(["https://a:4711", "https://b:4711"], ssl=client_ssl_context(ca, cert, key)) as registry:
         image = await registry.create_image(attributes={"name": "cirros"})

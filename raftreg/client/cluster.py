@@ -36,7 +36,10 @@ class ClusterRequests(Requests):
     async def peer_status(
         self, deadline_s: float = 2.0, *, also: Sequence[str] = ()
     ) -> dict[str, Document | errors.RegistryError]:
-        """Return the status document or the error of each endpoint, by URL. `also` lists further URLs to query."""
+        """Return each peer's status document, or the error of its request, by URL. `also` lists further URLs to query.
+
+        Endpoints are omitted as in `each`.
+        """
         responses = await self.each("GET", "status", deadline_s=deadline_s, also=also)
         return {
             url: aliases.complete_status(status) if isinstance(status, dict) else status
@@ -55,7 +58,8 @@ class ClusterRequests(Requests):
     ) -> dict[str, Document | errors.RegistryError]:
         """Send one request to all endpoints at once, without retries; return responses or errors by URL.
 
-        An endpoint that belongs to no voter and does not respond is omitted: it may belong to a removed peer.
+        A peer with several URLs appears once. An endpoint that does not respond is omitted if it is known not to be a
+        voter's: it may belong to a removed peer. `also` lists further URLs to query.
         """
 
         async def ask(endpoint: Endpoint) -> Document | errors.RegistryError:
@@ -96,9 +100,10 @@ class ClusterRequests(Requests):
         age_s: int | None = None,
         progress: Callable[[int, int], None] = lambda _floor, _most: None,
     ) -> int:
-        """Remove changes below revision `floor`, or older than `age_s`; return the new floor. For operators.
+        """Remove the changefeed's changes below revision `floor`, or older than `age_s`. For operators.
 
-        `progress` is called with the floor reached so far, and the highest possible one.
+        Returns the new floor, which is the lowest revision kept. `progress` is called with the floor reached so far,
+        and the highest possible one.
         """
         while True:
             # One request does as much as its deadline permits; the next one continues.
@@ -134,9 +139,10 @@ class ClusterRequests(Requests):
     async def revocations_of_all(self, deadline_s: float, *, spare_leader: bool = False) -> list[Revocation] | None:
         """Return the union of the revocation lists of all endpoints, or None if none responds. This needs no quorum.
 
-        A compromised peer can report false voters, or use their names. So the configured endpoints are always queried,
-        and no response changes which others count. With `spare_leader`, the leader is skipped if two other configured
-        endpoints respond with a current state: at least one of the two is not compromised.
+        A compromised peer can report false voters, or use their names. So the configured endpoints are queried
+        whichever voters were reported, and no response can exclude another. With `spare_leader`, the leader is skipped
+        if two other configured endpoints respond with a current state, since one compromised peer can't supply both
+        lists.
         """
         urls = dict.fromkeys([*self._configured, *(endpoint.url for endpoint in self.endpoints)])
         lists: list[list[Revocation]] = []
@@ -170,8 +176,9 @@ class ClusterRequests(Requests):
         return names
 
     async def add_voter(self, name: str, raft: str, api: str) -> int:
-        """Add a peer as a learner, which receives the log but doesn't vote yet; return its incarnation. For
-        operators.
+        """Add a peer as a learner, which receives the log but doesn't vote yet. For operators.
+
+        Returns its incarnation, a number that distinguishes machines that have used the same peer name.
         """
         body = {"name": name, "raft": raft, "api": api}
         answer = await self.request("POST", "voters", body=body, key=new_key())
@@ -190,8 +197,8 @@ class ClusterRequests(Requests):
         await self.request("DELETE", path_of("voters", name), key=new_key())
 
     async def transfer_leadership(self, to: str | None = None) -> Document:
-        """Transfer leadership to a voter, by default the one with the longest log; return {"from", "to", "took_s"}.
+        """Transfer leadership to the voter `to`, and return {"from", "to", "took_s"}. For operators.
 
-        For operators.
+        The default is a healthy voter with the longest log.
         """
         return await self.request("POST", "leader/transfer", body={"to": to})

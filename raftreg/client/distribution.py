@@ -1,4 +1,4 @@
-"""Requests about the distribution of base images. They need feature level 6."""
+"""Requests about which zones hold the base images (public, active and not hidden). They need feature level 6."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from raftreg.model.public_images import Holdings
 from raftreg.state.schema import DistributionReport
 
 _WORK_S, _REPORT_MAX_S = 5.0, 40.0
-"""The extra idle timeout and the deadline of a distribution report, which takes seconds with thousands of zones."""
+"""The extra idle timeout and the deadline for requesting the report of which zones hold which base images.
+
+With thousands of zones, a peer needs seconds to compute it.
+"""
 
 
 class DistributionRequests(Requests):
@@ -19,10 +22,10 @@ class DistributionRequests(Requests):
     async def distribution(
         self, images: Sequence[str] = (), zones: Sequence[str] = (), *, names: int | None = None
     ) -> DistributionReport:
-        """Return a report of which zones hold which base images.
+        """Return a report of which zones hold which base images (those that are public, active and not hidden).
 
-        `images` (names or UUIDs) and `zones` restrict the report; by default it covers all. `names` limits the length
-        of each list of zone names. Raises NotFound for an unknown or retired zone, and LevelNotInForce.
+        `images` (names or UUIDs) and `zones` restrict the report. It covers at most 2,000 images. `names` limits the
+        length of each list of zone names. Raises NotFound for an unknown or retired zone, and LevelNotInForce.
         """
         params = {"image": [*images], "zone": [*zones], "names": names}
         report = await self.request("GET", "distribution", params=params, deadline_s=_REPORT_MAX_S, work_s=_WORK_S)

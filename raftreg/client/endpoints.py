@@ -1,15 +1,15 @@
 """Chooses the endpoint for each request: the leader, or the nearest endpoint if any peer can serve the request.
 
-Round-trip times are measured with health checks, separately from requests. An endpoint that failed is used only if no
-other is left, until a measurement succeeds. A peer without a leader may stay outdated for ever, like an observer that
-was left in an older epoch.
+Round-trip times are measured with health checks, separately from requests. An endpoint that failed is avoided for
+`UNHEALTHY_S`, and counts as the farthest until a measurement succeeds. A peer without a leader also counts as the
+farthest, because it may stay outdated for ever, like an observer that was left in an older epoch.
 
-Once the registry has reported its voters, requests for the leader go only to them. Any other configured endpoint is an
-observer or a removed peer. It gets requests that any peer can serve, once it has responded to a measurement.
+Once the registry has reported its voters, requests for the leader skip the endpoints of other peers: observers and
+removed peers. These get the requests that any peer can serve, as long as they respond.
 
-With `spares_leader`, a client reads from the leader only if no other endpoint is usable. Among endpoints that are about
-equally near, it takes the first in its own random order. So such clients spread evenly, also after a peer was
-unreachable.
+With `spares_leader`, a client sends such requests to the leader only if no other endpoint is usable. Among endpoints
+that are about equally near, it takes the first in its own random order. So such clients spread evenly, also after a
+peer was unreachable.
 """
 
 from __future__ import annotations
@@ -24,20 +24,28 @@ from dataclasses import dataclass, field
 UNHEALTHY_S = 1.0
 """How long an endpoint that failed is avoided."""
 REST_MAX_S = 8.0
-"""The longest delay until an endpoint that failed is measured again. The delay doubles with each failure."""
-MEASURED_S = 15.0
-"""Interval between measurements of an endpoint."""
-STAY_S = 30.0
-"""The minimum time for which a client stays with a usable endpoint, per second of `Endpoints.slack_s`.
+"""The limit of the delay, doubled with each failure, until a failed endpoint is measured again.
 
-With many zones, round-trip times consist mostly of queueing, and each switch adds TLS handshakes to the queue.
+With many zones, the delay is then lengthened by a random factor.
+"""
+MEASURED_S = 15.0
+"""The interval between measurements of an endpoint's round-trip time. With many zones, it is lengthened."""
+STAY_S = 30.0
+"""Multiplied by `Endpoints.slack_s`, the minimum period between a client's moves to a nearer endpoint.
+
+It applies with `spares_leader`. With many zones, round-trip times consist mostly of queueing, and each move adds TLS
+handshakes to the queue.
 """
 RISE = 0.25
-"""Smoothing weight of a round-trip time above the current estimate, which is usually noise. A lower measurement
-replaces the estimate.
+"""The fraction by which an endpoint's estimated round-trip time moves towards a higher measurement.
+
+Such a measurement is usually noise. A lower measurement replaces the estimate.
 """
 NEARER_S, NEARER_SHARE = 0.005, 0.8
-"""The absolute gain and the ratio in round-trip time that another endpoint must beat before the client switches."""
+"""The thresholds for switching to a nearer endpoint.
+
+Its round-trip time must be lower by more than `NEARER_S`, and below `NEARER_SHARE` times the current endpoint's.
+"""
 
 
 def full_urls(endpoints: Sequence[str] | Mapping[str, str]) -> Sequence[str] | Mapping[str, str]:
@@ -129,7 +137,7 @@ class Endpoints:
             self.preferred = random.choice(self.voters())
 
     def voters(self) -> list[Endpoint]:
-        """Return the endpoints that can be the leader, including those whose peer's name is not known yet."""
+        """Return the endpoints that may belong to voters: all except those known to belong to other peers."""
         possible = self._voters | {None} if self._voters else None
         return [endpoint for endpoint in self._all if possible is None or endpoint.name in possible] or self._all
 
@@ -146,8 +154,8 @@ class Endpoints:
 
     @property
     def seeks_leader(self) -> bool:
-        """Whether the reported leader has no known URL, but may be at an endpoint that has not reported its name
-        yet.
+        """Whether the client still has to find the leader's URL: no endpoint has its name, and some names are
+        unknown.
         """
         if self.leader in (None, self.preferred.name):
             return False
@@ -160,7 +168,10 @@ class Endpoints:
         return self.preferred if self.preferred in candidates else random.choice(candidates)
 
     def nearest(self, asked: Collection[str] = ()) -> Endpoint:
-        """Return the nearest healthy endpoint, avoiding the URLs in `asked`. A small gain doesn't change the choice."""
+        """Return the endpoint for a request that any peer can serve: a near, healthy one, if possible not in `asked`.
+
+        A small gain in round-trip time doesn't change the choice. With `spares_leader`, the leader is the last resort.
+        """
         candidates = self._candidates(self.readers(), asked)
         if self._spares_leader and (spread := self._choose_sparing_leader(candidates)) is not None:
             if self.slack_s and self._clock() >= self._stays_until:
@@ -196,7 +207,7 @@ class Endpoints:
         return min(near, key=lambda endpoint: endpoint.rank)
 
     def _is_spared(self, endpoint: Endpoint) -> bool:
-        """Return whether the endpoint is the responding leader, and this client keeps its reads off the leader."""
+        """Return whether to keep load off this endpoint: it is the leader, it responds, and `spares_leader` is set."""
         return self._spares_leader and self.leader is not None and endpoint.name == self.leader and endpoint.answers
 
     def _is_worth_a_change(self, best: Endpoint) -> bool:

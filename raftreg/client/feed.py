@@ -31,7 +31,7 @@ FEED_SILENCE_S = 3.0
 Heartbeats come every second or faster.
 """
 FEED_BEHIND_S = 5.0
-"""How long the client waits for a peer that lags behind what the client has already seen."""
+"""How long the changefeed client waits for a peer that lags behind its cursor, before it tries another peer."""
 _FEED_MESSAGE_BYTES_MAX = 64 << 20
 # Temporary errors, after which another peer may serve the request.
 _TEMPORARY_ERRORS = (errors.Unavailable, errors.TooManyRequests, errors.Indefinite)
@@ -71,10 +71,11 @@ class FeedRequests(Requests):
         max_staleness: float | None = None,
         on_failure: Callable[[errors.RegistryError], Awaitable[None]] | None = None,
     ) -> AsyncGenerator[BootstrapChunk, None]:
-        """Yield all images that match `wanted` and not `known`, in chunks by number.
+        """Yield the existing images for a new changefeed consumer, in chunks ordered by image number.
 
-        Follow `changes` from the `start` of the *first* chunk, and merge by version: the feed repeats changes that
-        later chunks already include. Chunks have at most `chunk_rows` images, and fewer on a slow link.
+        They match the filter `wanted`, and not `known`. Follow `changes` from the `start` of the *first* chunk, and
+        keep the higher version of each image: the feed repeats changes that later chunks already include. Chunks have
+        at most `chunk_rows` images, and fewer on a slow link.
 
         `on_failure` is awaited after a temporary error. If it returns, the bootstrap continues at the failed chunk.
         Raises WrongEpoch if the registry is restored meanwhile.
@@ -169,7 +170,10 @@ class FeedRequests(Requests):
             await asyncio.sleep(backoff.next_s())
 
     async def _fill(self, after: str, wanted: FeedFilter, known: FeedFilter) -> AsyncGenerator[FeedMessage, None]:
-        """Yield the images that `wanted` includes and `known` does not. Temporary errors are retried."""
+        """Yield an ImageAdded for each image that `wanted` includes and `known` does not, and then Filled.
+
+        Temporary errors are retried.
+        """
         backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S, jitter=True)
         # A linearizable read returns a state at or after the cursor. The feed sends later changes.
         chunks = self.bootstrap(wanted=wanted, known=known, on_failure=lambda _: asyncio.sleep(backoff.next_s()))

@@ -17,7 +17,7 @@ class IdRequests(Requests):
         """Allocate `count` consecutive IDs, at most 65,536; return the first and the last.
 
         They are higher than those of every allocation that had returned when this call began. Concurrent calls without
-        a `key` share a request. A call that repeats a `key` returns the IDs of the first call. Raises IdsWentBack.
+        a `key` may share a request. A call that repeats a `key` returns the IDs of the first call. Raises IdsWentBack.
         """
         self.http()  # raises in a second event loop, where the call would otherwise wait for the first loop
         if key:
@@ -25,9 +25,10 @@ class IdRequests(Requests):
         return await self._shared.allocate(count, self._deadline_s + 2 * self.endpoints.slack_s)
 
     async def prefetch_ids(self, reserve: int = RESERVE) -> PrefetchedIds:
-        """Return an iterator of IDs that keeps `reserve` IDs, and up to twice as many, on hand for an outage.
+        """Return an iterator of IDs that allocates `reserve` to twice as many in advance, to outlast a registry outage.
 
-        It refills in the background. Its IDs are unique and increase, but have no order with other IDs.
+        It refills in the background. Its IDs are unique and increase, but may be lower than IDs that were returned
+        elsewhere earlier.
         """
         ids = PrefetchedIds(self.allocate_ids, reserve)
         self._prefetched.add(ids)

@@ -51,7 +51,11 @@ class ImageRequests(IdRequests):
     """The methods of `Client` for images."""
 
     async def create_image(self, /, *, key: str | None = None, **fields: Any) -> Image:
-        """Create an image from `uuid`, `attributes`, `properties`, `tags`, `home_zone`, `number` and `locations`."""
+        """Create an image, and return it.
+
+        `fields` may have `uuid`, `attributes`, `properties`, `tags`, `home_zone`, `number`, `locations` and
+        `listed_in`.
+        """
         return _written_image(await self.request("POST", "images", body=fields, key=key or new_key()))
 
     async def get_image(
@@ -112,7 +116,7 @@ class ImageRequests(IdRequests):
         return cast(ImageRemoved, answer)
 
     async def deletion_statuses(self, images: Sequence[Mapping[str, Any]]) -> list[DeletionStatus]:
-        """Return for each image, named by both number and UUID, whether it exists or was deleted."""
+        """Return for each image, named by both number and UUID, whether it is live, deleted or unknown."""
         answer = await self.request("POST", "images/fates", body={"images": list(images)}, safe=True)
         statuses: list[DeletionStatus] = answer["fates"]
         return statuses
@@ -173,7 +177,7 @@ class ImageRequests(IdRequests):
         return results
 
     async def unfinished_imports(self, zone: str, after: str | None = None) -> AsyncIterator[UnfinishedImport]:
-        """Yield the images whose import the zone has neither finished nor withdrawn, by UUID."""
+        """Yield the images whose import from Glance the zone has neither finished nor withdrawn, ordered by UUID."""
         async for page in self._pages(path_of("zones", zone, "imports"), limit=_IMPORTS_MAX, after=after):
             for unfinished in page["imports"]:
                 yield unfinished

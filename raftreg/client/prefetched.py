@@ -17,10 +17,11 @@ _RETRY_S = 1.0  # after a refill has failed
 
 
 class PrefetchedIds:
-    """Yields IDs from ranges that were allocated ahead. `Client.prefetch_ids` creates it.
+    """An asynchronous iterator of IDs that were allocated in advance. `Client.prefetch_ids` creates it.
 
     Its IDs are unique and increase. They may be lower than IDs that other iterators or clients have returned earlier.
-    Once the reserve is used up, a call waits for a refill and raises its error. The iterator stays usable after that.
+    Once the reserve is used up, a call waits for a refill, and raises the error if that fails. The iterator stays
+    usable after that.
     """
 
     def __init__(self, allocate: Callable[[int], Awaitable[tuple[int, int]]], reserve: int) -> None:

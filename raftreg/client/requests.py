@@ -1,8 +1,8 @@
 """Sends the client's HTTP requests, with the choice of an endpoint, retries and deadlines.
 
-Reads, requests with an idempotency key and operations of a session are safe to repeat, and so is a request that was
-surely not applied. A PUT needs a key too: its repetition could undo what another client wrote in between. Other
-requests are sent once. If their outcome is unknown, they raise OutcomeUnknown.
+Reads, requests with an idempotency key and requests declared `safe` may be repeated, and so may a request that was
+surely not applied. A PUT is not safe by itself: its repetition could undo what another client wrote in between. Other
+requests are sent once. If their outcome is unknown, they raise an indefinite error, such as OutcomeUnknown.
 
 The timeouts here are those of a fast link. `raftreg.wan` extends them with the round trip, and while data move.
 """
@@ -45,7 +45,7 @@ from raftreg.wan.resolver import shared_resolver
 Document = dict[str, Any]
 
 CONNECT_S = 0.4
-"""Timeout for a connection, which takes two round trips. A dead link must leave time for other peers."""
+"""The timeout for opening a connection, which takes two round trips. It is short, to leave time to try other peers."""
 FAR_CONNECT_S = 1.5
 """Connection timeout for an endpoint at which `CONNECT_S` has proved too short."""
 ATTEMPT_S = 0.8
@@ -56,7 +56,7 @@ RETRY_MIN_S, RETRY_MAX_S = 0.02, 0.25
 """Bounds of the exponential backoff after all endpoints were tried, for example during an election."""
 CONNECTIONS_MAX = 512
 KEEPALIVE_S = 3 * MEASURED_S
-"""How long an unused connection is kept. Measurements and reads of revocations then need no new handshake."""
+"""How long an idle connection is kept open. The periodic health checks and reads of revocations can then reuse it."""
 # Connection timeout of a request without retries on an unmeasured path: one lost packet and a round trip of 1.5 s.
 _SINGLE_CONNECT_S = 3.0
 # Ends an attempt that makes progress for ever. It suffices for a mebibyte at the lowest throughput that peers accept.
@@ -112,7 +112,7 @@ class Attempt:
 
 
 class Requests:
-    """Sends requests to any endpoint of one registry. `raftreg.client.client.Client` has a method for each route.
+    """Sends requests to any endpoint of one registry. `raftreg.client.client.Client` adds methods for most routes.
 
     `deadline_s` limits each call, including retries. With `adaptive`, deadlines grow with the link's round trip, and
     don't interrupt a transfer that makes progress. `attempt_s` is how long the first attempt may be idle, and
@@ -351,7 +351,10 @@ class Requests:
         return last
 
     def _fail_over(self, endpoint: Endpoint, error: errors.RegistryError, near: bool) -> bool:
-        """Prepare a retry at another endpoint after a definite refusal. Return False if no other endpoint can help."""
+        """Record an endpoint's definite refusal for the next choice of an endpoint, and return whether to retry.
+
+        A request for the leader is retried only after NotLeader or NoQuorum.
+        """
         if near:
             self.endpoints.avoid(endpoint)
         elif isinstance(error, _NO_LEADER_ERRORS):
@@ -501,7 +504,7 @@ class Requests:
             raise error
 
     async def _send(self, attempt: Attempt, endpoint: Endpoint, headers: dict[str, str]) -> aiohttp.ClientResponse:
-        """Send the request, compressed if the peer has announced that it accepts this."""
+        """Send the request. A large body is compressed if the peer has announced that it accepts this."""
         data = attempt.data
         own_headers = {**headers, wire.HEADER_COMPRESSION: compression.ENCODING}
         if data is not None and len(data) >= compression.WORTHWHILE_BYTES and endpoint.accepts_compressed:

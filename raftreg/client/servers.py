@@ -37,8 +37,9 @@ class ServerRequests(Requests):
     ) -> ServerPage:
         """Return a page of the report on servers and their backups.
 
-        Servers are ordered by state (at risk, behind, safe, then exempt), and within a state the oldest come first.
-        `only_in` selects the servers whose replicated backup is in that zone and in no further zone.
+        Servers at risk come first, then those that are behind, safe, and exempt (deleted or excluded). Within each
+        class, those without a copy in another zone come first, then those with the oldest copy. `only_in` selects the
+        servers whose recovery point is replicated to that zone and to no other.
         """
         params = {"zone": [*zones], "project": project, "state": [*states], "only_in": only_in}
         return cast(ServerPage, await self.request("GET", "servers", params={**params, "after": after, "limit": limit}))
@@ -53,9 +54,10 @@ class ServerRequests(Requests):
         return found
 
     async def forget_servers(self, servers: Sequence[ServerRef], *, runs_of: str | None = None) -> int:
-        """Remove up to 256 servers from the report, so that their last copies can expire; return how many were known.
+        """Remove up to 256 servers from the report on backups, and return how many were known.
 
-        `runs_of` is a zone from which no further backup run is expected. It needs feature level 6.
+        Their last copies can then expire. `runs_of` is a zone from which no further backup run is expected; that
+        argument needs feature level 6.
         """
         body = {"servers": list(servers), **({} if runs_of is None else {"runs_of": runs_of})}
         answer = await self.request("POST", "forgotten-servers", body=body, safe=True)
@@ -64,7 +66,8 @@ class ServerRequests(Requests):
     async def report_servers(self, zone: str, findings: Sequence[Finding], last_run_us: int | None = None) -> None:
         """Report the results of a backup run for up to 200 servers, replacing their previous results.
 
-        `last_run_us`, if given, replaces the time of the zone's last backup run. Needs feature level 6.
+        Servers whose backups are from another zone are ignored. `last_run_us`, if given, replaces the time of the
+        zone's last backup run. Needs feature level 6.
         """
         body = {"findings": list(findings), "last_run": last_run_us}
         await self.request("POST", path_of("zones", zone, "findings"), body=body, safe=True)
@@ -75,9 +78,9 @@ class ServerRequests(Requests):
             yield page["images"]
 
     async def standings(self, zone: str, copies: Sequence[CopyRef]) -> tuple[list[CopyStanding], int]:
-        """Return the registry's status of up to 512 of the zone's copies, and the registry's epoch.
+        """Return what the registry knows about up to 512 of the zone's copies of images, and the registry's epoch.
 
-        The zone uses each status to decide whether it may delete that copy.
+        The zone uses this to decide whether it may delete each copy.
         """
         answer = await self.request("POST", path_of("zones", zone, "standings"), body={"copies": copies}, safe=True)
         return answer["copies"], answer["epoch"]

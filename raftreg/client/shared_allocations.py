@@ -1,7 +1,7 @@
 """Lets concurrent allocations of IDs share one request.
 
-One request is in flight at a time, and the callers that arrive meanwhile share the next. A caller never joins a request
-that was sent: its IDs may be lower than those that another client has received since.
+Small allocations have one request in flight at a time, and the callers that arrive meanwhile share the next. A caller
+never joins a request that was sent: its IDs may be lower than those that another client has received since.
 """
 
 from __future__ import annotations
@@ -61,9 +61,10 @@ class SharedAllocations:
             self._request.cancel()
 
     def _schedule_next(self, served: int) -> None:
-        """Schedule the next shared request after a request for `served` callers has ended.
+        """Schedule the next shared ID request, after a request for `served` callers has ended.
 
-        These callers get one loop iteration to join it. Nothing is scheduled for a lone caller while no other waits.
+        It starts one loop iteration later, so that these callers can allocate again and share it. Nothing is scheduled
+        if there was at most one caller and none is waiting.
         """
         self._is_busy = served > 1 or bool(self._waiting)
         if self._is_busy:

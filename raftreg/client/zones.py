@@ -116,8 +116,8 @@ class ZoneRequests(Requests):
     async def register_gateway(self, zone: str, gateway: str, endpoint: str) -> Zone:
         """Register a gateway with the URL at which the gateways of other zones reach it.
 
-        This has no idempotency key: a gateway registers only itself, and must be able to while keys are refused,
-        because its clock is wrong or the registry remembers too many.
+        It needs no idempotency key, since a gateway registers only itself. It thus works even while the registry
+        refuses keys, because the gateway's clock is wrong or too many keys are stored.
         """
         path = path_of("zones", zone, "gateways", gateway)
         answer = await self.request("PUT", path, body={"endpoint": endpoint}, safe=True)
@@ -205,11 +205,11 @@ class ZoneRequests(Requests):
         return cast(SessionOpened, await self.request("POST", "sessions", body=body, safe=True))
 
     async def sessions(self) -> dict[str, Session]:
-        """Return all sessions by UUID, fenced ones included. For operators."""
+        """Return the sessions in which gateways send their writes, by UUID, including fenced ones. For operators."""
         return await self._all("sessions")
 
     async def session(self, session: str) -> Session:
-        """Return a session. Raises NotFound. For operators."""
+        """Return the gateway session with this UUID. Raises NotFound. For operators."""
         answer = await self.request("GET", path_of("sessions", session))
         found: Session = answer["session"]
         return found
@@ -244,9 +244,10 @@ class ZoneRequests(Requests):
         gateway: str | None = None,
         deadline_s: float | None = None,
     ) -> list[Result]:
-        """Apply a session's operations {"sequence", "previous_hash", "payload"} in order; return a result for each.
+        """Apply a gateway's pending writes in order, as operations of its session; return a result for each.
 
-        This is safe to repeat, since each sequence number is applied once.
+        An operation is {"sequence", "previous_hash", "payload"}. This is safe to repeat, since each sequence number is
+        applied once.
         """
         body: Document = {"operations": list(operations)}
         if gateway is not None:

@@ -36,7 +36,7 @@ class Overview:
         """Return the overview: {"leader", "peers", "activity", "recent_backup"}. Raises Unavailable if no peer
         responds.
 
-        `activity` comes from the leader, or else the peer with the latest state. It is None if that request fails.
+        `activity` comes from the peer that `_authority` ranks first, normally the leader. It is None if that fails.
         """
         async with self._query_lock:
             if time.monotonic() - self._last[0] > REUSE_S:

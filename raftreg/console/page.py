@@ -1,4 +1,4 @@
-"""Serves the static files of the web console. They hold no data, so they need no credentials."""
+"""Serves the static files of the web console. They hold no data, so they need no token."""
 
 from __future__ import annotations
 

@@ -17,9 +17,12 @@ ZONES_MAX = 6
 STOPPED_S = 36 * 3600
 """The time without a backup run after which a zone's backups count as stopped, as in the alert BackupRunStopped."""
 REUSE_TIMES = 20
-"""How long a summary is cached, as a multiple of the time that it took. With 5,000 zones it takes 0.1 s."""
+"""How long the console's summary of servers is cached, as a multiple of the time that computing it took.
+
+With 5,000 zones, computing it takes 0.1 s.
+"""
 REUSE_MAX_S = 15.0
-"""The longest time that a summary is cached, equal to a zone's lease.
+"""The longest time that the console's summary of servers is cached, equal to a zone's default lease.
 
 Without this limit, a process that stalled during a report would keep the result for minutes.
 """

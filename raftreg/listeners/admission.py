@@ -1,4 +1,4 @@
-"""The middleware through which every request passes, between aiohttp's router and its handler.
+"""The middleware through which every API request passes, between aiohttp's router and its handler.
 
 It marks the connection as in use, sends the response, and counts and logs the request. Each API subclasses it to add
 authorization and queueing. Without contention, nothing here waits or sets a timer.

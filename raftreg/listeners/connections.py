@@ -148,7 +148,10 @@ class _Connection:
             group.unused[self] = None
 
     def update(self) -> None:
-        """Move the connection to the end of its groups' eviction order, or remove it while a known caller uses it."""
+        """Mark the connection as just used, so that it is the last to be closed when a limit is exceeded.
+
+        While a known caller is using it, it is not a candidate for closing at all.
+        """
         for group in self.groups:
             group.unused.pop(self, None)
         if not (self.is_known and self.requests):
@@ -216,9 +219,10 @@ class Connections:
         return self._strangers.open + self._checked.open + self._known.open
 
     def moment(self) -> tuple[int, float]:
-        """Return a cache key that changes whenever HTTP input arrives, and at least every `_MOMENT_S`.
+        """Return a cache key with which requests that arrived together can share the result of a check.
 
-        A check that is cached under this key was made after the arrival of every request that sees the same key.
+        It changes whenever HTTP input arrives, and at least every `_MOMENT_S`. So a cached result is never older than a
+        request that uses it.
         """
         return self._parsing.arrivals, time.monotonic() // _MOMENT_S
 
@@ -341,7 +345,7 @@ class Connections:
         return self._is_busy(caller) and self._precedence.holds(caller)
 
     def _on_input(self, connection: _Connection) -> None:
-        """Give a known caller with little load priority when input arrives on its idle connection."""
+        """Give the connection's caller priority for a new request, if it is authenticated and has few in progress."""
         if connection.is_known and not connection.requests and not self._is_busy(connection.owner):
             self._precedence.arrived(connection.owner)
 
@@ -430,7 +434,10 @@ class Connections:
             del self._owners[connection.owner]
 
     def _enforce_limits(self, connection: _Connection, owner_max: int, reason: str) -> None:
-        """Close the least recently used connection if this connection's owner, or the process, has too many."""
+        """Close a connection if this connection's owner, or the process, has too many.
+
+        Unauthenticated connections go first, then idle ones of known callers, each the least recently used first.
+        """
         owner = self._owners[connection.owner]
         if owner.open > owner_max and owner.unused:
             self._cut(next(iter(owner.unused)), reason)
@@ -487,7 +494,9 @@ class Connections:
         self._idle_timer = asyncio.get_running_loop().call_later(_IDLE_CHECK_S, self._close_idle)
 
     def handle_accept_error(self, error: OSError) -> None:
-        """Log that `accept` failed for lack of descriptors or memory, and close the least recently used connection."""
+        """Log that `accept` failed, as for lack of descriptors, and close an unauthenticated or else an idle
+        connection.
+        """
         logger.error("a connection can't be accepted: %s; closing the least recently used one", error.strerror)
         self._cut_longest_unused("open_files")
 
@@ -511,7 +520,7 @@ class Connections:
         )
 
     def close(self) -> None:
-        """Close all connections that are not in use. All listeners must already be closed."""
+        """Close all connections except those that a known caller is using. All listeners must already be closed."""
         if self._idle_timer is not None:
             self._idle_timer.cancel()
             self._idle_timer = None

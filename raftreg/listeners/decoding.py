@@ -46,7 +46,7 @@ class Decoding:
         self._turns = Turns(BODIES_AT_ONCE)
 
     async def decode(self, caller: str, body: bytes, decode: Callable[[bytes], Decoded]) -> Decoded:
-        """Return `decode(body)`. A large body first waits for its turn. Errors of `decode` propagate."""
+        """Return `decode(body)`, after a wait if large bodies must be throttled. Errors of `decode` propagate."""
         if len(body) <= _SMALL_BYTES:
             return decode(body)
         lock = self._locks.setdefault(caller, asyncio.Lock())

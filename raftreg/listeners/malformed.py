@@ -25,7 +25,10 @@ _Answering = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 
 
 class RefusingInTurns(web.RequestHandler):
-    """An aiohttp server protocol that throttles malformed requests: it awaits `turn` before it rejects each."""
+    """An aiohttp server protocol that throttles malformed requests.
+
+    Before it rejects one, it awaits `turn`, which queues the request like any other of that caller.
+    """
 
     __slots__ = ("_turn",)
 

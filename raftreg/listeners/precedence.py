@@ -19,7 +19,7 @@ _PAUSE_MAX_S = 0.04
 _CONTENDED_S = 0.1
 
 MUST_PAUSE: ContextVar[Callable[[], bool] | None] = ContextVar("must_pause", default=None)
-"""A function that returns whether this task's request must pause now, in favour of callers with less load."""
+"""A function that returns whether this task's request must pause now, in favour of callers with few requests."""
 
 
 async def give_way() -> None:

@@ -1,7 +1,7 @@
-"""Logs one line for each request that failed or changed something.
+"""Logs one line for each request that failed or changed something, and at debug level also for reads.
 
-The admission middleware of each listener writes the line. Handlers add fields with `note`, such as the caller or the
-reason for a refusal. The line contains no header, query string or body of the request.
+The admission middleware of each API writes the line. Handlers add fields with `note`, such as the caller or the reason
+for a refusal. This module does not log the request's headers, query string or body.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ def _new_ids() -> list[str]:
 
 
 def given_id(request: web.BaseRequest) -> str | None:
-    """Return the ID in the request's header, if it has OpenStack's form."""
+    """Return the request ID that the client sent in X-Openstack-Request-Id, or None if it is missing or malformed."""
     given = request.headers.get(HEADER)
     return given if given is not None and _ID.fullmatch(given) else None
 

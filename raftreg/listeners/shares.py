@@ -1,7 +1,7 @@
-"""Divides a limited resource, such as request slots or memory, among callers so that none can take all of it.
+"""Divides a limited resource, such as request slots or memory, among callers, so that one doesn't starve the others.
 
-A caller may take a unit while more units are free than it holds. So a single caller gets half of the units, and each
-further caller gets half of the rest, however many the others hold. This needs no configuration.
+A caller may take more units if it then holds no more than were free before. Taking one unit at a time, a single caller
+thus gets half of the units, and each further caller half of the rest. This needs no configuration.
 """
 
 from __future__ import annotations
@@ -10,7 +10,10 @@ from contextlib import AbstractContextManager
 
 
 def has_share(own: int, taken: int, total: int, wanted: int = 1) -> bool:
-    """Return whether a caller that holds `own` of the `taken` units of a resource may take `wanted` more."""
+    """Return whether a caller may take `wanted` more units of a shared resource.
+
+    Of the `total` units, all callers together hold `taken`, and this caller holds `own`.
+    """
     return own + wanted <= total - taken
 
 
@@ -54,7 +57,7 @@ class Shares:
 class _Taken:
     """The context manager that holds units of `Shares` for a caller.
 
-    Every request uses several, and `contextmanager` would take three times as long.
+    It is on the path of many requests, and `contextmanager` would take three times as long.
     """
 
     __slots__ = ("_caller", "_count", "_shares")

@@ -14,7 +14,7 @@ _RUN_TURNS = 64
 
 
 def spare_turns(since: float) -> int:
-    """Return how many extra short tasks may start to make up for the wait since the monotonic time `since`.
+    """Return how many tasks a queue may start beyond its limit, because it has waited since the monotonic time `since`.
 
     A loop iteration with a slow commit takes hundreds of milliseconds. With a fixed number of tasks per iteration,
     clients would time out and queue again, and no new client would get in. For each queue, the extra tasks take at most
@@ -54,11 +54,11 @@ class Turns:
 
     @property
     def is_holding(self) -> bool:
-        """Whether any work waits for its turn."""
+        """Whether any caller has a task queued."""
         return any(self._waiting.values())
 
     async def begin(self, caller: str) -> None:
-        """Wait until the caller may start another task. Within the caller's limit, this returns at once."""
+        """Wait until the caller may start another task. If nothing holds it back, this does not yield to the loop."""
         if (turn := self.queue(caller)) is not None:
             await turn
 

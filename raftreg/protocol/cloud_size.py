@@ -24,11 +24,11 @@ def slack_s(zones: int) -> int:
 def start_spread_s(slack: int) -> float:
     """Return the period over which gateways spread their connection attempts when the registry is overloaded.
 
-    `slack` is the result of `slack_s`, so the period is about 60 ms per zone.
+    `slack` is the result of `slack_s`, so the period is about 60 ms per zone, and at most two minutes.
     """
     return 15.0 * slack
 
 
 def pause_s(zones: int, lease_s: float) -> float:
-    """Return the shortest pause between two heartbeats of a zone."""
+    """Return the minimum interval between a zone's heartbeats, which limits the registry's load with many zones."""
     return min(slack_s(zones) / 2, PAUSE_MAX_S, lease_s / _HEARTBEATS_PER_LEASE_MIN)

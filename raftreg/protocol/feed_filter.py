@@ -17,13 +17,16 @@ FILTERS = ("kind", "tenant", "visibility")
 """The names of the query parameters that make up a feed filter."""
 
 ZONE_LEVEL = 4
-"""The feature level from which a filter can have a `zone`."""
+"""The feature level from which the changefeed can be filtered by zone (`FeedFilter.zone`)."""
 PROJECTS_MAX = 10_000
 """The maximum number of tenants in a filter with a `zone`. They take a megabyte of the peer's memory."""
 PARTS_MAX = 512
 """The maximum number of parts (index lookups) in one request to the `selection` route."""
 EVERY_ZONE = "*"
-"""The value of the scope `held_by` that selects the images without an owner, in the `selection` route."""
+"""The wildcard zone under which the index `held_by` lists the images without an owner, since every zone needs them.
+
+Gateways look it up through the `selection` route.
+"""
 
 _SEEN_BY_ALL = ("community", "public")
 
@@ -39,7 +42,7 @@ class FeedFilter:
     parameter: the registry uses the zone of the requesting gateway.
 
     `zone` is set by a gateway that learns its tenants from their requests, and may have none yet. The filter then also
-    matches images without an owner, and images that the zone has created, has data of, or will receive by a rule.
+    matches images without an owner, and images that the zone is home to, has data of, or will receive by a rule.
 
     With `quiet`, the feed may leave out changes of leases, sessions and blocks, and delays the other changes until its
     next heartbeat. Older peers ignore this option.
@@ -60,7 +63,7 @@ class FeedFilter:
         return not self.kinds or kind in self.kinds
 
     def shows(self, image: Mapping[str, Any]) -> bool:
-        """Return whether the filter includes an image. `image` needs `owner`, `visibility` and `members`.
+        """Return whether the filter includes an image, given as a whole or as an `Audience` (its fields for filtering).
 
         A consumer that narrows its filter uses this to find the images to drop.
         """

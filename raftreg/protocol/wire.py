@@ -49,7 +49,7 @@ The link is at fault, so the same request may succeed later.
 """
 
 CHAIN_START = bytes(16)
-"""The running hash of a session without operations."""
+"""The initial value of the hash chain over the operations in a gateway's session (`chain_hash`)."""
 
 # Shared, because each new packer would allocate its large buffer again.
 _PACKER = msgpack.Packer()
@@ -105,7 +105,10 @@ def check_expected(expected: str | None, cluster_id: str, epoch: int) -> None:
 
 
 def chain_hash(previous: bytes, payload: bytes) -> bytes:
-    """Return the session's running hash after an operation with this payload."""
+    """Extend the hash chain of a gateway's session by one operation's payload, and return the new hash.
+
+    Gateway and registry compare these hashes to detect that their histories of the session differ.
+    """
     return hashlib.blake2b(previous + payload, digest_size=_CHAIN_BYTES).digest()
 
 

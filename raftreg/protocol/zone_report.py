@@ -1,4 +1,5 @@
-"""The zone status that a gateway sends with each heartbeat. The leader keeps the latest in memory, for the console.
+"""The zone status that a gateway sends with its heartbeats. The leader keeps the latest in memory, for the console and
+for checks such as those of replication rules.
 
 An HTTP request carries the report in its query string: a peer of an older release ignores that, but would refuse
 unknown fields in the body. For the same reason, unknown parameters are ignored here.
@@ -15,9 +16,12 @@ from raftreg import errors
 
 ERRORS_CHARS_MAX = 200
 STORES_CHARS_MAX = 512
-"""The maximum length of `ZoneReport.stores`: eight of the longest names, which still fit into a heartbeat message."""
+"""The maximum length of `ZoneReport.stores`. It holds eight data store names of any length, and fits a heartbeat."""
 FIGURE_MAX = 10**12
-"""The upper limit of a reported count, rate or duration. The runway of an idle zone would grow without bound."""
+"""The upper limit of a count, rate or duration in a `ZoneReport`.
+
+Without it, `runway_s` (how long the zone's image numbers will last) would grow without bound in an idle zone.
+"""
 BYTES_MAX = 2**53 - 1
 _Count = Annotated[int, msgspec.Meta(ge=0, le=FIGURE_MAX)]
 _Bytes = Annotated[int, msgspec.Meta(ge=0, le=BYTES_MAX)]
@@ -26,7 +30,7 @@ _Seconds = Annotated[float, msgspec.Meta(ge=0, le=FIGURE_MAX)]
 
 
 class ZoneReport(msgspec.Struct, kw_only=True, omit_defaults=True, frozen=True):
-    """A summary of a gateway's status, sent with its heartbeats. The fields are named as in that status.
+    """A summary of a gateway's status, sent with its heartbeats. Most fields are named as in that status.
 
     `every_s` is the interval between heartbeats. `errors` lists the names of the status's errors, and `stores` the data
     stores that accept data; both are comma-separated, and empty if unknown. Only a group of gateways has `voters`.

@@ -2,7 +2,7 @@
 
 import { count, counted, moment } from "./format.js";
 
-// The others are shown as they are named.
+// Labels for the reasons why a zone lacks an image. Other reasons are shown by their names.
 const REASONS = { unreachable: "source unreachable" };
 
 /** Return a card with the totals, then the images that need attention; none without base images. */

@@ -23,7 +23,7 @@ export const foreign = (text) => h("bdi", {}, String(text).replace(/[\p{Cc}\u202
 export const withCode = (text) => text.split("`").map((part, place) => (place % 2 ? h("code", {}, part) : part));
 
 /**
- * Give `parent` these children, and change only what differs, so that focus and selection survive.
+ * Replace the children of `parent`, but change only what differs, so that focus and selection survive.
  * An element with `data-key` is never reused for another key: a focused button can't become that of another row.
  */
 export function render(parent, ...children) {

@@ -19,7 +19,7 @@ export const signInHelp =
 /** Search terms NAME:VALUE, and their parameters. */
 export const filters = { owner: "owner", tag: "tag", status: "status", zone: "store", hidden: "os_hidden" };
 
-/** The board: see board.js. Only an administrator gets the gateway's `status`. */
+/** Fetch the data for the upper part of the page (board.js). Only an administrator gets the gateway's `status`. */
 export async function overview() {
   const { zone, state: own, staleness_s: staleness, user, project, status } = await ask("zonegw/v1/overview");
   // The gateway itself waits longer before it gives the link up, since tenants notice that.

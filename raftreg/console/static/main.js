@@ -57,7 +57,7 @@ function followParked(count) {
   parked.count = count;
 }
 
-/** Old data never look live: neither after a failure, nor while a request hangs or the machine has slept. */
+/** Show whether the page is live. It is not after a failure, while a request hangs, or after the machine has slept. */
 function showPulse() {
   const age = Date.now() - (answered ?? opened);
   const isStale = failure !== null || age > STALE_MS;

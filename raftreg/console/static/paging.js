@@ -5,7 +5,7 @@ import { byId, h, onActions, render } from "./dom.js";
 
 export const LIST_PAUSE_MS = 2000;
 
-/** Show in the element `id` why `work` has failed, or nothing. */
+/** Run `work`. If its request fails, show the reason in the element `id`; otherwise clear that element. */
 export async function reporting(id, work) {
   try {
     await work();
@@ -17,6 +17,7 @@ export async function reporting(id, work) {
 }
 
 /**
+ * A paged list that refreshes itself, with buttons for the previous and the next page.
  * `read(marker)` returns {next, note, isFinal, ...}, which `show` draws. It is read again and again, unless it
  * `isFinal`. The page has the elements NAME-failure and NAME-foot.
  */

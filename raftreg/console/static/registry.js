@@ -16,7 +16,7 @@ const NO_BACKUP = { label: "Registry backup", value: "none", note: "in the last 
 
 let last = null;
 
-/** The board: see board.js. */
+/** Fetch the data for the upper part of the page (board.js). */
 export async function overview() {
   const { leader, peers, activity, recent_backup: hasBackup } = await ask(`${API}/overview`);
   const peerCards = peers.map((peer) => peerCard(peer, leader));

@@ -56,7 +56,7 @@ function doubtOf({ rule: { from_zones: from, to_zones: to }, without_data: empty
   return empty > 0 ? { badge: "without data" } : null;
 }
 
-/** The sums of the zones' last reports; no card while there is nothing to compare. */
+/** Return the cards that compare image sizes with bytes stored and sent, summed over the zones' last reports. */
 export function costCards(zones) {
   const reports = zones.filter((zone) => zone.report && !zone.retired).map((zone) => zone.report);
   const sum = (field) => reports.reduce((total, report) => total + (report[field] ?? 0), 0);

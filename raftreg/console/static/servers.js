@@ -27,7 +27,7 @@ const STATES = {
 const stateOf = (state) => STATES[state] ?? ["warn", `at risk: ${state}`]; // of a later release
 const words = (state) => (state === "zone_away" ? "zone unreachable" : state.replaceAll("_", " "));
 
-/** {content, problems, fine} for the board; `fine` only if there are servers. */
+/** Return the panel of servers as {content, problems, fine} for board.js; `fine` only if there are servers. */
 export function serversPart(activity, isCurrent) {
   if (!activity?.servers) return unknown(activity);
   const { time, sums, zones_more: more, worst } = activity.servers;

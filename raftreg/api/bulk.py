@@ -68,7 +68,7 @@ class Bulk(Handlers):
         parts = (await context.body(request, SelectionBody)).parts
         view = await context.view(request)
         if queries.level(view) < ZONE_LEVEL:
-            raise errors.Conflict(f"a selection needs feature level {ZONE_LEVEL}: run `raftreg level raise`")
+            raise errors.Conflict(f"the route `selection` needs feature level {ZONE_LEVEL}: run `raftreg level raise`")
         as_msgpack = wants_msgpack(request)
         rows = []
         size = 0

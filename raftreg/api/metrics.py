@@ -47,7 +47,10 @@ class PeerMetrics:
             "raftreg_fsync_seconds", "Duration of a durable commit.", buckets=_SYNC_BUCKETS_S, registry=registry
         )
         self.turn_s = Histogram(
-            "raftreg_turn_seconds", "Duration of a loop iteration.", buckets=_SYNC_BUCKETS_S, registry=registry
+            "raftreg_turn_seconds",
+            "Duration of an iteration of the peer's Raft loop.",
+            buckets=_SYNC_BUCKETS_S,
+            registry=registry,
         )
         self._backup_failures = Counter(
             "raftreg_backup_failures", "Scheduled backups that failed, by reason.", ["reason"], registry=registry
@@ -164,12 +167,16 @@ def _backup_metrics(backup: Document | None) -> Iterator[Metric]:
     return prefixed_metrics(
         (
             "backup_last_success_timestamp_seconds",
-            "Time of the state in the newest backup; NaN: none.",
+            "Time of the state in the newest scheduled backup; NaN: none.",
             time_s,
         ),
-        ("backup_last_size_bytes", "Size of the newest backup.", size),
-        ("backup_last_duration_seconds", "Duration of the newest backup; NaN: it was made before this start.", took_s),
-        ("backup_failing", "1 if the last backup failed; the status has the reason.", is_failing),
+        ("backup_last_size_bytes", "Size of the newest scheduled backup.", size),
+        (
+            "backup_last_duration_seconds",
+            "Duration of the newest scheduled backup; NaN: none since this peer started.",
+            took_s,
+        ),
+        ("backup_failing", "1 if the last scheduled backup failed; the status has the reason.", is_failing),
     )
 
 
@@ -245,7 +252,7 @@ def base_image_metrics(counted: BaseImages | None) -> Iterator[Metric]:
     complete = sum(image["complete"] for image in images)
     left_out = counted.report["left_out"] if counted else 0
     states = {"complete": complete, "incomplete": len(images) - complete, "left_out": left_out}
-    text = "Base images that all zones have (complete), that some lack, and that are beyond the report's limit."
+    text = "Base images that are in all zones that need them (complete), that are not, and beyond the report's limit."
     yield readings("raftreg_base_images", text, "state", states if counted else {})
     copies: dict[str, int] = dict.fromkeys(LACK_REASONS, 0)
     for image in images:

@@ -232,7 +232,8 @@ class Zones:
         if has_valid_names and queries.has_applied(view, body.session.lower(), body.highest_sequence + 1):
             # The gateway's database was rolled back, or this is a delayed duplicate, which must change nothing.
             raise errors.SessionDiverged(
-                f"the registry has applied operations of this session after the gateway's last, {body.highest_sequence}"
+                f"the registry has applied operations of this session after operation {body.highest_sequence}, the "
+                "last that the gateway knows: its database was rolled back, or this request was delayed"
             )
         if has_valid_names and queries.lacks_writes(
             view, body.gateway, body.session.lower(), epoch, body.acked_sequence

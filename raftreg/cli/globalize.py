@@ -26,7 +26,7 @@ def add(verbs: Commands) -> None:
         "image update --listed-in ZONE` undoes the change.",
     )
     parser.add_argument("images", nargs="*", metavar="IMAGE", help="an image's number or UUID")
-    parser.add_argument("--zone", help="instead of IMAGE: all images that this zone lists")
+    parser.add_argument("--zone", help="instead of IMAGE: all images whose listed_in names this zone")
     parser.add_argument("--owner", metavar="PROJECT", help="with --zone: only images of this project")
     parser.add_argument("--visibility", choices=VISIBILITIES, help="with --zone: only images with this visibility")
 

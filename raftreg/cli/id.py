@@ -22,7 +22,9 @@ def add(commands: Commands) -> None:
         description="Print the first and the last ID. IDs and image numbers share one counter, so no image gets these "
         "IDs.",
     )
-    allocate.add_argument("--count", type=count, default=1, metavar="N", help="how many, up to 65536; default 1")
+    allocate.add_argument(
+        "--count", type=count, default=1, metavar="N", help="the number of IDs to allocate, up to 65536; default 1"
+    )
     add_key(allocate)
 
 

@@ -131,7 +131,11 @@ def _add_update(verbs: Commands) -> None:
     )
     status = update.add_mutually_exclusive_group()
     status.add_argument(
-        "--deactivate", dest="status", action="store_const", const="deactivated", help="forbid downloads"
+        "--deactivate",
+        dest="status",
+        action="store_const",
+        const="deactivated",
+        help="forbid downloads, except by administrators",
     )
     status.add_argument("--reactivate", dest="status", action="store_const", const="active", help="allow downloads")
     status.add_argument(
@@ -141,8 +145,17 @@ def _add_update(verbs: Commands) -> None:
         const="queued",
         help="reset the status to queued, after an upload that Glance never finished",
     )
-    update.add_argument("--base-version", type=count, metavar="VERSION", help="the version that the change is based on")
-    update.add_argument("--force", action="store_true", help="change the image even if its home zone is unreachable")
+    update.add_argument(
+        "--base-version",
+        type=count,
+        metavar="VERSION",
+        help="fail if an attribute to change was changed after this version of the image",
+    )
+    update.add_argument(
+        "--force",
+        action="store_true",
+        help="not needed: operators can change an image even if its home zone is unreachable",
+    )
 
 
 def _add_attributes(parser: argparse.ArgumentParser) -> None:
@@ -155,7 +168,7 @@ def _add_attributes(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--min-ram", type=int, metavar="MB", help="the memory that a server needs")
     for attribute, (yes, no), help_text in (
         ("protected", ("protected", "unprotected"), "the image can't be deleted"),
-        ("os_hidden", ("hidden", "unhidden"), "gateways don't list the image"),
+        ("os_hidden", ("hidden", "unhidden"), "gateways don't list the image by default"),
     ):
         group = parser.add_mutually_exclusive_group()
         group.add_argument(f"--{yes}", dest=attribute, action="store_const", const=True, help=help_text)
@@ -180,7 +193,11 @@ def _add_delete(verbs: Commands) -> None:
         description="Its number and UUID are never used again. A protected image must be unprotected first.",
     )
     delete.add_argument("image", metavar="IMAGE", help="the image's number or UUID")
-    delete.add_argument("--force", action="store_true", help="delete the image even if its home zone is unreachable")
+    delete.add_argument(
+        "--force",
+        action="store_true",
+        help="not needed: operators can delete an image even if its home zone is unreachable",
+    )
     add_key(delete)
 
 
@@ -247,7 +264,7 @@ def _update(arguments: argparse.Namespace) -> int:
     if not (wanted or unset or arguments.tag or arguments.remove_tag):
         raise WrongUsage("there is nothing to change; use for example --name NAME (raftreg image update --help)")
     if arguments.key is not None and (arguments.tag or arguments.remove_tag):
-        raise WrongUsage("a change of tags can't be repeated with --key; repeat it without")
+        raise WrongUsage("a change of tags can't be repeated with --key; repeat it without --key")
     return _print(arguments, call_registry(arguments, lambda client: _send_update(client, arguments, wanted, unset)))
 
 

@@ -52,13 +52,14 @@ def add(commands: Commands) -> None:
         choices=range(1, FEATURE_LEVEL + 1),
         default=FEATURE_LEVEL,
         metavar="LEVEL",
-        help=f"the feature level, if earlier releases must take part; default: {FEATURE_LEVEL}, the newest",
+        help=f"the initial feature level; lower it for peers or gateways of earlier releases; "
+        f"default: {FEATURE_LEVEL}, the newest",
     )
     parser.add_argument(
         "--declared",
         action="store_true",
-        help="use static membership, and create no stores: the peers bootstrap the cluster once all have started, and "
-        "recover from a lost disk automatically",
+        help="use static membership, and create no databases: the peers bootstrap the cluster once all have started, "
+        "and recover from a lost disk automatically",
     )
     parser.add_argument("--offline", action="store_true", help="don't check that the addresses are unused")
 

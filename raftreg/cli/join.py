@@ -27,7 +27,9 @@ def add(commands: Commands) -> None:
         connected=False,
     )
     parser.add_argument(
-        "token", metavar="TOKEN", help="use - to read the token from standard input, so that `ps` doesn't show it"
+        "token",
+        metavar="TOKEN",
+        help="the token from `raftreg peer add`; - reads it from standard input, so that `ps` doesn't show it",
     )
     parser.add_argument("directory", metavar="DIR", type=Path, help="where to write the peer's files")
 

@@ -21,7 +21,7 @@ def add(commands: Commands) -> None:
         _transfer,
         description="The command returns when the new leader is known. If no voter can take over, nothing changes.",
     )
-    transfer.add_argument("--to", metavar="NAME", help="the new leader; default: the voter with the longest log")
+    transfer.add_argument("--to", metavar="NAME", help="the new leader; default: a healthy voter with the longest log")
 
 
 def _transfer(arguments: argparse.Namespace) -> int:

@@ -44,7 +44,8 @@ def add(commands: Commands) -> None:
         "create namespaces of metadata definitions from JSON files in Glance's format",
         _load,
         description="All files are checked before the first namespace is created. A namespace that exists and differs "
-        "from its file is kept. The standard definitions are in Glance's package: see horizon.md in the manual.",
+        "from its file is kept, unless you give --replace. The standard definitions are in Glance's package: see "
+        "horizon.md in the manual.",
     )
     loading.add_argument("paths", metavar="PATH", nargs="+", type=Path, help="a file, or a directory with *.json files")
     loading.add_argument("--replace", action="store_true", help="replace namespaces that differ from their files")

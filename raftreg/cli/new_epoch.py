@@ -30,8 +30,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         type=int,
         metavar="N",
         help="continue image numbers at N, or up to 16,777,216 above it. N must be above every number that was ever "
-        "issued; the metric raftreg_ids_next showed them. By default the new epoch has a range of its own, with "
-        "numbers of 13 digits or more",
+        "issued; see the last value of the metric raftreg_ids_next. By default the new epoch has a range of its own, "
+        "with numbers of 13 digits or more",
     )
     parser.add_argument(
         "--epoch",

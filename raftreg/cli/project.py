@@ -53,9 +53,9 @@ def add(commands: Commands) -> None:
         "usage",
         "list the projects with the most image data",
         _usage,
-        description="`bytes` counts all copies except those made by replication rules. With --zone, all images that "
-        "have data in that zone are read, and all their copies there count. Caches and staged data are not included: "
-        "`zonegw status --json` shows them.",
+        description="`bytes` counts all copies except the extra ones from replication rules and prefetching. With "
+        "--zone, all images that have data in that zone are read, and all their copies there count. Caches and staged "
+        "data are not included: `zonegw status --json` shows them.",
     )
     usage.add_argument("--zone", metavar="ZONE", help="count only the data in this zone; default: all zones")
     usage.add_argument("--limit", type=count, default=20, metavar="N", help="show at most N projects; default 20")
@@ -67,7 +67,7 @@ def add(commands: Commands) -> None:
         "set a project's quota",
         _set,
         description="A limit that you don't specify stays unchanged. A project that already owns more keeps its "
-        "images, but can't add any.",
+        "images, but can't exceed that limit any further.",
     )
     setting.add_argument("project", metavar="PROJECT", help="the project's ID")
     setting.add_argument("--images", type=_limit, metavar="N", help=f"the maximum number of images, or {_NO_LIMIT}")
@@ -75,7 +75,8 @@ def add(commands: Commands) -> None:
         "--bytes",
         type=_size_limit,
         metavar="SIZE",
-        help=f"the maximum total size of all copies: 2TB, 500GiB, or {_NO_LIMIT}",
+        help="the maximum total size of the project's image data, without the extra copies from replication rules "
+        f"and prefetching: 2TB, 500GiB, or {_NO_LIMIT}",
     )
     setting.add_argument("--dry-run", action="store_true", help="show what would change, but change nothing")
     add_exact(setting)
@@ -201,7 +202,9 @@ async def _set_quota(client: Client, arguments: argparse.Namespace) -> dict[str,
     above = [
         what for what in ("images", "bytes") if after[f"{what}_max"] is not None and after[what] > after[f"{what}_max"]
     ]
-    warnings += [f"the project is above its limit of {what}: it keeps its images, but can't add any" for what in above]
+    warnings += [
+        f"the project is above its limit of {what}: it keeps its images, but can't add {what}" for what in above
+    ]
     limits = {"images_max": before["images_max"], "bytes_max": before["bytes_max"]}
     return after | {"before": limits, "above": above, "dry_run": arguments.dry_run, "warnings": warnings}
 

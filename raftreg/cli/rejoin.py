@@ -26,7 +26,7 @@ def add(commands: Commands) -> None:
         connected=False,
     )
     add_peer_config(parser)
-    parser.add_argument("--replace", action="store_true", help="move the old store aside first")
+    parser.add_argument("--replace", action="store_true", help="move the peer's old store (its database) aside first")
 
 
 def _rejoin(arguments: argparse.Namespace) -> int:

@@ -49,7 +49,9 @@ def add(commands: Commands) -> None:
         connected=False,
     )
     parser.add_argument("file", metavar="FILE", type=Path, help="the backup file to restore")
-    parser.add_argument("directories", metavar="DIR", type=Path, nargs="+", help="directory of a peer without a store")
+    parser.add_argument(
+        "directories", metavar="DIR", type=Path, nargs="+", help="directory of a peer without a store (its database)"
+    )
     new_epoch.add_options(parser)
 
 

@@ -86,7 +86,7 @@ def add(commands: Commands) -> None:
         "--copies",
         type=count,
         metavar="N",
-        help="keep the images in N zones, including their own; --to limits the choice",
+        help="keep the images in N zones, including their home zone; --to lists the zones to choose from",
     )
     option(
         "--store",
@@ -103,7 +103,7 @@ def add(commands: Commands) -> None:
     )
     add_exact(setting)
     add_command(verbs, "list", "list the rules, with the number of images that lack a copy", _list)
-    missing = add_command(verbs, "missing", "list the images that lack a copy, oldest first", _missing)
+    missing = add_command(verbs, "missing", "list the images that lack a copy, the longest waiting first", _missing)
     missing.add_argument("name", metavar="NAME", help="the rule's name")
     missing.add_argument("--limit", type=count, default=1000, metavar="N", help="show at most N images; default 1000")
     add_command(

@@ -18,7 +18,9 @@ _EXAMPLES = """\
 def add(commands: Commands) -> None:
     parser = add_command(commands, "serve", "run a peer until SIGTERM", _serve, examples=_EXAMPLES, connected=False)
     add_peer_config(parser)
-    parser.add_argument("--observer", action="store_true", help="the directory belongs to an observer")
+    parser.add_argument(
+        "--observer", action="store_true", help="run an observer (a read replica); required for an observer's directory"
+    )
     logs.add_options(parser)
 
 

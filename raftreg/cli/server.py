@@ -116,7 +116,9 @@ def add(commands: Commands) -> None:
         help="forget servers even if that removes their only remaining backup",
     )
     forgetting.add_argument(
-        "--runs", action="store_true", help="forget no server, but stop expecting backup runs in --zone"
+        "--runs",
+        action="store_true",
+        help="stop expecting runs of `zonegw server backup` in --zone, instead of forgetting servers",
     )
 
 

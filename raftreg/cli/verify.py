@@ -57,12 +57,19 @@ def add(commands: Commands) -> None:
         "verify",
         "compare the state digests of all peers, and check their data for corruption",
         run,
-        description="Exit status 0 if all peers agree and no data is corrupt, otherwise 1. --offline opens the store "
-        "in DIR read-only, while its peer is stopped; it needs memory for all images.",
+        description="Exit status 0 if all peers agree and no corruption is found, otherwise 1. --offline opens the "
+        "store in DIR read-only, while its peer is stopped; it needs memory for all images.",
         examples=_EXAMPLES,
     )
-    parser.add_argument("--scrub", action="store_true", help="make every peer read its rows and archive files first")
-    parser.add_argument("--offline", type=Path, metavar="DIR", help="check the store of this stopped peer instead")
+    parser.add_argument(
+        "--scrub", action="store_true", help="make every peer check its database and archive files for corruption first"
+    )
+    parser.add_argument(
+        "--offline",
+        type=Path,
+        metavar="DIR",
+        help="check the files of this stopped peer, instead of the running cluster",
+    )
 
 
 def run(arguments: argparse.Namespace) -> int:

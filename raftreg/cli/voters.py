@@ -170,7 +170,7 @@ async def _voters(registry: Client) -> dict[str, dict[str, Any]]:
         if all(voter["connected"] is not None for voter in voters.values()):
             return voters
         await asyncio.sleep(_POLL_S)
-    raise errors.NoQuorum("no leader responds, so nothing was changed; see `raftreg status`")
+    raise errors.NoQuorum("no leader responds; see `raftreg status`, then repeat the command")
 
 
 def _print_text(arguments: argparse.Namespace, text: str) -> None:

@@ -115,6 +115,7 @@ def _former_replace(arguments: argparse.Namespace) -> int:
 # -- list ---------------------------------------------------------------------------------------------------------
 
 _COLUMNS = ("name", "raft", "api", "role", "connected", "match", "generation")
+_NO_RESPONSE = "no answer"  # the released value in JSON; the text output shows "no response"
 
 
 def _list(arguments: argparse.Namespace) -> int:
@@ -128,7 +129,8 @@ def _list(arguments: argparse.Namespace) -> int:
         print_table(table)
         for row in rows:
             if row["note"]:
-                print(f"{row['name']}: {row['note']}")
+                note = "no response" if row["note"] == _NO_RESPONSE else row["note"]
+                print(f"{row['name']}: {note}")
     return DONE if any(row["role"] for row in rows) else FAILED
 
 
@@ -145,7 +147,7 @@ def _running_rows(arguments: argparse.Namespace) -> list[dict[str, Any]]:
     witness = next((s for s in statuses.values() if s["role"] == "leader"), next(iter(statuses.values()), None))
     named = sorted({*voters, *statuses})
     if not named:
-        return [_row(None, api=url, note="no answer") for url in silent]
+        return [_row(None, api=url, note=_NO_RESPONSE) for url in silent]
     raft = {name: voter["raft"] for name, voter in voters.items()}
     api = {name: voter["api"] for name, voter in voters.items()} | api
     return [_running_row(name, statuses.get(name), witness, raft.get(name), api.get(name)) for name in named]
@@ -159,7 +161,7 @@ def _running_row(
     if status is None:
         connected = link.get("connected")
         match = link.get("match")
-        return _row(name, raft=raft, api=api, connected=connected, match=match, note="no answer")
+        return _row(name, raft=raft, api=api, connected=connected, match=match, note=_NO_RESPONSE)
     role = role_of(status)
     notes = list(status["errors"])
     if role == "learner":

@@ -42,7 +42,7 @@ _SCRUB_SILENCE_S = 10.0
 """How long a scrubbing peer may fail to respond before its scrub counts as failed."""
 _AGREES = "agrees"
 _DEVIATES = "deviates"
-_UNREACHABLE = "away"
+_UNREACHABLE = "away"  # the released value in JSON; the table shows "unreachable"
 _NOT_COMPARED = "not compared"
 _STYLES = {_AGREES: "green", _DEVIATES: "bold red", _UNREACHABLE: "red", _NOT_COMPARED: "yellow"}
 _COLUMNS = ("peer", "role", "applied", "digest", "scrub", "verdict")
@@ -265,7 +265,8 @@ def _show(result: Verification) -> None:
     title = "no digests to compare" if result.index is None else f"digests at index {result.index}"
     table = Table(*_COLUMNS, title=title)
     for url, answer in result.answers.items():
-        verdict = f"[{_STYLES[verdicts[url]]}]{verdicts[url]}[/]"
+        label = "unreachable" if verdicts[url] == _UNREACHABLE else verdicts[url]
+        verdict = f"[{_STYLES[verdicts[url]]}]{label}[/]"
         if isinstance(answer, errors.RegistryError):
             table.add_row(escape(url), *[""] * (len(_COLUMNS) - 2), verdict)
             continue

@@ -177,6 +177,7 @@ def test_changes_that_are_not_possible_are_refused_before_anything_happens(
         assert said["name"] == "b"
         assert "b is not connected yet" in raftreg("peer", "promote", "b", *at, status=1)
         assert listed(*at)["b"]["note"] == "no answer"
+        assert "b: no response" in raftreg("peer", "list", *at)
         directory = tmp_path / "b"
         for token, reason in ((said["token"][:-9], "copy the whole line"), ("x", "copy the whole line")):
             assert reason in raftreg("join", token, directory, status=1)

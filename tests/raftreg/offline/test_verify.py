@@ -115,7 +115,7 @@ def test_the_table_names_every_peer_with_its_verdict_and_what_is_known_of_it(
         ["a", "follower", "9", "x", "first: 25 %", "deviates"],
         ["b", "follower", "9", "y", "2 min ago", "deviates"],
         ["c", "follower", "9", "x", "none yet", "deviates"],
-        ["d", "away"],
+        ["d", "unreachable"],
     ]
     assert "b: row I:07 is wrong" in shown
     assert "d cannot be reached" in shown

@@ -1,5 +1,6 @@
-"""What earlier releases of `zonegw` offered under other names. It works, with a warning that names the new form.
+"""Backward compatibility for the Python names, settings and metrics that earlier releases of `zonegw` had.
 
+Old Python names and settings are still accepted, with a warning. 32406e3 is the commit of the first release 0.1.0.
 Every import of the package loads this module, so it imports very little.
 """
 
@@ -275,13 +276,15 @@ MOVED = {
     **_MOVED_AFTER_0_4_0,
     **_RENAMED_AFTER_0_4_0,
 }
-"""Modules and Python names; `raftreg.moved` has the forms of an entry."""
+"""A map from the old place of each moved or renamed module or Python name to its new place. `raftreg.moved` describes
+the syntax of the entries.
+"""
 
 RETIRED_KEYS = {
     "images.metadefs_dir": "load these files into the registry with `raftreg metadef load`, and remove the key",
     "limits.feed_batch_max": NO_EFFECT,
 }
-"""Keys of zonegw.toml that are accepted and ignored, with what to do instead."""
+"""The obsolete keys of zonegw.toml, which are ignored with a warning, each with the advice that the warning gives."""
 
 RENAMED_KEYS = {
     "limits.download_idle_max_s": "answer_idle_max_s",
@@ -297,9 +300,10 @@ _CAPPED_KEYS = {
 }
 
 METRICS = ("zonegw_reoffered", "zonegw_reoffers_missing", "zonegw_sessions_lost")
-"""Gauges that have become counters, whose names end in `_total`."""
+"""The former gauges that are now counters ending in `_total`. They are still exported under these old names too."""
 
-# The policy of 32406e3 had some actions and words of its own.
+# The policy of the first release had its own actions and keywords, which oslo.policy and Glance don't have in this
+# form.
 RETIRED_ACTIONS = {
     "policy.stage_image": "policy.modify_image decides who may stage data",
     "policy.get_tasks": "policy.tasks_api_access decides who may read and create tasks",
@@ -314,12 +318,14 @@ _WORDS = {
     "owner": "project_id:%(project_id)s",
     "shared": "project_id:%(member_id)s",
 }
-# For these actions no client was `owner`.
+# These actions have no image as their target, so the keyword `owner` matched no client.
 _WITHOUT_IMAGE = ("get_images", "get_metadef_namespaces", "stores_info_detail")
 
 
 def settings(document: Mapping[str, Any]) -> Settings:
-    """A decoded zonegw.toml in today's form."""
+    """Convert a decoded zonegw.toml of any release to the current keys and policy syntax, and warn of outdated
+    settings. `document` is not modified.
+    """
     found = Settings(document)
     found.retire(RETIRED_KEYS)
     found.rename(RENAMED_KEYS)
@@ -343,7 +349,9 @@ def settings(document: Mapping[str, Any]) -> Settings:
 
 
 def _translated(action: str, rule: str) -> str | None:
-    """A rule of 32406e3 in the language of oslo.policy; None for any other rule."""
+    """Translate a policy rule with the first release's keywords, such as "admin or owner", into oslo.policy's syntax.
+    Return None if it is not such a rule.
+    """
     words = _WORDS | ({"owner": "!"} if action in _WITHOUT_IMAGE else {})
     parts = rule.split()
     terms = parts[::2]
@@ -355,7 +363,9 @@ def _translated(action: str, rule: str) -> str | None:
 
 
 def _is_anchored(pattern: str) -> bool:
-    """Whether a pattern surely matches the same names anywhere as it does as a whole."""
+    """Return whether each alternative of a regular expression begins and ends with an anchor or a wildcard, so that
+    `re.search` and `re.fullmatch` accept the same property names.
+    """
     outline = re.sub(r"\\.|\[(?:\\.|[^]\\])*\]", "x", pattern)
     groups = 1
     while groups:

@@ -15,9 +15,9 @@ GatewayError
  |                                        +- ZoneAway: the zone does not respond
  +- StorageFull 507
  +- OutcomeUnknown 504 (indefinite)
-ConfigError: the configuration is invalid; raised at start only.
-RegistryAway, AnswerUnreadable, RegistryRefused, FeedGone: raised by the uplink, and handled by drainer and feed
-consumer.
+ConfigError: the configuration, or a command's arguments, are invalid.
+RegistryAway (with RegistryFull and AnswerUnreadable), RegistryRefused, FeedGone: failures of requests to the registry.
+They are not GatewayErrors, so callers must handle or convert them.
 """
 
 from raftreg.service.causes import cause_of
@@ -82,16 +82,14 @@ class NotFound(GatewayError):
 
 
 class Conflict(GatewayError):
-    """The image is not in a state that allows the request."""
+    """The request conflicts with the current state of the image or other object."""
 
     code = "conflict"
     http_status = 409
 
 
 class CopyNotNeeded(Conflict):
-    """No copy is needed, because the data store already has the image, or another gateway of the group is copying
-    it.
-    """
+    """No copy is needed, because the data store already has the image or is receiving it."""
 
 
 class BodyTooLarge(GatewayError):
@@ -109,14 +107,14 @@ class QuotaExceeded(GatewayError):
 
 
 class UnsupportedMediaType(GatewayError):
-    """The operation does not accept this Content-Type."""
+    """The operation does not accept this Content-Type or Content-Encoding."""
 
     code = "unsupported_media_type"
     http_status = 415
 
 
 class RangeUnsatisfiable(GatewayError):
-    """The requested range is outside of the image data, which have `size` bytes."""
+    """The requested byte range is malformed, or outside of the image data, which have `size` bytes."""
 
     code = "range_unsatisfiable"
     http_status = 416
@@ -137,7 +135,7 @@ class Unavailable(GatewayError):
 
 
 class Degraded(Unavailable):
-    """The request needs the registry, which is unreachable."""
+    """The request needs the registry, which is unreachable or not yet in sync with this zone."""
 
     code = "degraded"
 
@@ -159,8 +157,8 @@ class UnknownStep(Unavailable):
 
 
 class LeaseLost(Unavailable):
-    """The group's leader has revoked this gateway's lease on an upload or import, because the gateway did not renew it
-    in time.
+    """The zone's leader has given up this gateway's upload or import, usually because its lease was not renewed in
+    time.
     """
 
     code = "lease_lost"
@@ -189,7 +187,7 @@ class ZoneRetired(Unavailable):
 
 
 class DataUnavailable(Unavailable):
-    """The image data are in another zone or in a store that can't be reached."""
+    """Image data can't be read or stored now, for example because a data store or another zone is unreachable."""
 
     code = "data_unavailable"
 
@@ -213,14 +211,18 @@ class ZoneAway(ZoneDown):
 
 
 class StorageFull(GatewayError):
-    """The disk or the metadata quota is full; nothing was written. Deleting images frees space."""
+    """A disk, a data store, the metadata store or the write queue has no space for the request. Deleting images usually
+    frees space.
+    """
 
     code = "storage_full"
     http_status = 507
 
 
 class OutcomeUnknown(GatewayError):
-    """The write may take effect: the registry or the disk did not respond in time, or a group's leader changed."""
+    """The write may or may not take effect, for example because the registry or the disk did not respond in time, or a
+    group's leader changed.
+    """
 
     code = "outcome_unknown"
     http_status = 504

@@ -1,5 +1,5 @@
-"""A concurrency limit that shares its slots fairly between projects. Excess work waits, and is refused only if the
-queue is full too.
+"""A concurrency limit that shares its slots fairly between projects. Excess work waits, and is refused only if its
+project has used up its share of the queue too.
 """
 
 import asyncio
@@ -27,9 +27,9 @@ class FairQueue:
 
     `what` names the work in errors and metrics, in the plural, such as "uploads (limits.uploads_max)".
 
-    A project must leave as many slots free as it holds. So a single project gets half of them, and its long transfers
-    never keep another project waiting. Free slots go to the waiting projects round-robin, and within a project in order
-    of arrival.
+    A project may take a slot while more are free than it holds. So a single project gets half of them, and its long
+    transfers leave the rest to other projects. Free slots go to the waiting projects round-robin, and within a project
+    in order of arrival.
     """
 
     def __init__(self, places: int, what: str) -> None:
@@ -43,7 +43,7 @@ class FairQueue:
 
     def slot(self, project: str | None) -> AbstractAsyncContextManager[None]:
         """Return a context manager that waits for a slot and holds it during its block. Entering it raises Unavailable
-        at once if the queue is full.
+        at once if the project's share of the queue is full.
         """
         return _Slot(self, project or "")
 
@@ -58,8 +58,8 @@ class FairQueue:
         return is_taken
 
     async def take(self, project: str) -> None:
-        """Wait for a slot and take it. The caller must release it with `release`. Raises Unavailable if the queue is
-        full.
+        """Wait for a slot and take it. The caller must release it with `release`. Raises Unavailable if the project's
+        share of the queue is full.
         """
         if self.take_if_free(project):
             return None

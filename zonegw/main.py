@@ -100,8 +100,8 @@ class Gateway(Role):
 
 
 async def serve(config: Config | WitnessConfig, load: Load | None = None) -> None:
-    """Run a gateway or witness until SIGTERM or SIGINT, a fatal error, or its removal from its group. On SIGHUP, a
-    gateway calls `load` to reload its settings.
+    """Run a gateway or witness until SIGTERM or SIGINT, a fatal error, or its removal from its group. On SIGHUP, it
+    reloads its certificates, and a gateway also takes new access rules from `load()`.
     """
     os.umask(PRIVATE)
     raise_open_files_limit()
@@ -131,7 +131,7 @@ async def serve(config: Config | WitnessConfig, load: Load | None = None) -> Non
 
 
 async def _reload_when(hung_up: asyncio.Event, running: Gateway | GroupGateway | Witness, load: Load) -> None:
-    """Reload the settings whenever SIGHUP sets the event `hung_up`, and log the result.
+    """Reload certificates and access rules whenever SIGHUP sets the event `hung_up`, and log the result.
 
     Runs until cancelled, even if the files are invalid.
     """

@@ -1,7 +1,7 @@
 """The base class of the gateway's subsystems.
 
-Each package with background work defines a subsystem in its module `subsystem`. It builds the package's parts, and
-provides their tasks and status. `zonegw.gateway.role` builds the subsystems in order.
+Packages such as `blobs` and `sync` define a subsystem in their module `subsystem`. It builds the package's parts, and
+provides their background tasks and status. `zonegw.gateway.role` builds the subsystems in order.
 """
 
 from collections.abc import Callable, Coroutine

@@ -33,8 +33,8 @@ class Policy:
     """The gateway's policy, which decides whether a client may perform an action.
 
     The default rules are overridden by `file`, then by the files in `directories` (default: `policy.d` beside `file`),
-    and then by `overrides`. The constructor raises ConfigError for rules that can't be parsed, and warns of other
-    mistakes.
+    and then by `overrides`. The constructor raises ConfigError for fatal mistakes, such as a rule in `file` that
+    can't be parsed, and warns of the others.
     """
 
     def __init__(

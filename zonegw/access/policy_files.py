@@ -19,7 +19,7 @@ from raftreg.service.mistakes import ConfigError, advice, warn, with_location
 from zonegw.access.policy_defaults import DEFAULTS, ONLY_IN_GLANCE
 
 WORD = "<word>"
-"""The placeholder kind for a malformed policy term that is a bare word instead of `kind:match`.
+"""The `kind` that marks a malformed policy term: a bare word such as `admin` is parsed as `<word>:admin`.
 
 oslo.policy would parse such a word as "!" (never), which grants access under `not`.
 """

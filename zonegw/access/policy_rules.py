@@ -146,7 +146,7 @@ class Rules:
         """Report a `rule:NAME` term that is undefined or circular.
 
         For an undefined rule, oslo.policy would use the rule `default`, which allows every client. Under `not`, these
-        mistakes are only warnings, because earlier releases started with them.
+        mistakes are only warnings, because earlier releases accepted them.
         """
         name = written.name
         if term.match not in self._checks:
@@ -175,7 +175,7 @@ class Rules:
         """Warn of rules that name no action and that no other rule refers to.
 
         If such a name looks like a misspelt action that still has its default rule, the action requires both rules. So
-        a typo can restrict access, but never widen it.
+        a misspelt restriction still applies, and a misspelt permission grants nothing.
         """
         used = {term.match for check in self._checks.values() for term in _terms(check) if term.kind == "rule"}
         for name in sorted(written.keys() - {*used, *DEFAULTS, *ONLY_IN_GLANCE}):

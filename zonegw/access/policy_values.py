@@ -79,8 +79,8 @@ CREDENTIALS = frozenset(credentials(Identity("", "", frozenset(), scope=Scope())
 
 
 def fields_of(action: str) -> frozenset[str] | None:
-    """Return the fields to which the policy target of `action` is limited, or None if the target can be a whole stored
-    image.
+    """Return the names of the target fields that the policy rule for `action` can use, or None if it can use all fields
+    of an image.
     """
     if action in _WITHOUT_TARGET:
         return frozenset()

@@ -16,7 +16,7 @@ class ProjectMap(IdMap):
     """Translates project IDs, including the field `owner`, between this zone's Keystone and the catalogue."""
 
     def has(self, project: str) -> bool:
-        """Return whether a local project is mapped to the catalogue's project ID `project`."""
+        """Return whether `project`, an ID in the catalogue, has an entry in this map."""
         return project in self._outward
 
     def to_catalogue(self, fields: _Owned) -> _Owned:

@@ -71,8 +71,8 @@ class Status(Monitored, Protocol):
 class ImagesAdmission(Admission):
     """Authenticates and queues each request to the Images API before its handler runs.
 
-    All routes except `OPEN_ROUTES` need a valid token. `OPERATORS_ROUTES` need an administrator's token, or a client on
-    this machine. Before authentication, a request costs no more than reading a few headers.
+    `OPEN_ROUTES` and CORS preflights need no authentication. `OPERATORS_ROUTES` are for administrators, and for any
+    client on this machine. Before authentication, a request costs little more than reading a few headers.
     """
 
     def __init__(
@@ -163,7 +163,8 @@ class ImagesAdmission(Admission):
     # Authentication.
 
     def _known_client(self, request: web.Request) -> Client | None:
-        """Return the request's client if its token can be validated without calling Keystone, otherwise None.
+        """Return the request's client if its token is static or was recently validated, and it has no service token.
+        After None, the caller must use `_authenticate`.
 
         Also adds the client's address and global request ID to the request's log fields.
         """
@@ -199,8 +200,7 @@ class ImagesAdmission(Admission):
             raise
 
     def _admit(self, request: web.Request, client: Client, path: str | None) -> str:
-        """Attach the client's identity to the request, and return the name under which the request is queued ("project
-        ID").
+        """Attach the client's identity to the request, and return its key for fair queueing, the string "project <ID>".
 
         Raises Forbidden if the route needs an administrator, and UnsupportedMediaType for a compressed body.
         """
@@ -223,10 +223,10 @@ class ImagesAdmission(Admission):
     # Queueing.
 
     async def _queue_unauthenticated(self, request: web.Request, path: str | None) -> None:
-        """Wait until the fair scheduling of clients lets an unauthenticated request start.
+        """Queue a request that needs no token, so that clients take turns, and return when it may start.
 
-        The request takes no slot of `limits.requests_max`, because a load balancer may have used the same connection
-        for a busy project before.
+        The request takes no slot of `limits.requests_max`. It would count for the project that last used the
+        connection, which behind a load balancer may be any busy project.
         """
         # Health checks have their own queue, because all of a load balancer's clients share its address.
         if path == "/healthcheck" or path in PROBE_PATHS:

@@ -41,8 +41,9 @@ class CachedPages:
     ) -> web.StreamResponse:
         """Respond to a list request from the cache, calling `render` to render the page on a miss.
 
-        A page that `render` declares cacheable may depend only on the committed database, the access rules, the
-        identity, the URL and `variant`. `render` runs inside `Turns.listing`.
+        `variant` is a further part of the cache key, for a request header that changes the page. A page that `render`
+        declares cacheable may depend only on the committed database, the access rules, the identity, the URL and
+        `variant`. `render` runs within the project's limit of concurrent lists (`Turns.listing`).
         """
         key = identity(request), request.raw_path, variant
         self._clear_if_outdated()
@@ -73,8 +74,8 @@ class CachedPages:
         return encoded_response(pieces[0])
 
     def _clear_if_outdated(self) -> object:
-        """Clear the cache if the database or the access rules have changed, and return their current combined
-        version.
+        """Clear the cache if something that its pages depend on, such as the database or the access rules, has changed.
+        Return the current combined version of these sources.
         """
         images = self._images
         version = images.predecessors.version(), images.policy.version, images.protections.version

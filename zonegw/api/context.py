@@ -53,7 +53,9 @@ def caller(request: web.Request) -> Request:
 
 
 def client_tokens(request: web.Request) -> ClientTokens | None:
-    """Return the client's Keystone tokens, for Barbican. A static token is never passed on."""
+    """Return the client's Keystone tokens, with which the gateway calls Barbican on its behalf. Return None if it has
+    no token or a static one.
+    """
     who = identity(request)
     is_static = who.scope is not None and who.scope.user_domain_id is None
     if is_static or "X-Auth-Token" not in request.headers:
@@ -71,8 +73,9 @@ def encoded_response(text: bytes, *, status: int = 200, headers: dict[str, str] 
 
 
 def content_type(request: web.Request) -> str:
-    """Return the request's Content-Type without parameters. aiohttp's own parser takes a second for a header full of
-    semicolons.
+    """Return the request's Content-Type without parameters; by default application/octet-stream.
+
+    aiohttp's own parser is avoided, because it takes a second for a header full of semicolons.
     """
     text = request.headers.get("Content-Type", OCTETS).partition(";")[0].strip().lower()
     return text.encode("ascii", "replace").decode()

@@ -34,7 +34,9 @@ class Cors:
         self._headers = SIMPLE_HEADERS | {name.lower() for name in rules.allow_headers}
 
     def permit(self, preflight: web.Request) -> web.Response:
-        """Respond to a preflight. Raises Forbidden with the setting to change: browsers don't show why they failed."""
+        """Respond to a CORS preflight request. If it is not allowed, raise Forbidden with a message that names the
+        setting to change, because browsers don't show the reason.
+        """
         if self._allowed_origin(preflight) is None:
             raise _refusal("origin", preflight.headers["Origin"], "allowed_origin")
         method = preflight.headers[_REQUESTED_METHOD]

@@ -108,7 +108,7 @@ async def discard_refused_body(request: web.Request, limits: Limits) -> None:
     """Read and discard the body of a refused upload, so that an automatic retry can't store a truncated image.
 
     Nova retries without rewinding its file. After an early response, it could upload only the remainder. After the
-    whole body was read, its retry is empty, which every gateway refuses.
+    whole body was read, its retry is empty, which a gateway can detect.
 
     Nothing is read if the zone has recorded the attempt, or if the client has sent no token, has announced a size or
     checksum that would reveal a truncation, or watches for early responses (`Expect`), as curl does.

@@ -26,7 +26,8 @@ from zonegw.stores.disk import File, OpenFile
 # (start, end, chunk_bytes) -> the data from start up to end, in pieces of at most chunk_bytes.
 Reader = Callable[[int, int, int], AsyncGenerator[bytes]]
 
-# The size of a body that was sent completely, even if its client has hung up right after the last byte.
+# The Content-Length (0 if it has none) of a body that was sent completely, even if its client has hung up right after
+# the last byte.
 SENT_BYTES = web.RequestKey("sent_bytes", int)
 RANGE = re.compile(r"(?=.*[0-9])(?P<first>[0-9]{0,40})-(?P<last>[0-9]{0,40})")
 # Bytes per call of sendfile. It may wait for the disk, so it runs in a worker thread.
@@ -135,7 +136,8 @@ async def send_pieces(
 
 
 async def _read_with_resume(read: Reader, start: int, end: int, limits: Limits) -> AsyncGenerator[bytes]:
-    """Yield the data from `start` to `end`, resuming the read if the gateway that supplies them stalls or restarts.
+    """Yield the image data from `start` to `end`, resuming the read if another gateway of the group supplies them and
+    stalls or restarts.
 
     Like a disk, that gateway gets `limits.file_call_max_s` to recover. After that, GatewaysAway is raised.
     """

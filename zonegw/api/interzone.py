@@ -1,7 +1,7 @@
 """Listener for other zones' gateways: serves this zone's image data and accepts remote uploads.
 
-Every client needs a gateway certificate of the cluster's CA. Data are addressed by their random key, which only
-gateways know: from the registry, or because they uploaded the data themselves.
+A remote upload stores data in this zone on behalf of another zone. Every client needs a gateway certificate of the
+cluster's CA. Data are addressed by their key, which a gateway knows from the registry or from its own upload.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
@@ -180,8 +180,8 @@ class InterzoneHandlers:
             return response
 
     async def read_chunks(self, request: web.Request) -> web.StreamResponse:
-        """Respond with the part of the data's chunk list that begins at byte offset `start`, in the format of
-        `frames`.
+        """Respond with one page of the data's chunk list (digests and sizes), in the compressed format of `frames`. The
+        page begins at the byte offset `start` of the image.
         """
         data = await self._data(request)
         start = int(request.match_info["start"])

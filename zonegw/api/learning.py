@@ -1,6 +1,6 @@
 """Delays requests until the catalogue has the images that their responses depend on.
 
-This applies to zones that learn their projects: such a zone fetches a project's images from the registry only when they
+This applies to zones with `registry.learn_tenants`, which fetch a project's images from the registry only when they
 are first needed.
 """
 
@@ -29,8 +29,8 @@ Wait = Callable[[web.Request], Awaitable[None]]
 
 
 class Projects(Protocol):
-    """Fetches projects' images into a partial catalogue. `note` only starts the fetch; the other methods wait for
-    it.
+    """Fetches projects' images from the registry on demand, for a zone with `registry.learn_tenants`. `note` only
+    starts the fetch; the other methods wait for it.
     """
 
     async def note(self, project: str) -> None: ...
@@ -43,8 +43,8 @@ class Projects(Protocol):
 
 
 class CatalogueWaits:
-    """Wraps the Images API's handlers, so that a request first waits until a partial catalogue has the images that it
-    needs.
+    """Wraps the Images API's handlers, so that a request first waits until the images that it needs were fetched from
+    the registry. Only a zone with `registry.learn_tenants` fetches them on demand.
     """
 
     def __init__(self, images: Images, projects: Projects) -> None:

@@ -75,7 +75,7 @@ def extract_error_message(body: bytes) -> str:
 def _text_response(
     request: web.Request, status: int, message: str, headers: dict[str, str] | None = None, code: str = "error"
 ) -> web.Response:
-    """Return an error response in Glance's format, which OpenStack clients parse: JSON if the client accepts it,
+    """Return an error response in Glance's format, which OpenStack clients parse: JSON if the Accept header names it,
     otherwise HTML.
     """
     reason = web.Response(status=status).reason or ""

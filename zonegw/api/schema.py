@@ -84,7 +84,7 @@ USUAL_PROPERTIES: dict[str, dict[str, Any]] = {
 }
 # Glance stores the import state as properties, so images migrated from it can have properties with these names.
 _ATTRIBUTES = IMAGE_PROPERTIES.keys() - IMPORT_STATE
-# Names that clients can't set, in addition to all with the reserved prefix.
+# Names that clients can't set, in addition to all with the reserved prefix. Only a create may choose `id`.
 READ_ONLY = frozenset(n for n, p in IMAGE_PROPERTIES.items() if p.get("readOnly")) | {
     "id",
     "locations",

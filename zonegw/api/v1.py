@@ -1,6 +1,6 @@
 """Images API v1, which names images by their numbers.
 
-An image without a number does not exist here. The UUID is shown as a property that clients can't set.
+An image without a number is invisible in this API. The UUID is shown as a property that clients can't set.
 """
 
 from collections.abc import AsyncIterator, Callable

@@ -141,8 +141,8 @@ class ImagesV2:
         """Return a function that encodes an image as JSON for this request, with its data locations if the client may
         see them.
 
-        For such clients, `with_aliases` adds the stores' aliases to the lists of stores. Nova needs them when it polls
-        an image to wait for a copy.
+        For services, and for all clients with `show_locations`, `with_aliases` adds the stores' aliases to the lists of
+        stores. Nova needs them when it polls an image to wait for a copy.
         """
         who = identity(request)
         may_see_locations = self.show_locations or who.is_service
@@ -165,8 +165,8 @@ class ImagesV2:
     def _shown_locations(self, who: Identity, image: Image) -> Sequence[dict[str, Any]]:
         """Return the data locations of `image` that the client may see.
 
-        Nova sends the user's token, even for other projects' images. Without a service token, it gets those images'
-        Ceph locations if the policy lets the user see the locations of their own images.
+        Services get the Ceph locations, for cloning. But Nova may send only the user's token, even for other projects'
+        images. So with `show_locations`, users who may see their own images' locations get those Ceph locations too.
         """
         allows = partial(self.images.policy.allows, "get_image_location", who)
         if self.show_locations and allows(image):

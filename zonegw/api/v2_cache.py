@@ -72,7 +72,9 @@ class CacheV2:
         return web.Response(status=202)
 
     async def delete(self, request: web.Request) -> web.Response:
-        """Remove an image from the data cache, and from the queue of images to cache."""
+        """Remove an image from the data cache, and from the queue of images to cache. Raises Conflict if it is
+        pinned.
+        """
         uuid = self._image(request, "cache_delete")["uuid"]
         self.cached.cancel_request(uuid)
         with suppress(NotFound):

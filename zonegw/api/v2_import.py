@@ -119,8 +119,8 @@ class ImportV2:
 
 
 def parse_import(body: Any, store: str | None) -> ImportRequest:
-    """Parse the body of an import request. `store` is the value of the store header, which applies if the body chooses
-    no stores. Raises BadRequest.
+    """Parse the body of an import request. `store` is the value of the header X-Image-Meta-Store, which applies if the
+    body chooses no stores. Raises BadRequest.
     """
     method = body.get("method") if isinstance(body, dict) else None
     name = method.get("name") if isinstance(method, dict) else None

@@ -297,7 +297,8 @@ def _require_same(file: Path, values: dict[str, Any], invitation: GatewayInvitat
     """Raise ConfigError unless the existing configuration has the same cluster and `values` that `zonegw init` would
     write.
 
-    `registry.endpoints` is not compared, because the registry's voters may have changed since.
+    `registry.endpoints` is not compared, because the registry's voters may have changed since. Neither are two settings
+    that earlier releases didn't write.
     """
     existing = read_toml(file)
     tables = {name: table for name, table in values.items() if isinstance(table, dict) and name != "registry"}

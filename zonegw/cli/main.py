@@ -105,7 +105,9 @@ def parser() -> argparse.ArgumentParser:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run one command. The exit status is 0, 1 after a failure, or 2 for a wrong command line or configuration."""
+    """Run one command, and return its exit status: 0, 1 after a failure, 2 for a wrong command line or configuration,
+    or 5 if `zonegw server` has skipped servers or some of their data.
+    """
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding.lower() != "utf-8":
         sys.stdout.reconfigure(errors="backslashreplace")  # names may have characters that the locale lacks
     chosen = parse_command_line(parser(), sys.argv[1:] if arguments is None else arguments)

@@ -330,10 +330,10 @@ def _plan_and_restore(arguments: argparse.Namespace, cloud: Cloud, wanted: Wante
 def _create_networks(
     arguments: argparse.Namespace, cloud: Cloud, wanted: Wanted, plan: Plan
 ) -> tuple[Plan, list[Creation]]:
-    """Create the missing networks and groups that the restore plan calls for, and return the plan to follow and the
-    creations.
+    """Create the networks, security groups and server groups that a restore lacks. Return the plan to follow, and the
+    result for each created resource.
 
-    After creating them, a new plan is made from what really exists. A dry run only predicts the creations.
+    Afterwards a new plan is made from what really exists. A dry run creates nothing, and predicts the results.
     """
     from zonegw.servers.plan import Plan
     from zonegw.servers.preparing import foreseen, prepare

@@ -33,7 +33,7 @@ _SAMPLE_MAX = 50
 
 @dataclass(frozen=True, slots=True)
 class _Change:
-    """A data store whose address the new configuration may change.
+    """A data store whose address (such as its directory, bucket or pool) the new configuration may change.
 
     `old` is None if the previous address is unknown, and `new` is None if the store is removed. `data` lists the keys
     that images have there. `identity` is the recorded ID of the store's directory.
@@ -136,8 +136,8 @@ def _data_problem(config: Config, change: _Change, search: _SearchResult) -> str
 
 
 def _is_known_directory(change: _Change) -> bool:
-    """Return whether the store is and stays a directory with a recorded ID. `_directory_problem` decides about such
-    stores.
+    """Return whether the store is a filesystem store before and after the change, and the database has recorded its
+    directory's ID. Only `_directory_problem` can refuse the change of such a store.
     """
     if not (change.identity and change.new):
         return False

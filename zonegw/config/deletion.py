@@ -12,18 +12,20 @@ class DeletionRules:
     """Settings for retaining the data of deleted images, so that an operator can undelete them."""
 
     delay_h: AmountOrZero = 0
-    """Retention period for the data of a deleted image, in hours of the gateway's running time; 0: they are deleted at
-    once."""
+    """Minimum retention period for the data of a deleted image, in hours of the gateway's running time; 0: none. A
+    replication rule or `strangers_delay_h` may retain them longer.
+    """
     strangers_delay_h: AmountOrZero = 24
     """Retention period, in hours, for the data of an image that was deleted by anyone other than an operator, this zone
     or the image's home zone. It also applies if a resync doesn't show who deleted the image. It gives operators time to
     react before a stolen certificate or a wrong registry destroys data.
     """
     kept_max_bytes: CountOrZero = 0
-    """Space in this zone for one project's deleted images that replication rules retain. Beyond it, the project's new
-    images are not copied here. 0: the project's quota for each day of the rule's retention period and for two more
-    days, and at most 100 TiB."""
+    """Maximum size in this zone of one project's deleted images that replication rules retain. Beyond it, the project's
+    new images are not replicated here. With 0, it is the project's size quota times (the rule's retention period in
+    days + 2), and at most 100 TiB.
+    """
     release_unconfirmed: bool = False
-    """Whether a partitioned zone that is low on free space removes the data of all deleted images without the
-    registry's confirmation. If another zone has protected one of them meanwhile, that image reappears without its data.
+    """Whether a partitioned zone that is low on free space removes even the only copy of a deleted image's data without
+    the registry's confirmation. If another zone has protected the image meanwhile, it reappears without its data.
     """

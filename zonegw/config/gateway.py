@@ -137,13 +137,15 @@ class Auth:
     """Settings for authenticating the clients of the Images API."""
 
     methods: tuple[Literal["tokens", "keystone", "none"], ...] = ("tokens",)
-    """Authentication methods, tried in order. "none" makes every client an administrator."""
+    """Enabled authentication methods. Static tokens are tried first, then Keystone, whatever their order here. "none"
+    makes every remaining client an administrator.
+    """
     tokens_file: OptionalFile = None
     """File with the hashes of the static tokens, written by `zonegw token create`."""
     keystone: KeystoneAuth | None = None
     """Settings for validating clients' tokens with Keystone."""
     none_project: str = "admin"
-    """Project to which all clients belong with the authentication method "none"."""
+    """Project of the clients that the authentication method "none" admits."""
     allow_none_off_loopback: bool = False
     """Whether the authentication method "none" is allowed even though other machines can connect."""
     projects: dict[str, Project] = field(default_factory=dict)
@@ -202,7 +204,9 @@ class Config:
     endpoints: Annotated[tuple[Endpoint, ...], Key("registry.endpoints")]
     """API URLs of the registry's peers."""
     tenants: Annotated[tuple[Project, ...], Key("registry.tenants")] = ()
-    """Projects whose images the catalogue holds, in addition to the images that everyone sees. Empty: all images."""
+    """Projects whose images the catalogue holds, in addition to the images that everyone sees. Empty: all images,
+    unless `learn_tenants` is set.
+    """
     public_url: Annotated[str | None, Parsed(_public_url), Key("images.public_url")] = None
     """Base URL of the Images API for links in responses; default: the URL that the client used."""
     interzone_listen: Annotated[Address | None, Key("interzone.listen")] = None
@@ -221,7 +225,8 @@ class Config:
     ] = field(default_factory=Policy)
     """Policy rules by action. They override Glance's default rules and those in policy files. `file` is an existing
     `policy.yaml`, and `dirs` lists directories with further policy files; default: `policy.d` beside `file`. With
-    `enforce_new_defaults = false`, as in Glance, the default rules ask for neither the role `reader` nor `member`."""
+    `enforce_new_defaults = false`, as in Glance, most default rules ask for neither the role `reader` nor `member`.
+    """
     protections: Annotated[
         PropertyProtections,
         Parsed(_protections, ("pattern", *OPERATIONS)),
@@ -251,9 +256,9 @@ class Config:
     changed.
     """
     trusted_proxies: Annotated[tuple[Network, ...], Key("images.trusted_proxies")] = ()
-    """Networks of the proxies and load balancers whose Forwarded and X-Forwarded-* headers are trusted. Their protocol,
-    host and prefix are used for URLs in responses. Their client address distinguishes clients that have no valid token
-    yet.
+    """Networks of the proxies and load balancers whose Forwarded and X-Forwarded-* headers are trusted. The protocol,
+    host and prefix in these headers are used for URLs in responses. The client address in them is used for logs, for
+    fair queueing of token checks, and to recognize clients on this machine.
     """
     show_locations: Annotated[bool, Key("images.show_locations")] = False
     """Whether images show where their data are (`locations`, `direct_url`) to clients whose policy allows it. Services
@@ -397,8 +402,8 @@ class Config:
 
     @property
     def prefetch_store(self) -> str | None:
-        """The name of the data store that receives prefetched images, or None if they go into the cache, from which
-        Ceph can't clone.
+        """The name of the data store that receives the images of [cache.prefetch]; None without that table, or if they
+        go into the cache. A default store in Ceph is chosen automatically, because Ceph can't clone from the cache.
         """
         rules = self.cache.prefetch
         if rules is None:

@@ -1,4 +1,5 @@
-"""[group] of zonegw.toml: settings for a zone with several gateways. All of them can use the same table.
+"""[group] of zonegw.toml: settings for a zone with several gateways. All of them can use the same table, apart from
+`name`.
 
 [group]
 directory = "group"
@@ -76,8 +77,8 @@ class GroupRules:
     membership.
     """
     copies: Count = 2
-    """Number of gateways that keep a copy of each image in a filesystem store. In a smaller group, every gateway
-    does.
+    """Number of gateways that keep a copy of each image in a filesystem store that is not `shared`. In a smaller group,
+    every gateway does.
     """
     copies_min: Count | None = None
     """Fewest copies with which an upload is accepted; default: `copies`. With 1, two gateways and a witness take

@@ -1,4 +1,6 @@
-"""[import] of zonegw.toml: which import methods clients may use, where `web-download` may fetch, and import steps."""
+"""[import] of zonegw.toml: which import methods clients may use, where `web-download` may fetch, and how imported data
+are unpacked and converted.
+"""
 
 from __future__ import annotations
 
@@ -53,17 +55,17 @@ class WebRules:
     """
 
     allowed_schemes: tuple[Scheme, ...] = ("http", "https")
-    """Schemes that a URL may have."""
+    """Schemes that a `web-download` URL may have."""
     disallowed_schemes: tuple[Annotated[str, parsed_text(lambda text: text.lower().rstrip(":/"))], ...] = ()
-    """Schemes that a URL must not have."""
+    """Schemes that a `web-download` URL must not have."""
     allowed_hosts: tuple[Host, ...] = ()
-    """Host names that a URL may have; empty: any."""
+    """Host names that a `web-download` URL may have; empty: any."""
     disallowed_hosts: tuple[Host, ...] = ()
-    """Host names that a URL must not have."""
+    """Host names that a `web-download` URL must not have."""
     allowed_ports: tuple[int, ...] = (80, 443)
-    """Ports that a URL may have."""
+    """Ports that a `web-download` URL may have."""
     disallowed_ports: tuple[int, ...] = ()
-    """Ports that a URL must not have."""
+    """Ports that a `web-download` URL must not have."""
     allow_internal: tuple[Network, ...] = ()
     """Non-public networks from which `web-download` may fetch, for example ["10.1.0.0/16"]."""
 

@@ -13,6 +13,8 @@ class InspectionRules:
     """Settings that relax the format and safety checks on uploaded image data."""
 
     off: tuple[DiskFormat, ...] = ()
-    """Disk formats whose data are not inspected, for example ["vmdk"]."""
+    """Disk formats whose uploads are not inspected, for example ["vmdk"]. Data that an import converts, and backups of
+    volumes, are inspected anyway.
+    """
     allow_mismatch: bool = False
-    """Accept data whose format is not the image's `disk_format`. Unsafe data are refused in any case."""
+    """Accept data whose format is not the image's `disk_format`. The safety checks still apply."""

@@ -24,7 +24,7 @@ class KeyManagerConfig:
     interface: Literal["public", "internal", "admin"] = "public"
     """Interface of the endpoint to look up in Keystone's service catalogue without `url`."""
     ca_file: ExistingFile | None = None
-    """Certificate authority of a private Barbican."""
+    """CA certificates for verifying Barbican's TLS certificate; default: those of the system."""
     wait_max_s: Amount = 10
     """How long a request waits for Barbican."""
     certificates: dict[str, str] = field(default_factory=dict)

@@ -48,7 +48,7 @@ class KeystoneAuth:
     application_credential_secret_file: ExistingFile | None = None
     """File with the secret of the application credential."""
     ca_file: ExistingFile | None = None
-    """Certificate authority of a private Keystone."""
+    """CA certificates for verifying Keystone's TLS certificate; default: those of the system."""
     service_type: Text = "image"
     """Type of this service in the access rules of application credentials."""
     service_token_roles: tuple[Text, ...] = ("service",)
@@ -58,10 +58,13 @@ class KeystoneAuth:
     token_cache_max_s: Annotated[
         float, Meta(gt=0, le=CACHE_MAX_S, description=f"a number above 0 and at most {CACHE_MAX_S}")
     ] = CACHE_MAX_S
-    """How long Keystone's validation of a token is cached. A revoked token is refused after this time."""
+    """How long Keystone's validation of a token is cached. While Keystone is reachable, a revoked token is refused
+    after this time at the latest.
+    """
     offline_token_max_h: AmountOrZero = 24
-    """How long a token that Keystone has confirmed is accepted while Keystone is unreachable; never after it
-    expires."""
+    """How long after its last validation a token is accepted while Keystone is unreachable. This doesn't postpone the
+    token's expiry.
+    """
     expired_token_max_h: AmountOrZero = 48
     """How long after its expiry a user's token is accepted with a service token, so that long snapshots can finish.
     Keystone has its own limit, `token.allow_expired_window`."""
@@ -70,8 +73,9 @@ class KeystoneAuth:
     retry_s: Amount = 5
     """Delay before Keystone is tried again after it did not respond. Meanwhile no request waits for it."""
     check_owners: bool = True
-    """Whether the status reports copies of other zones' images whose owners this Keystone lacks. The user needs the
-    role `reader` for the whole system, or `admin`."""
+    """Whether the status warns of copies of other zones' images whose owning project is missing in this Keystone. The
+    service user then needs the role `reader` for the whole system, or `admin`.
+    """
 
     def __post_init__(self) -> None:
         by_user = bool(self.user or self.password_file or self.project)

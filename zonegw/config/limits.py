@@ -37,7 +37,7 @@ def _at_most(most: int) -> Meta:
 
 @dataclass(frozen=True, slots=True)
 class Limits(ListenerLimits):
-    """A gateway's configurable limits and timeouts. The name of a size or time ends with its unit.
+    """A gateway's configurable limits and timeouts. The name of a size or time includes its unit.
 
     The event loop serves no request while a transaction or a batch of rows is processed. That is why the batches here
     are small.
@@ -45,15 +45,16 @@ class Limits(ListenerLimits):
 
     # LMDB environment and disk.
     store_map_size_bytes: Count = 16 * GIB
-    """Size of the LMDB map. It is sparse and far above the soft limit, so that the map itself is never full. If unset,
-    it is the largest of the default, the size of the disk, and twice the soft limit."""
+    """Size of the metadata store's LMDB map. It is sparse and far above `store_soft_limit_bytes`, so that it never
+    fills. If unset, it is the largest of the default, the disk's size (up to 768 GiB), and twice the soft limit.
+    """
     store_soft_limit_bytes: Count = 8 * GIB
     """Size of the metadata store above which writes that add metadata are refused. If unset, it is the default or 33 %
-    of the disk, whichever is larger.
+    of the disk (up to 256 GiB), whichever is larger.
     """
     store_reserve_bytes: Count = 64 * MIB
-    """Extra space in the metadata store, above the soft limit, for the writes that free space again: deletes, acks and
-    changefeed updates.
+    """Extra space in the metadata store, above the soft limit, for writes that must still succeed, such as deletes, the
+    registry's acks and changefeed updates.
     """
     disk_reserve_bytes: Count = 256 * MIB
     """Free disk space below which writes that add data are refused. A full disk would stop the process."""
@@ -81,7 +82,7 @@ class Limits(ListenerLimits):
 
     # Write queue and session.
     queue_depth_max: Count = 1_000_000
-    """Maximum number of pending writes. The default lasts for a day at twelve writes per second. A pending create takes
+    """Maximum number of pending writes. The default lasts for a day at eleven writes per second. A pending create takes
     3.6 KB, an upload or update 1 KB.
     """
     queue_retain_h: Amount = 7 * 24
@@ -94,17 +95,19 @@ class Limits(ListenerLimits):
     a week. It is limited because an operator's retry handles dependent updates in one transaction.
     """
     park_batch_max: Count = 100
-    """Maximum number of writes that one transaction moves to the dead-letter queue. The default takes well below 0.1
-    s.
-    """
+    """Maximum number of writes that are parked, or retried, in one batch. The default takes well below 100 ms."""
     renumbered_max: Count = 100_000
-    """Maximum number of remembered images to which the registry gave a different number than this zone had assigned."""
+    """Maximum number of remembered images that lost their image number when their parked create was retried. `zonegw id
+    status` shows the last ones.
+    """
     rewind_batch_max: Count = 100
     """Maximum number of retained writes that one transaction puts back into the queue after a registry restore has lost
     them.
     """
     prune_batch_max: Count = 256
-    """Maximum number of retained, already acknowledged writes that are deleted in one loop iteration."""
+    """Maximum number of rows that a cleanup task handles in one batch, such as expired retained writes or entries of
+    the trash.
+    """
     session_window: Annotated[
         int,
         Meta(
@@ -126,8 +129,8 @@ class Limits(ListenerLimits):
     waits for that commit.
     """
     drain_batch_max_bytes: Count = 512 * KIB
-    """Maximum size of one request that sends pending writes to the registry. It must be below the registry's limit for
-    request bodies.
+    """Size at which a batch of pending writes for the registry is closed; a larger write is sent alone. It must be
+    below the registry's limit for request bodies.
     """
 
     # Image numbers.
@@ -136,7 +139,9 @@ class Limits(ListenerLimits):
     used.
     """
     id_block_min: Count = 2_000
-    """Smallest block of image numbers that the gateway requests. It must last until the rate of creates is known."""
+    """Lowest target for the gateway's supply of unused image numbers, and so the usual size of its first ID block. It
+    must last until the rate of creates is known.
+    """
     id_block_max: Count = 1_000_000
     """Largest ID block that is requested. The registry grants no larger one."""
     id_blocks_max: Count = 64
@@ -144,9 +149,7 @@ class Limits(ListenerLimits):
     id_rate_window_s: Amount = 3600
     """Time over which the rate of creates is averaged, so that a burst doesn't reserve numbers for a week."""
     id_burst_window_s: Amount = 20
-    """Time over which the rate of creates is measured to detect bursts. The unused image numbers must still cover half
-    of a burst.
-    """
+    """Time over which the rate of creates is measured to detect bursts. `id_burst_s` applies to this rate."""
     id_burst_s: Amount = 120
     """How long the unused image numbers must last during a burst of creates. The default allows a few attempts to
     refill them from a registry that is slow or has no leader.
@@ -161,12 +164,17 @@ class Limits(ListenerLimits):
     """How long a request to the registry is retried. Like all timeouts of the link, it grows with a long round trip,
     and doesn't interrupt a transfer that makes progress."""
     uplink_connect_s: Amount = 1
-    """Longest time to connect to a peer of the registry, which takes two round trips. Another peer is tried afterwards.
-    It is at least six measured round trips."""
+    """Timeout for connecting to a peer of the registry, after which another peer is tried. Connecting takes two round
+    trips; on a slow link, the timeout is raised to six.
+    """
     uplink_attempt_s: Amount = 2
-    """How long a request may make no progress before another peer is tried; at least six measured round trips."""
+    """How long a request to the registry may make no progress before another peer is tried. On a slow link, it is
+    raised to six round trips.
+    """
     heartbeat_interval_s: Amount = 0.5
-    """Interval between heartbeats to the registry. It must be much shorter than the zone's lease."""
+    """Interval between heartbeats to the registry; it grows with many zones. It must be much shorter than the
+    zone's lease.
+    """
     retired_look_s: Amount = 2
     """How long background tasks may keep running after the gateway has learnt that its zone is retired. The registry
     refuses their requests anyway.
@@ -176,7 +184,7 @@ class Limits(ListenerLimits):
     new connection, which at most doubles the timeout. It is at least six measured round trips.
     """
     heartbeat_failures_max: Count = 2
-    """Number of failed heartbeats to the registry after which the zone counts as degraded."""
+    """Number of consecutive failed heartbeats to the registry after which the zone counts as degraded."""
     retry_delay_min_s: Amount = 0.2
     """Initial backoff delay after a failed request to the registry. Transfers and background tasks use it for their
     retries too.
@@ -204,8 +212,8 @@ class Limits(ListenerLimits):
     their revision. The default covers two minutes.
     """
     quarantine_records_max: Count = 10_000
-    """Maximum number of records that are quarantined because they can't be processed. Further images are only
-    counted.
+    """Maximum number of records that are quarantined because they can't be processed. Beyond it, such images from the
+    registry are dropped and counted, until a resync reads them again.
     """
     quarantine_max_bytes: Count = 64 * MIB
     """Maximum total size of the quarantined records."""
@@ -216,7 +224,9 @@ class Limits(ListenerLimits):
     is current, it delivers changes of zones, so the list is read only every 20th time.
     """
     revision_wait_max_s: Amount = 2
-    """How long a request waits for a revision that the client has seen in another zone."""
+    """How long a request waits for the catalogue to reach a revision, such as the one that the client has seen in
+    another zone and sends in X-Zonegw-Revision.
+    """
 
     # Background tasks.
     task_restart_min_s: Amount = 1
@@ -227,8 +237,8 @@ class Limits(ListenerLimits):
 
     # Requests and metadata.
     json_body_max_bytes: Count = 512 * KIB
-    """Maximum size of a request's JSON body. The default is enough for all metadata of an image with every character
-    escaped.
+    """Maximum size of a request's JSON body. The default is twice that of `metadata_max_bytes`, to allow for escaped
+    characters.
     """
     json_body_max_s: Amount = 30
     """Longest time to receive a JSON body."""
@@ -271,7 +281,7 @@ class Limits(ListenerLimits):
     list_group_max_bytes: Count = 32 * MIB
     """Approximate maximum size of the image metadata that a list request sorts in memory at once."""
     name_max_chars: Annotated[int, _at_most(NAME_MAX_CHARS)] = NAME_MAX_CHARS
-    """Maximum length of an image's name."""
+    """Maximum length of an image's name, of a property's name, and of the project ID of an owner or member."""
     tag_max_chars: Annotated[int, _at_most(NAME_MAX_CHARS)] = NAME_MAX_CHARS
     """Maximum length of a tag."""
     tags_max: Annotated[int, _at_most(WIDE_ITEMS_MAX)] = ITEMS_MAX
@@ -283,15 +293,17 @@ class Limits(ListenerLimits):
     property_value_max_bytes: Count = 64 * KIB
     """Maximum size of a custom property's value."""
     metadata_max_bytes: Annotated[int, _at_most(WIDE_METADATA_MAX_BYTES)] = WIDE_METADATA_MAX_BYTES
-    """Maximum size of all metadata of an image. Below feature level 4 the registry accepts 64 KiB, and 128 each of
-    tags, members and properties.
+    """Maximum total size of an image's name, properties and tags. Below feature level 4 the registry accepts 64 KiB,
+    and 128 each of tags, members and properties.
     """
     patch_operations_max: Count = 300
     """Maximum number of operations in one JSON patch. The default is enough to replace all properties of an image by
     others.
     """
     requests_max: Count = 1024
-    """Maximum number of concurrent requests, not counting transfers of image data. Further requests wait."""
+    """Maximum number of concurrent authenticated requests to the Images API, not counting transfers of image data.
+    Further requests wait.
+    """
     v1_user_agents_max: Count = 32
     """Maximum number of user agents whose requests to the Images API v1 are counted separately in the metrics. The
     others are counted together.
@@ -305,7 +317,9 @@ class Limits(ListenerLimits):
     data_chunk_bytes: Count = MIB
     """Size of the pieces in which image data are processed."""
     data_batches_max: Count = 16
-    """Maximum number of buffered pieces of one upload that wait to be written or hashed."""
+    """Maximum number of batches of data that one upload to a filesystem store buffers until they are written and
+    hashed.
+    """
     data_store_max_bytes: Count = 1 << 60
     """Maximum size of a filesystem data store whose entry has no `max_bytes`."""
     file_call_max_s: Amount = 30
@@ -316,14 +330,14 @@ class Limits(ListenerLimits):
     It replaces `file_call_max_s` for them.
     """
     file_threads_max: Count = 16
-    """Maximum number of threads for one filesystem data store, not counting those of uploads. While this many calls
-    hang, no further calls are made.
+    """Number of threads that the ordinary file system calls of one filesystem data store share; uploads and syncs have
+    their own. While this many calls hang, no further calls are made.
     """
     data_cache_max_bytes: Count = 50 * GIB
     """Maximum size of the cache for image data of other zones, not counting pinned images."""
     data_pinned_max_bytes: Count = 50 * GIB
     """Maximum size of the pinned image data of other zones. It also limits the copies that `images.hold_public` makes:
-    all of them in Ceph, Swift or S3, and only those of superseded builds in a filesystem store.
+    all of them in Ceph, Swift or S3, but in a filesystem store only those of images that a newer build has replaced.
     """
     prefetch_running_max: Count = 2
     """Maximum number of concurrent prefetches. The default is low, to leave network and disk bandwidth to clients."""
@@ -334,17 +348,17 @@ class Limits(ListenerLimits):
     prefetch_scan_s: Amount = 300
     """Interval of scans for images to prefetch."""
     prefetch_retry_min_s: Amount = 5
-    """Initial backoff delay after a failed prefetch. It grows up to a minute, or to `prefetch_scan_s`."""
+    """Initial backoff delay after a failed prefetch. It grows up to a minute or `prefetch_scan_s`, whichever is
+    shorter.
+    """
     read_buffer_bytes: Count = 512 * KIB
     """Size of the receive buffer of a running upload. Bodies are read in pieces of up to twice this size."""
     refused_body_max_s: Amount = 60
-    """How long the gateway keeps reading and discarding the body of a refused request. A client that can't finish
-    sending would not see the error response.
+    """How long the gateway keeps discarding the body of a refused request, so that the client can finish sending and
+    see the error. Some uploads are read to their end instead, and may pause for this long.
     """
     uploads_max: Count = 256
-    """Maximum number of concurrent uploads. One project gets at most half of these slots, as with all other shared
-    work.
-    """
+    """Maximum number of concurrent uploads. One project gets at most half of these slots. Further uploads wait."""
     downloads_max: Count = 1024
     """Maximum number of concurrent downloads. Further downloads wait."""
     upload_wait_max_s: Amount = 60
@@ -356,39 +370,41 @@ class Limits(ListenerLimits):
     fetch_idle_max_s: Amount = 10
     """How long a fetch from another zone may make no progress. A long round trip extends the time."""
     fetch_attempts_max: Count = 5
-    """Maximum number of consecutive attempts to resume reading image data from another zone or a data store."""
+    """Maximum number of consecutive attempts to resume reading image data from another gateway or a data store. An
+    unreachable zone is retried for at least `fetch_outage_max_s`.
+    """
     fetch_outage_max_s: Amount = 600
     """How long a running fetch, and its clients, wait for a zone that has become unreachable. The data received so far
     are kept for the next fetch.
     """
     interzone_streams_max: Count = 128
-    """Maximum number of concurrent fetches by other zones, and separately of uploads from them. Further transfers
-    wait.
+    """Maximum number of concurrent fetches by other zones, and separately of uploads from them. Further uploads wait;
+    further fetches are refused, and their zones retry them.
     """
     remote_uploads_max: Count = 10_000
-    """Maximum number of remote uploads from one zone that no image owns yet. Counting them before each upload takes
-    milliseconds.
+    """Maximum number of uploads from one other zone into this zone's stores that no image owns yet. Further uploads are
+    refused.
     """
     remote_uploads_max_bytes: Count = 256 * GIB
-    """Maximum total size of the remote uploads from one zone that no image owns yet. Uploads stay in that state for
+    """Maximum total size of the uploads from one other zone that no image owns yet. Uploads stay in that state for
     seconds, or until the registry is reachable again.
     """
 
-    # Swift and S3.
+    # Ceph, Swift and S3.
     store_connect_max_s: Amount = 5
     """Longest time to connect to Ceph, Swift or S3."""
     store_idle_max_s: Amount = 30
-    """How long to wait for a data store's response, or for the next bytes of that response."""
+    """How long to wait for a response of Ceph, Swift or S3, or for the next bytes of that response."""
     store_put_wait_max_s: Amount = 300
     """How long to wait, after an upload's last byte, for Swift or S3 to confirm that it is stored."""
     store_attempts_max: Count = 50
-    """Maximum number of attempts at a data store request that fails temporarily. Retries also end after 3 minutes for a
-    write, and after 30 s for a read.
+    """Maximum number of attempts at a request to Swift or S3 that fails temporarily. Retries also end after 3 minutes
+    for a write, and after 30 s for a read.
     """
     store_retry_delay_s: Amount = 0.5
-    """Initial backoff delay after a failed request to a data store. It doubles, up to 20 times this value."""
+    """Initial backoff delay after a failed request to Swift or S3. It doubles, up to 20 times this value."""
     store_complaint_max_bytes: Count = 1000
-    """Maximum number of bytes that are read from a data store's error response, for the log and the client."""
+    """Maximum number of bytes that are read from an error response of Swift or S3, for the log."""
     swift_segment_bytes: Count = 4 * GIB
     """Size of the segments in which large images are stored in Swift, which accepts at most 5 GiB. A segment of at most
     256 MiB is buffered, so that it can be sent again.
@@ -412,26 +428,32 @@ class Limits(ListenerLimits):
     afterwards.
     """
     far_garbage_retry_s: Amount = 30
-    """Delay before retrying a request to an unreachable zone to delete a copy that no image uses."""
+    """Initial delay before garbage collection retries a failed deletion of image data, in another zone or in a data
+    store of this zone.
+    """
     lost_data_check_s: Amount = 3600
     """Interval at which the files of this zone are compared with the catalogue: one `stat` for each."""
     lost_data_retry_s: Amount = 60
-    """Initial delay between checks for image data that are missing; it doubles up to `lost_data_check_s`. Data stores
-    also get six spot checks in this time. If a store seems empty for half of this time, its copies count as missing.
+    """Initial delay between checks for image data that are missing; it doubles up to `lost_data_check_s` or
+    `lost_remote_check_s`. Data stores also get six spot checks in this time. If a store seems empty for half of this
+    time, its copies count as missing.
     """
     lost_remote_check_s: Amount = 86_400
     """Interval at which Ceph, Swift and S3 stores are checked for the data of each image."""
     lost_remote_pause_s: Amount = 0.1
     """Pause between two images in the check of a Ceph, Swift or S3 store: a million images take a day."""
     deletions_look_s: Amount = 60
-    """Interval of the search for soft-deleted data whose retention period is over, and for images that a resync did not
-    find."""
+    """Interval at which the retained data of deleted images, and of images that the registry has lost, are reviewed for
+    removal.
+    """
     orphan_age_min_h: Amount = 24
     """Minimum age at which stored data that no image owns are listed as orphans."""
     orphans_list_max: Count = 10_000
     """Maximum number of orphans (stored data that no image owns) in one listing."""
     orphans_scan_max: Count = 200_000
-    """Maximum number of possibly orphaned objects for which one pass over all metadata searches an owning image."""
+    """Number of stored objects that the search for orphans checks in one batch. Each batch takes one pass over all
+    image metadata.
+    """
     fates_ask_s: Amount = 600
     """Interval at which the registry is polled for the deletion status of images that have data in this zone, but are
     missing from its catalogue.
@@ -439,7 +461,9 @@ class Limits(ListenerLimits):
     deletions_batch_max: Count = 512
     """Maximum number of images in one request for their deletion status. The registry accepts no more."""
     store_probe_max_s: Amount = 1.5
-    """Timeout for probing whether another zone is reachable when a client lists the stores."""
+    """Timeout for probing whether a data store or another zone's gateway is reachable, for example when a client lists
+    the stores.
+    """
     store_probe_keep_s: Amount = 5
     """How long the result of probing a store is cached. The same holds for the free disk space in the status."""
     zone_away_keep_s: Amount = 5
@@ -452,7 +476,9 @@ class Limits(ListenerLimits):
     One project gets half of these slots.
     """
     imports_pending_max: Count = 4096
-    """Maximum number of waiting imports. They are queued in the order in which they were requested."""
+    """Maximum number of unfinished imports, waiting or running. One project may have half of them. Further imports are
+    refused.
+    """
     import_starts_max: Count = 3
     """Maximum number of times that one import is started. An import that crashes the process each time is then
     abandoned.

@@ -45,7 +45,9 @@ class NotificationRules:
     exchange: Name = "glance"
     """Exchange to which notifications are published: Glance's `control_exchange`."""
     topics: tuple[Name, ...] = ("notifications",)
-    """Topics to which notifications are published. Each topic gets all events, in the queue TOPIC.info."""
+    """Topics to which notifications are published. Each topic gets all events, in the queue TOPIC.info or, for errors,
+    TOPIC.error.
+    """
     publisher_id: Text = "image.localhost"
     """Name of the sender in each notification."""
     disabled: tuple[Text, ...] = ()

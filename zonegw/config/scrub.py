@@ -17,4 +17,6 @@ class ScrubRules:
     """Read throughput of the scrub at each gateway. The default covers 79 TiB in 30 days."""
     object_stores: bool = True
     """Whether Ceph, Swift and S3 stores are scrubbed too. Turn it off where each byte that is read costs money. In a
-    deduplicating store, a backup then reads the earlier backups once in two periods."""
+    deduplicating store, a new backup then verifies the stored chunks that it reuses, if their last verification is
+    older than twice `period_h`.
+    """

@@ -71,11 +71,15 @@ class StoreConfig:
     """The settings that all types of data stores have in common."""
 
     name: StoreName
-    """Name of the store in image locations. It can't be changed later. `default` is shown as the name of the zone."""
+    """Name of the store in image locations. It can't be changed later. Clients see a store called `default` under the
+    name of its zone.
+    """
     zone: Text | None = None
     """The zone that owns the store, if that is not this zone."""
     default: bool = False
-    """Whether the store takes image data for which the client names no store. Otherwise the first entry does."""
+    """Whether the store takes image data for which the client names no store. If no entry sets it, this zone's first
+    store does.
+    """
     aliases: tuple[Text, ...] = ()
     """Further names by which clients of this zone can choose the store, such as the one that it had in Glance."""
 
@@ -91,7 +95,9 @@ class StoreConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeduplicableConfig(StoreConfig):
-    """The settings of store types that can deduplicate, because no other service clones their images directly."""
+    """The settings shared by the store types that can deduplicate: all except Ceph, whose images Nova and Cinder clone
+    directly.
+    """
 
     deduplicate: bool = False
     """Whether new images are stored as compressed chunks, so that a backup costs only what has changed."""
@@ -141,7 +147,7 @@ class SwiftConfig(DeduplicableConfig):
     interface: Text = "public"
     """Interface of Swift's endpoint in Keystone's service catalogue."""
     ca_file: ExistingFile | None = None
-    """Certificate authority of a private Swift."""
+    """CA certificates for verifying Swift's TLS certificate; default: those of the system."""
 
     def __post_init__(self) -> None:
         StoreConfig.__post_init__(self)
@@ -176,7 +182,7 @@ class S3Config(DeduplicableConfig):
     virtual_hosted: bool = False
     """Whether the host name of `endpoint` contains the bucket."""
     ca_file: ExistingFile | None = None
-    """Certificate authority of a private S3 service."""
+    """CA certificates for verifying the S3 service's TLS certificate; default: those of the system."""
 
     def __post_init__(self) -> None:
         StoreConfig.__post_init__(self)

@@ -32,7 +32,8 @@ def build_operators_app(
 ) -> web.Application:
     """Build the operator socket's application from `routes`.
 
-    With `answers`, it also does admission and request logging. Without, it must be mounted in an application that does.
+    If the response sender `answers` is given, the application admits and logs requests itself. Otherwise it must be
+    mounted in an application that does.
     """
     if answers is None:
         app = web.Application(middlewares=[_errors_as_json], client_max_size=limits.json_body_max_bytes)

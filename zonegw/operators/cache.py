@@ -114,7 +114,7 @@ class CacheHandlers:
         return json_response({"image": uuid, "pinned": None})
 
     async def evict(self, request: web.Request) -> web.Response:
-        """Remove an image's data from the cache. A client or the prefetch rules can fetch them again."""
+        """Remove an unpinned image's data from the cache. A client or the prefetch rules can fetch them again."""
         uuid = self._uuid(request)
         size = self._management.evict(uuid)
         await self._cached.durable()

@@ -73,7 +73,7 @@ class DataHandlers:
         return json_response({"deleted": [_orphan(orphan) for orphan in deleted]})
 
     async def deleted(self, request: web.Request) -> web.Response:
-        """List the deleted or lost images whose data this zone retains.
+        """List the deleted images, and the images that a restored registry has lost, whose data this zone retains.
 
         `images` is the trash, ordered by the end of the retention period. `held` has the deletions that the
         registry has yet to confirm, and `unregistered` the images that the registry has lost.
@@ -86,9 +86,10 @@ class DataHandlers:
         return json_response(document | {"unregistered": list(map(_unregistered, lost))})
 
     async def release(self, request: web.Request) -> web.Response:
-        """Free the data of deleted images without waiting for the registry to confirm their deletion.
+        """During a partition, free the data of deleted images without waiting for the registry to confirm the deletes.
 
-        With the body {"confirmed": true}, data of which this is the last copy are freed too.
+        Data that may be an image's only copy, or that a replication rule protects, are freed only with the body
+        {"confirmed": true}.
         """
         confirmed = (await json_object(request)).get("confirmed") is True
         released, held = await self._held.release(retention.OF_OPERATOR if confirmed else [Reason.RETENTION_PERIOD])

@@ -128,11 +128,11 @@ class GlanceHandlers:
         return page
 
     async def catalogue(self, body: _RequestBody) -> list[Document]:
-        """Return a page of the catalogue's images, each with the existing objects that it has adopted from Glance in
+        """Return a page of the catalogue's images, each with the objects in Glance's stores that it uses in place in
         this zone.
 
-        `objects` has the store and name of each such object. `named_after_others` has the UUIDs of other images after
-        which some of these objects are named.
+        `objects` has the store and name of each such object. Glance names an object after an image's UUID;
+        `named_after_others` lists those names that are not this image's own.
         """
         read = self._store.read()
         start = body.after.bytes + b"\x00" if body.after else b""
@@ -158,10 +158,11 @@ class GlanceHandlers:
         ]
 
     async def unclaimed(self, body: _RequestBody) -> list[Document]:
-        """Return `store` and `uuid` of each stored object that is named after an image, as Glance does it, but that
-        this image doesn't use.
+        """List the objects in this zone's stores that Glance has left and no migrated image claims, as `store` and
+        `uuid`.
 
-        An object counts as used if the image has a location of that name in another zone, which may be the same object.
+        Glance names an object after its image's UUID. That image claims it with a location of that name, either in this
+        store or in another zone, which may share the storage.
         """
         objects = []
         for store in map(self._own.get, self._own.offered):
@@ -180,7 +181,9 @@ class GlanceHandlers:
         return any(location["zone"] != self._config.zone or location["store"] == store for location in named)
 
     async def unreadable(self, body: _RequestBody) -> list[str]:
-        """Return the name patterns of the protected properties that a user with the roles in `items` can't read."""
+        """Return the name patterns of the protected properties that other roles can read, but the roles in `items`
+        can't.
+        """
         roles = frozenset(map(str.lower, _parse(body.items, list[str])))
         return self._config.protections.hidden_from(Identity("", "", roles))
 

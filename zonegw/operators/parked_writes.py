@@ -120,8 +120,12 @@ class ParkedWrites:
         return str(uuid4())
 
     async def retry_all(self, code: str) -> dict[str, Any]:
-        """Retry all writes that were parked for the reason `code`, in the background. Returns the job, and as "parked"
-        the number of parked writes by reason, without those that depend on others."""
+        """Start a background job that retries the writes parked for the reason `code`, except those that could
+        overwrite newer changes or reach another image.
+
+        Return the job's fields, and under "parked" the number of parked writes by reason, not counting dependent
+        writes.
+        """
         parked = await self._count_by_reason()
         job = self.retries.retry_all(code)
         await self._store.durable()

@@ -1,5 +1,5 @@
-"""Operator socket: read-only access to the writes and image data that exist only in this zone, for `zonegw queue
-export`.
+"""Operator socket: read-only access to this zone's pending and parked writes and its image data, for `zonegw queue
+export` and `zonegw data verify`.
 """
 
 import heapq

@@ -67,8 +67,8 @@ def domains(value_of: Callable[[str], str | None], section: Section, carried: Ca
 
 
 def check_fixed_options(options: Options, carried: Carried) -> None:
-    """Check the Glance options whose behaviour is fixed in a gateway, and report a problem for each value that differs
-    from it.
+    """Check the Glance options that a gateway has no setting for, and report a problem for each value with which Glance
+    behaves differently from a gateway.
     """
     for key, (same, difference) in _FIXED.items():
         section = options.section(key.partition(".")[0])
@@ -180,8 +180,8 @@ def translate_policy(options: Options, carried: Carried) -> None:
 def _policy_path(section: Section, option: str, name: str, carried: Carried) -> Path | None:
     """Find Glance's policy file or directory `name`, or return None if it is missing, which Glance tolerates.
 
-    A missing file is reported as a problem, because Glance may see it under another path. Only a file that would be
-    directly beside the configuration is certain not to exist.
+    A missing file is reported as a problem, because Glance may see it under another path. The exception is a path
+    directly beside the configuration that is no symbolic link: there, the file certainly does not exist.
     """
     files = section.options.files
     if found := files.find(name):

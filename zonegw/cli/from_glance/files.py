@@ -121,8 +121,8 @@ class Files:
         return found
 
     def unread(self) -> list[Path]:
-        """Return the .conf files in `home` that were not used, but that Glance would read if it were started with
-        --config-dir.
+        """Return the unused .conf files in `home`, which Glance would read if it were started with --config-dir. Files
+        of other programs, such as glance-scrubber, are left out.
         """
         beside = files_in(self.home, ".conf") if os.path.exists(self.home / _MAIN) else []
         return [

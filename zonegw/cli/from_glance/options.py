@@ -1,4 +1,5 @@
-"""Parses Glance's configuration files as oslo.config does, and tracks which options the translation has used.
+"""Parses Glance's configuration files as oslo.config does, and tracks which options were used for the gateway's
+configuration.
 
 No error message contains an option's value, which may be a secret.
 """

@@ -60,9 +60,7 @@ IMAGE_PROPERTIES: dict[str, dict[str, Any]] = {
     "schema": read_only("string", "Path of the image's schema"),
     "locations": {"type": "array", "items": {"type": "object"}, "description": "Locations of the data, for services"},
     "os_glance_v1_id": read_only(["null", "integer"], "The image number: the integer ID of the Images API v1"),
-    "os_glance_home_zone": read_only(
-        ["null", "string"], "Zone that can change the image while the registry is unreachable"
-    ),
+    "os_glance_home_zone": read_only(["null", "string"], "Zone that can change the image while the registry is away"),
     "os_glance_listed_in": read_only("string", "Zones that list the image, separated by commas; missing: all"),
     "os_glance_predecessor_of": read_only("string", "The newer build that has this name, while its data are missing"),
     "os_glance_importing_to_stores": read_only("string", "Stores to which the data are being imported"),
@@ -96,11 +94,7 @@ READ_ONLY = frozenset(n for n, p in IMAGE_PROPERTIES.items() if p.get("readOnly"
 MEMBER_PROPERTIES: dict[str, dict[str, Any]] = {
     "member_id": {"type": "string", "description": "Project that the image is shared with"},
     "image_id": {"type": "string", "pattern": _UUID, "description": "The image"},
-    "status": {
-        "type": "string",
-        "enum": ["pending", "accepted", "rejected"],
-        "description": "Whether the member has accepted the image",
-    },
+    "status": {"type": "string", "enum": ["pending", "accepted", "rejected"], "description": "The member's answer"},
     "created_at": {"type": "string", "description": "When the image was shared with the project"},
     "updated_at": {"type": "string", "description": "When the member or its status last changed"},
     "schema": {"type": "string", "readOnly": True, "description": "Path of the schema"},

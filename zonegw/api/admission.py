@@ -269,7 +269,7 @@ def prepare_request(request: web.Request, limits: Limits) -> None:
     CURRENT_ID.set(request_id(request))
     header = request.headers.get
     if not (header("Host", "") + header("X-Forwarded-Host", "") + header("X-Forwarded-Proto", "")).isascii():
-        raise BadRequest("the header Host must be ASCII")
+        raise BadRequest("the header Host must be ASCII, as must X-Forwarded-Host and X-Forwarded-Proto")
     if request.method in _WRITES:
         wait_s = _registry_wait_s(request, limits)
         if wait_s is not None:
@@ -285,7 +285,7 @@ def _registry_wait_s(request: web.Request, limits: Limits) -> float | None:
         return None
     wait = request.query.get("wait")
     if wait not in (None, "registry"):
-        raise BadRequest(f"wait must be registry, not {wait!r:.60}")
+        raise BadRequest(f"the query parameter wait must be registry, not {wait!r:.60}")
     text = request.query.get("timeout")
     longest = limits.registry_wait_max_s
     if text is None:

@@ -42,7 +42,7 @@ class FindingsApi:
         try:
             rows, following = self.findings.page(msgspec.convert(after, ServerId) if after else "")
         except msgspec.ValidationError:
-            raise BadRequest(f"after must be the ID of a server, not {after!r:.60}") from None
+            raise BadRequest(f"the query parameter after must be the ID of a server, not {after!r:.60}") from None
         for row in rows:
             row.project = self.config.projects.outward(row.project)
         return json_response({"findings": msgspec.to_builtins(rows), "next": following})

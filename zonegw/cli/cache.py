@@ -31,7 +31,7 @@ _EXAMPLES = """\
 _VERBS = {
     "pin": "fetch an image's data and keep them until the image is unpinned or deleted",
     "unpin": "allow the cache to evict the image's data again",
-    "evict": "remove the image's data from the cache now",
+    "evict": "remove the image's data from the cache now, unless they are pinned",
     "prefetch": "fetch the image's data in the background",
 }
 

@@ -34,7 +34,7 @@ _EXAMPLES = """\
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "config", "check the configuration of a gateway, or describe its keys", _EXAMPLES)
     text = (
-        "check the settings, files, certificate, addresses and data stores, and list all errors; the gateway may be "
+        "check the settings, files, certificate, addresses and data stores, and list the errors; the gateway may be "
         "running"
     )
     add_witness(add_verb(verbs, "check", text, _check))

@@ -111,8 +111,9 @@ def load_config(arguments: argparse.Namespace) -> config.Config:
     settings = read_toml(file)
     if "group" in settings and "zone" not in settings:
         raise ConfigError(
-            f"{file} has [group] and no zone, like that of a witness. For a witness, `serve`, `join` and `rejoin` take "
-            "--witness; run all other commands at a gateway, where `zonegw peer list` shows the witness"
+            f"{file} has [group] and no zone, like that of a witness. For a witness, `config check`, `serve`, `join` "
+            "and `rejoin` take --witness; run all other commands at a gateway, where `zonegw peer list` shows the "
+            "witness"
         )
     return config.load(file)
 

@@ -28,7 +28,7 @@ _EXAMPLES = """\
   zonegw data withdraw 0b1c2d3e-0000-4000-8000-00000000000a       an unsafe build, during a partition
 """
 _REMOVE = """\
-Remove this zone's copy of an image, even if a rule protects it.
+Remove this zone's copy of an image, even if a replication rule protects it. An image's only copy is never removed.
 
 During a partition, this works only for prefetched copies and the zone's own images. The zone may fetch the data again.
 To keep tenants from using an image, run `zonegw data withdraw`.
@@ -65,11 +65,25 @@ def _add_orphan(verbs: Commands) -> None:
     text = "list and delete orphans: data that belong to no image"
     orphan = verbs.add_parser("orphan", help=text, description=text).add_subparsers(required=True, metavar="VERB")
     listing = add_verb(orphan, "list", "list orphans, with the image that they belonged to, if known", _list_orphans)
-    listing.add_argument("--older-than", type=float, metavar="HOURS", help="only orphans older than this")
+    listing.add_argument(
+        "--older-than",
+        type=float,
+        metavar="HOURS",
+        help="only orphans older than this; default and minimum: limits.orphan_age_min_h",
+    )
     delete = add_verb(orphan, "delete", "delete orphans, by key or by age", _delete)
     delete.add_argument("keys", nargs="*", metavar="KEY", help="a data key from `zonegw data orphan list`")
-    delete.add_argument("--all", action="store_true", help="delete all orphans that are old enough; needs --older-than")
-    delete.add_argument("--older-than", type=float, metavar="HOURS", help="only orphans older than this")
+    delete.add_argument(
+        "--all",
+        action="store_true",
+        help="delete all orphans that are old enough, up to limits.orphans_list_max; needs --older-than",
+    )
+    delete.add_argument(
+        "--older-than",
+        type=float,
+        metavar="HOURS",
+        help="only orphans older than this; minimum: limits.orphan_age_min_h",
+    )
 
 
 def _add_deleted(verbs: Commands) -> None:
@@ -79,15 +93,19 @@ def _add_deleted(verbs: Commands) -> None:
     purge = add_verb(deleted, "purge", "remove retained data now", _purge).add_mutually_exclusive_group(required=True)
     purge.add_argument("image", nargs="?", metavar="IMAGE", help="UUID of the deleted image")
     purge.add_argument(
-        "--project", metavar="ID", help="all retained data of this project, except the last copies of its servers"
+        "--project",
+        metavar="ID",
+        help="the retained data of this project's deleted images, except the last copies of its servers",
     )
     release = add_verb(
         deleted,
         "release",
-        "remove the data of deleted images without the registry's confirmation, where that is safe",
+        "during a partition, remove the data of deleted images without the registry's confirmation, where that is safe",
         _release,
     )
-    release.add_argument("--yes", action="store_true", help=f"also remove last copies; the risk is that {_RISK}")
+    release.add_argument(
+        "--yes", action="store_true", help=f"also remove data that may be the only copy; the risk is that {_RISK}"
+    )
 
 
 def _list_orphans(arguments: argparse.Namespace) -> int:
@@ -154,7 +172,7 @@ def _release(arguments: argparse.Namespace) -> int:
     lines = [f"released: {_count_and_size(document['released'])}"]
     if document["held"]:
         held = _count_and_size(document["held"])
-        lines.append(f"retained: {held}. These are last copies. --yes releases them too, but {_RISK}")
+        lines.append(f"retained: {held}. These may be the only copies. --yes releases them too, but {_RISK}")
     return show(arguments, document, *lines)
 
 

@@ -67,14 +67,14 @@ def add(commands: Commands) -> None:
         "verify, then take ownership of Glance's data; this can't be undone",
         _finish,
         dry_run=dry_run,
-        force="list the problems, and finish anyway; Glance is contacted only with --endpoint",
+        force="list the problems, and finish anyway; Glance is contacted only if --endpoint is given",
     )
     exporting = verb(
         "export",
         "export the images that were created or changed here to Glance",
         _export,
         dry_run=dry_run,
-        all="also export the images that were not changed here, for a new Glance",
+        all="also export the images that were not changed here, for a new Glance; overwrites Glance's changes",
         delete="delete in Glance the images that were deleted here",
     )
     undoing = verb(

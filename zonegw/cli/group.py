@@ -70,7 +70,10 @@ def add(commands: Commands) -> None:
     )
     transfer = add_verb(verbs, "transfer", "transfer leadership to another gateway; no request fails", _transfer)
     transfer.add_argument(
-        "name", metavar="NAME", nargs="?", help="the new leader; default: the gateway with the longest log"
+        "name",
+        metavar="NAME",
+        nargs="?",
+        help="the new leader; default: another gateway, preferably healthy and with the longest log",
     )
 
     joining = add_verb(

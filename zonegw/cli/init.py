@@ -123,20 +123,20 @@ def add(commands: Commands) -> None:
         "--data-dir",
         metavar="DIR",
         type=Path,
-        help="the gateway's data directory; default: /var/lib/zonegw, or `data` beside a configuration that is not at "
-        "the default path",
+        help="the gateway's data directory; default: /var/lib/zonegw, or `data` beside a configuration that is not in "
+        "etc/zonegw",
     )
     init.add_argument(
         "--keystone",
         metavar="URL",
         type=_url,
-        help="also accept the tokens of this Keystone (API v3); reads the user's password from standard input",
+        help="also accept the tokens of this Keystone (API v3); reads the service user's password from standard input",
     )
     init.add_argument(
         "--learn-tenants",
         action="store_true",
         default=None,
-        help="for a small zone: hold only public images and those of the projects that use this zone",
+        help="for a small zone: fetch the metadata of a project's private and shared images on first use",
     )
     init.add_argument("--keystone-user", metavar="NAME", default="glance", help="the service user; default: glance")
     init.add_argument(

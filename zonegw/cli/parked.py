@@ -43,20 +43,26 @@ def add(commands: Commands) -> None:
     verbs = add_noun(
         commands, "parked", "manage parked writes: the dead-letter queue of writes that the registry refused", _EXAMPLES
     )
-    add_page(add_verb(verbs, "list", "list parked writes, oldest first; works without a running gateway", _list))
+    add_page(
+        add_verb(
+            verbs, "list", "list parked writes, oldest first; outside a group, the gateway need not be running", _list
+        )
+    )
     showing = add_verb(verbs, "show", "show a parked write and those that depend on it", _show)
     showing.add_argument("position", type=int, help=_POSITION)
     retry = add_verb(verbs, "retry", "put a parked write back into the queue", _retry, description=_RETRY)
     which = retry.add_mutually_exclusive_group(required=True)
     which.add_argument("position", type=int, nargs="?", help=_POSITION)
-    which.add_argument("--all", action="store_true", help="retry all writes that were parked for --reason")
+    which.add_argument(
+        "--all", action="store_true", help="retry the writes that were parked for --reason, where that is safe"
+    )
     retry.add_argument(
         "--reason",
         default="session_lost",
         metavar="CODE",
         help="with --all: the reason for which the writes were parked; default: session_lost",
     )
-    retry.add_argument("--new-uuid", action="store_true", help="give the image a new UUID")
+    retry.add_argument("--new-uuid", action="store_true", help="retry a parked create under a new image UUID")
     discard = add_verb(verbs, "discard", "delete a parked write", _discard, description=_DISCARD)
     discard.add_argument("position", type=int, help=_POSITION)
     discard.add_argument("--yes", action="store_true", help="confirm that image data may be deleted with the write")

@@ -9,7 +9,7 @@ from zonegw.cli.connection import Commands, add_noun, add_verb, call_gateway, fo
 
 _RETRY = (
     "Process all quarantined records again, after an upgrade or after the cause of their failure was fixed. Records "
-    "that still fail stay in quarantine. The gateway also retries them when it starts or resyncs."
+    "that still fail stay in quarantine. The gateway also retries quarantined images when it starts or resyncs."
 )
 _EXAMPLES = """\
   zonegw quarantine list --config zonegw.toml

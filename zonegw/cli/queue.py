@@ -23,7 +23,7 @@ def add(commands: Commands) -> None:
     add_page(add_verb(verbs, "list", "list pending writes, oldest first", _list))
     showing = add_verb(verbs, "show", "show one pending write", _show)
     showing.add_argument("position", type=int, help="a position from `zonegw queue list`")
-    add_verb(verbs, "stats", "show depth and age of the queue, and the state of the session", _stats)
+    add_verb(verbs, "stats", "show depth and age of the queue, and the state of the session with the registry", _stats)
     export.add(verbs)
 
 

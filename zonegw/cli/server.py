@@ -59,7 +59,7 @@ def add(commands: Commands) -> None:
         metavar="SERVER",
         help="skip the server with this name or ID; may be repeated",
     )
-    text = "skip servers with this tag, unless named; may be repeated. The tag zonegw-no-backup always excludes"
+    text = "skip servers with this tag, like those tagged zonegw-no-backup, unless given as SERVER; may be repeated"
     add("--exclude-tag", action="extend", type=lambda tags: tags.split(","), default=[], metavar="TAG", help=text)
     text = "a label for the backups; each type is rotated separately; default: scheduled"
     add("--type", default="scheduled", type=_word, metavar="WORD", help=text)
@@ -79,25 +79,36 @@ def add(commands: Commands) -> None:
 
     add = _verb(verbs, "restore", "start a lost zone's servers here from their backups; it can be repeated", _restore)
     add("--from", dest="zone", required=True, metavar="ZONE", help="the zone in which the backups were made")
-    add("--dry-run", action="store_true", help="only show the plan, and all that is missing")
+    add("--dry-run", action="store_true", help="only show the restore plan, and what this zone lacks for it")
     text = "take the last backups before this time, like 2026-01-31T12:00Z or '2026-01-31 13:00+01:00'"
     add("--at", type=_time, metavar="TIME", help=text)
-    text = "also use copies that the report doesn't count: of deleted backups, or in the lost zone's storage"
+    text = "also use retained copies of deleted backups, and copies that are in the lost zone's storage"
     add("--any-copy", action="store_true", help=text)
-    add("--map", type=Path, metavar="FILE", help="TOML with other names for flavors, networks, groups and volume types")
+    add(
+        "--map",
+        type=Path,
+        metavar="FILE",
+        help="TOML file that maps the old names of flavors, networks, groups and volume types to this zone's",
+    )
     text = "create the networks, subnets, routers, security groups and server groups that this zone lacks"
     add("--create-networks", action="store_true", help=text)
     text = "as --create-networks, but start no server; this also works while the other zone is alive"
     add("--networks-only", action="store_true", help=text)
-    add("--floating-ips", action="store_true", help="assign a floating IP for each old one, and list both")
-    text = "restore the chosen servers even if their networks or security groups here allow more than before"
+    add(
+        "--floating-ips",
+        action="store_true",
+        help="assign a new floating IP for each one that a server had, and list the old and new addresses",
+    )
+    text = "restore the chosen servers even if their networks or security groups here allow more traffic than before"
     add("--accept-exposure", action="store_true", help=text)
     add(
         "--flavor",
         metavar="NAME",
-        help="flavor for servers that no backup describes; default: the smallest that fits",
+        help="flavor for servers whose backups don't record it; default: the smallest that fits",
     )
-    add("--network", metavar="NAME", help="network for servers that no backup describes; default: none")
+    add(
+        "--network", metavar="NAME", help="network for servers whose backups don't record their networks; default: none"
+    )
     text = (
         "trust this project's backups of other projects' servers; may be repeated. The login's project is always "
         "trusted"
@@ -125,7 +136,7 @@ def _verb(verbs: Commands, name: str, text: str, run: Callable[[argparse.Namespa
     login(
         "--role",
         default="member",
-        help="the role that the user is granted in each project in which it acts; default: member",
+        help="the role that the logged-in user needs in the servers' projects; granted if missing; default: member",
     )
     add = parser.add_argument
     add("servers", nargs="*", metavar="SERVER", help="a server's name or ID; default: all servers")

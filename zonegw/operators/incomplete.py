@@ -43,7 +43,9 @@ class IncompleteHandlers:
         try:
             start = key_of(request.query["after"]) + b"\0" if "after" in request.query else b""
         except ValueError:
-            raise BadRequest(f"after must be the UUID of an image, not {request.query['after']!r:.60}") from None
+            raise BadRequest(
+                f"the query parameter after must be the UUID of an image, not {request.query['after']!r:.60}"
+            ) from None
         read = self._store.committed()
         deadline = time.monotonic() + _PAGE_S
         if self._catalogue.position(read) is None:

@@ -78,7 +78,9 @@ class ParkedWrites:
         """
         row = self._get(txn, position)
         if self.retries.is_blocked(txn, row):
-            raise Conflict(f"position {position} depends on position {row['behind']}: retry or discard that write")
+            raise Conflict(
+                f"the write at position {position} depends on position {row['behind']}: retry or discard that write"
+            )
         return row
 
     # Retry.
@@ -152,7 +154,8 @@ class ParkedWrites:
         has_data = next(_locations(self._queue.chain(self._store.read(), head)), None) is not None
         if has_data and not confirmed:
             raise Conflict(
-                f"position {position} has image data, which would be deleted too: repeat with --yes to confirm"
+                f"the write at position {position} has image data, which would be deleted too: repeat with --yes to "
+                "confirm"
             )
         discarded = self._drop(head)
         await self._store.durable()

@@ -43,7 +43,7 @@ class QueueHandlers:
         position = min(int(request.match_info["position"][:20]), 2**63)
         write = self._queue.get(self._store.read(), position)
         if write is None:
-            raise NotFound(f"no write is pending at position {position}: it was drained or parked")
+            raise NotFound(f"no write is pending at position {position}: it was drained or parked, or never existed")
         return json_response(write.row())
 
     async def stats(self, request: web.Request) -> web.Response:

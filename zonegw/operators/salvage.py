@@ -65,7 +65,9 @@ class SalvageHandlers:
         try:
             start = key_of(request.query["after"]) + b"\xff" * 9 if "after" in request.query else b""
         except ValueError:
-            raise BadRequest(f"after must be the UUID of an image, not {request.query['after']!r:.60}") from None
+            raise BadRequest(
+                f"the query parameter after must be the UUID of an image, not {request.query['after']!r:.60}"
+            ) from None
         await self._store.durable()
         read = self._store.read()
         everything = request.query.get("all") == "true"

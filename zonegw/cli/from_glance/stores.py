@@ -118,7 +118,7 @@ def _swift(name: str, section: Section, carried: Carried) -> Entry:
         reference = references.get(section.text("default_swift_reference") or "ref1", {})
         account |= {key: re.sub(r"""^(["'])(.*)\1$""", r"\2", value) for key, value in reference.items()}
     if not all(account.get(key) for key in ("auth_address", "user", "key")):
-        raise _Unusable("a gateway logs in to Swift with auth_address, user and key")
+        raise _Unusable("a gateway logs in to Swift with auth_address, user and key, but one is missing")
     url = account["auth_address"] if "://" in account["auth_address"] else f"https://{account['auth_address']}"
     project, _, user = account["user"].rpartition(":")
     login: Entry = {"auth": "v1", "auth_url": url, "user": account["user"]}

@@ -1,9 +1,9 @@
 """Adoption: a migration that records in the table `owners` which image owns the data stored by release 32406e3.
 
-That release had no such table, and a group copies only data that have an owner row. One pass over the tables that refer
-to data adds the missing rows, in steps. Each step commits with the position of the next, so the pass resumes after a
-crash or a change of leader. The pass changes no existing row: data without a row already count as owned by the image
-that refers to them (`owners.owns`).
+That release, the first 0.1.0, had no such table, and a group's repair finds an image's data by their owner row. One
+pass over the tables that refer to data adds the missing rows, in steps. Each step commits with the position of the
+next, so the pass resumes after a crash or a change of leader. The pass changes no existing row: data without a row
+normally already count as owned by the image that refers to them (`owners.owns`).
 """
 
 import asyncio
@@ -17,7 +17,10 @@ from zonegw.database.store import Store, Txn, unpack, uuid_text
 from zonegw.records import KEY_MAX_BYTES, OwnerRow
 
 UNDELETED = "undeleted"
-"""The table in which release 32406e3 maps data keys to undeleted images. That release creates it at each start."""
+"""The table in which release 32406e3 maps data keys to images that were restored from the trash.
+
+That release creates the table at each start.
+"""
 
 # The row with the progress of the pass: one byte for the index in _TABLES, then the next key of that table.
 _POSITION = b"owners.adopted"
@@ -29,7 +32,7 @@ STEP_ROWS = 256
 
 
 def is_complete(txn: Txn) -> bool:
-    """Return whether the migration has finished, so that `owners` has a row for all image data in this zone."""
+    """Return whether the migration that adds the missing rows to the table `owners` has finished."""
     return txn.get("meta", _POSITION) == _END
 
 

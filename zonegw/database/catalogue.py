@@ -1,11 +1,11 @@
 """Catalogue: the gateway's copy of the registry's image metadata, with the overlay of this zone's pending writes.
 
-Every method runs inside the caller's transaction. Readers see what `get` returns. The indexes, the table of numbers and
-the usage by project follow it. The feed position is written in the transaction of the changes up to it, and never
-decreases within an epoch.
+Every method runs inside the caller's transaction. Readers see what `get` returns. The indexes, the table of image
+numbers and the usage by project are kept in step with that view. The feed position is committed with the changes that
+it covers, and never decreases within an epoch.
 
 `Catalogue` inherits its queries from `catalogue_reads`, and the handling of this zone's writes from `catalogue_writes`.
-This module adds what comes from the registry: the changefeed's changes, and bootstraps.
+This module adds what comes from the registry: the changefeed's changes, and bootstraps, which read all images.
 """
 
 from itertools import islice
@@ -22,7 +22,10 @@ _EPOCH_PASS = b"feed.epoch_pass"
 
 
 def _is_successor(image: Image, other: Image | ImageChange) -> bool:
-    """Return whether `image` is a later, different image that reuses the UUID of `other`, whose import was undone."""
+    """Return whether `image` is a later, different image that reuses the UUID of `other`.
+
+    A UUID becomes free again when its image's import from Glance is undone.
+    """
     return image["number"] != other["number"] and image["revision"] > other["revision"]
 
 
@@ -81,7 +84,7 @@ class Catalogue(CatalogueWrites):
             txn.delete("deleted", other[0])
 
     def forget_deleted(self, txn: Txn, uuid: str) -> None:
-        """Make a deleted image's UUID available again, because the image's import was undone."""
+        """Make a deleted image's UUID available again, because the image's import from Glance was undone."""
         txn.delete("deleted", key_of(uuid))
 
     def hide(self, txn: Txn, key: bytes) -> None:
@@ -99,10 +102,11 @@ class Catalogue(CatalogueWrites):
         listing.reindex(txn, None, self.get(txn, uuid_text(key)), self._zone)
 
     def leave_tenant_set(self, txn: Txn, uuid: str, revision: int) -> list[Image]:
-        """Drop an image that left the configured tenants at `revision`, and return a list with its last known version.
+        """Drop an image that the zone's tenants can't see as of `revision`. Return a list with its last version, if
+        known.
 
-        The image is not deleted, so its data stay. An image with pending writes of this zone stays until the registry
-        has decided on them (`drop_outside`); the list is then empty.
+        The image is not deleted, so its data stay. If this zone has writes to it that are pending, or were applied
+        after `revision`, the list is empty, and `drop_outside` drops the image later.
         """
         key = key_of(uuid)
         before = self.get(txn, uuid)
@@ -118,8 +122,8 @@ class Catalogue(CatalogueWrites):
         return [last] if last is not None and not stays else []
 
     def drop_outside(self, txn: Txn, revision: int, rows_max: int) -> list[Image]:
-        """Drop and return the images outside the configured tenants that pending writes no longer hold in the
-        catalogue.
+        """Drop and return the images of other tenants that were kept in the catalogue only for this zone's writes to
+        them.
 
         An image is dropped once it has no pending write and the changefeed, which is at `revision`, has reached its
         acks. One call checks up to `rows_max` images.
@@ -218,7 +222,7 @@ class Catalogue(CatalogueWrites):
         return batch[-1][0] + b"\x00" if len(batch) == rows else None
 
     def is_of_another_epoch(self, txn: Txn, key: bytes) -> bool:
-        """Return whether the stored image may stem from another epoch than the running bootstrap.
+        """Return whether the stored image may be left over from an earlier epoch than that of the latest bootstrap.
 
         Its version then can't be compared with the registry's versions.
         """
@@ -259,7 +263,8 @@ class Catalogue(CatalogueWrites):
     def forget(self, txn: Txn, key: bytes) -> list[Image]:
         """Drop an image that a resync did not find in the registry, and return a list with its last known version.
 
-        Its data stay, since a missing image need not be deleted. The list is empty if a delete by this zone was acked.
+        Its data stay, since its absence doesn't prove that it was deleted. The list is empty if a delete by this zone
+        was acked.
         """
         uuid = uuid_text(key)
         before = self.get(txn, uuid)
@@ -282,7 +287,7 @@ class Catalogue(CatalogueWrites):
         return images, batch[-1][0] + b"\x00" if len(batch) == rows else None
 
     def settle_overlay(self, txn: Txn, revision: int, after: bytes, rows: int) -> bytes | None:
-        """Remove the writes that a bootstrap at `revision` already includes from the next `rows` overlay rows.
+        """Clean up the next `rows` overlay rows: remove the writes that a bootstrap at `revision` already includes.
 
         Returns the key at which to continue, or None at the end.
         """

@@ -144,7 +144,8 @@ class CatalogueReads:
     def base_for(
         self, txn: Txn, uuid: str, base: int, attributes: list[str], *, older_than_revision: int | None = None
     ) -> int:
-        """Return the base version to send to the registry with an update of `attributes` made on version `base`.
+        """Return the base version, for the registry's conflict check, of an update of `attributes` made on version
+        `base`.
 
         If `base` was read in an earlier epoch, pass the revision at which the current epoch began as
         `older_than_revision`. `base` is then capped at the image's version at that revision, since the registry has
@@ -164,7 +165,7 @@ class CatalogueReads:
     def is_settled(self, txn: Txn, uuid: str) -> bool:
         """Return whether this zone has no pending write to the image, and the changefeed has reached all its acks.
 
-        A deleted image always counts as settled.
+        The result is always True once the registry is known to have deleted the image.
         """
         row = txn.row("overlay", key_of(uuid))
         if row is None or row["deleted"]:
@@ -190,7 +191,7 @@ class CatalogueReads:
         return None if row is None else overlay.pending_create(row)
 
     def pending_positions(self, txn: Txn, uuid: str, after: int, rows: int) -> list[int]:
-        """Return the first `rows` queue positions after `after` of the image's writes that are still in the overlay."""
+        """Return the queue positions of the image's writes in the overlay: the lowest `rows` that are above `after`."""
         key = key_of(uuid)
         row = txn.row("overlay", key) or overlay.empty()
         folded = txn.scan("folded", key + u64(after + 1), key + u64(2**64 - 1))

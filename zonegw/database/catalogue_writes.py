@@ -21,8 +21,8 @@ class CatalogueWrites(CatalogueReads):
     ) -> None:
         """Create a catalogue of the images for which `shows` returns True, that is, those of the configured tenants.
 
-        Other images are in the catalogue only while this zone's own writes to them are pending. `zone` selects the
-        index entries of an image, so callers that don't change images can omit it.
+        Other images are in the catalogue only until the changefeed has passed this zone's own writes to them. `zone`
+        selects the index entries of an image, so callers that neither change nor list images can omit it.
         """
         super().__init__(zone)
         self.shows = shows

@@ -7,8 +7,9 @@ from dataclasses import dataclass
 class FeedState:
     """The in-memory record of how up to date the catalogue is.
 
-    The catalogue has everything that the registry had at the time `complete_to`. `is_current` is True while the
-    changefeed runs and has no backlog. `began_at` is when the gateway took its current role, such as leader.
+    The catalogue has everything that the registry had at the time `complete_to`. `is_current` is True from the
+    changefeed's first heartbeat message until the feed is interrupted. `began_at` is when the gateway took its current
+    role, such as leader.
     """
 
     began_at: float = 0.0

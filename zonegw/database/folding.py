@@ -2,8 +2,8 @@
 
 A folded patch has the effect of its updates in their order. Its `writers` record which update last wrote each
 attribute, location and member: when the registry has decided on an update, the parts that it wrote are removed.
-`fresh_members` were removed and added again. A pending member is shown with the time of the last update as
-`created_at`.
+`fresh_members` were removed and added again. A member that the patch adds is shown with the time of the patch's last
+update as `created_at`.
 """
 
 from collections.abc import Iterable

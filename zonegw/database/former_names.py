@@ -28,12 +28,14 @@ Find = Callable[[Txn, str], Image | None]
 
 
 class FormerName(TypedDict):
-    """The record that a public image had `name` at `revision`, before a successor may have taken the name.
+    """The record that a public image had `name` at `revision`, and may since have lost it to a newer build, its
+    successor.
 
-    While `is_recent` is set, a second rename may still follow. `is_awaited` is whether tenants must wait for the
-    successor's data; it is missing until the leader has decided. `deleted` is the last known version of a deleted image
-    whose data are retained. `tombstone_epoch` is the epoch in which the changefeed delivered the tombstone. Only within
-    that epoch is `deleted` certain to be the last version.
+    `is_recent` is set for a short time after the change, in which the successor may yet be renamed to `name`.
+    `is_awaited` is whether tenants keep getting this image until the successor's data arrive; it is missing until the
+    leader has decided. `deleted` is the last known version of a deleted image whose data are retained.
+    `tombstone_epoch` is the epoch in which the changefeed delivered the tombstone. Only within that epoch is `deleted`
+    certain to be the last version.
     """
 
     uuid: str
@@ -73,7 +75,7 @@ def rows(txn: Txn, uuid: str = "") -> list[FormerName]:
 
 
 def retained(txn: Txn, uuid: str) -> Image | None:
-    """Return the last version of a deleted image whose data are retained until its successor arrives, else None."""
+    """Return the last version of a deleted public image whose data are kept until a newer build arrives, else None."""
     return next((row["deleted"] for row in rows(txn, uuid) if "deleted" in row), None)
 
 
@@ -82,22 +84,25 @@ def is_superseded(txn: Txn, uuid: str) -> bool:
 
 
 def note_superseded(txn: Txn, uuid: str) -> None:
-    """Record that another image has taken this image's name. The mark stays until this image is renamed again."""
+    """Record that another image has taken this image's former name.
+
+    The mark stays until this image is renamed again, changes its owner, or enters or leaves the public list.
+    """
     txn.put_row("meta", _SUPERSEDED + uuid.encode(), True)
 
 
 def may_stand_in(image: Image) -> bool:
-    """Return whether the image can be served in place of its successor: it is active, and public or community."""
+    """Return whether the image can be served in place of a newer build: it is active, and public or community."""
     return image["status"] == "active" and image["visibility"] in OPEN_VISIBILITIES
 
 
 def namesakes(txn: Txn, find: Find, name: str) -> Iterator[Image]:
-    """Return the public images that this zone lists with the name, hidden ones too; the newest first."""
+    """Yield up to _NAMESAKES_MAX public images that this zone lists as `name`, hidden ones too; the newest first."""
     return (image for image in _by_name(txn, find, listing.text_value(name)) if image["name"] == name)
 
 
 def with_suffix(txn: Txn, find: Find, name: str) -> Iterator[Image]:
-    """Yield the public images named `name` plus a suffix, such as dated builds that may be about to take over
+    """Yield up to _SUFFIXED_MAX public images named `name` plus a suffix, such as dated builds that may take over
     `name`.
     """
     similar = _by_name(txn, find, listing.text_value(name)[:-1], _SUFFIXED_MAX)

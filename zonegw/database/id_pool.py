@@ -2,8 +2,9 @@
 
 `take` is part of the create's transaction, so a number is used exactly if its create is acknowledged. New blocks are
 requested long before the last one ends, with a size that follows the rate of creates. If few numbers are left anyway,
-as in a zone without an uplink, log, status and metrics report it. A block is sealed when the identity of the store
-changes, the session is lost or a new epoch begins; no number is taken from it afterwards.
+as in a zone without an uplink, log, status and metrics report it. A block is sealed when its numbers may be issued
+elsewhere too, as after the database was copied, the session was lost or a new epoch began; no number is taken from it
+afterwards.
 """
 
 import logging
@@ -167,9 +168,9 @@ class IdPool:
     def wanted_block_size(self, txn: Txn, *, waiting: int = 0) -> int | None:
         """Return the size of the ID block to request from the registry now, or None if no block is needed.
 
-        None is needed while over half of the target is free, or the pool has `id_blocks_max` unsealed blocks. `waiting`
-        is an upper bound of the queued creates without a number. It raises the target, because the registry keeps few
-        blocks: many small grants would seal the blocks that new images use.
+        No block is needed while the free numbers exceed half of `target()`, or the pool has `id_blocks_max` unsealed
+        blocks. `waiting` is an upper bound of the queued creates without a number. It raises the target, because the
+        registry keeps a limited number of blocks: many small grants would seal the blocks that new images use.
         """
         target = max(self.target(), min(waiting, self._limits.id_block_max))
         on_hand = self.on_hand(txn)
@@ -190,8 +191,8 @@ class IdPool:
     def target(self) -> int:
         """Return how many free image numbers the pool should hold.
 
-        The target covers `runway_h` at the average rate, and `id_burst_s` at the burst rate. Half of it must last until
-        the next block is granted.
+        The target covers `runway_h` at the average rate, and `id_burst_s` at the burst rate, within the limits on the
+        size and count of blocks. Half of it must last until the next block is granted.
         """
         runway = self.rate_per_s() * self._limits.runway_h * 3600
         burst = self._burst_rate.per_s() * self._limits.id_burst_s

@@ -14,7 +14,10 @@ _USERS_MAX = 2
 
 
 def record(txn: Txn, image: Image) -> None:
-    """Record the image as a user of its encryption key, so that deleting another image doesn't delete that key."""
+    """Record the image as a user of its encryption key, so that deleting another image doesn't delete that key.
+
+    Only a key's first two users are recorded.
+    """
     key = image["properties"].get(KEY_PROPERTY)
     if key is None or keystone_form(key) is None:
         return

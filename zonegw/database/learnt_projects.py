@@ -18,7 +18,7 @@ _SIZE = b"feed.projects"
 
 
 def is_partial(txn: Txn) -> bool:
-    """Return whether the catalogue loads projects on demand, and so may lack the images of other projects."""
+    """Return whether the catalogue loads projects on demand, and so may lack the images of projects not loaded yet."""
     return _PACKED_MARK in (txn.get("meta", TENANTS_ROW) or b"")
 
 
@@ -32,12 +32,12 @@ def is_held(txn: Txn, project: str) -> bool:
 
 
 def projects(txn: Txn) -> dict[str, bool]:
-    """Return the requested projects, each mapped to whether the catalogue already holds its images."""
+    """Return the projects that are loaded on demand, each mapped to whether the catalogue already holds its images."""
     return dict(txn.decode("meta", key, row) for key, row in txn.scan("meta", _PREFIX, prefix_end(_PREFIX)))
 
 
 def size(txn: Txn) -> tuple[int, int]:
-    """Return the number of requested projects, and the total length of their IDs in bytes."""
+    """Return the number of projects that are loaded on demand, and the total length of their IDs in bytes."""
     count, size_bytes = txn.row("meta", _SIZE) or (0, 0)
     return count, size_bytes
 

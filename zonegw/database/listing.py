@@ -71,7 +71,7 @@ def is_listed(image: Image, zone: str | None) -> bool:
 
 
 def with_unlisted(scopes: list[bytes]) -> list[bytes]:
-    """Return `scopes` plus their counterparts for the images that this zone does not list."""
+    """Return the index prefixes `scopes`, plus their counterparts for the images that this zone does not list."""
     return [*scopes, *(_UNLISTED + scope for scope in scopes)]
 
 
@@ -88,8 +88,9 @@ def image_scopes(image: Image, zone: str | None = None) -> list[bytes]:
 
 
 def sort_value(image: Image, sort: SortKey) -> bytes:
-    """Encode the image's attribute `sort` so that byte order matches value order and no value is a prefix of
-    another.
+    """Encode the image's attribute `sort` for an index key, so that byte order matches value order.
+
+    Only the first TEXT_BYTES bytes of a string count. No encoded value is a prefix of another.
     """
     value = image["uuid"] if sort == "id" else image[sort]
     if value is None:

@@ -134,7 +134,8 @@ class _Commit:
 
 
 class LocalStore(Store):
-    """The database of a single gateway: an LMDB environment in `directory`, with group commit.
+    """A machine's local database: an LMDB environment in `directory`. At a single gateway it is the zone's database
+    too.
 
     `sync=False` is for simulations: commits are then not fsynced, and use no thread.
     """
@@ -177,7 +178,7 @@ class LocalStore(Store):
             self._check_format()
 
     def _restart_adoption_if_needed(self) -> None:
-        """Restart the `adoption` migration if release 32406e3 has opened this database."""
+        """Restart the `adoption` migration if release 32406e3 may have written to this database since it last ran."""
         try:
             undeleted = self.env.open_db(adoption.UNDELETED.encode(), create=False)
         except lmdb.NotFoundError:
@@ -309,9 +310,7 @@ class LocalStore(Store):
         return f"this gateway's disk has not finished a commit for {age_s:.0f} s"
 
     async def check_commits(self) -> None:
-        """Raise Unavailable if a commit is hanging. This doesn't wait for a commit: a failed commit ends the
-        process.
-        """
+        """Raise Unavailable if a commit is hanging. Failed commits need no check, because they end the process."""
         if (problem := self.hanging_problem()) is not None:
             raise Unavailable(problem, retry_after_s=1)
 

@@ -1,8 +1,8 @@
 """Metadata definitions in the gateway's database: a copy of the registry's, so that clients can read them offline.
 
-Changes come with the changefeed, in the transaction of their position. Before that, all namespaces are read once: after
-a bootstrap, and by a release that is the first one to know them. A namespace that this gateway can't read is skipped;
-its last good version stays.
+All namespaces are read once after a bootstrap, or after the upgrade from a release without them. Later changes come
+with the changefeed, and commit with their feed position. An invalid change is skipped, so the namespace's last good
+version stays.
 """
 
 from typing import Annotated, Any

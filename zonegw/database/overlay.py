@@ -1,8 +1,9 @@
-"""Overlay: the writes of this zone that the registry has not confirmed, as pure functions on one image's overlay row.
+"""Overlay: the writes of this zone that the registry has not confirmed, as functions that read or modify one image's
+overlay row in memory.
 
-A reader sees the newer, by version, of the catalogue's image and the one that the last ack returned, with the patches
-of pending writes applied in the order of acknowledgement. An acked write is not applied a second time: the image that
-the ack returned replaces its patch. The row is deleted once the catalogue has reached the revision `acked`.
+A reader sees the newer, by version, of the catalogue's image and the image in the registry's last acknowledgement
+(ack), with the patches of pending writes applied in queue order. An acked write is not applied a second time: the image
+that the ack returned replaces its patch. The row is deleted once the catalogue has reached the revision `acked`.
 
 Many updates are folded into one patch (`folding`).
 """
@@ -349,7 +350,7 @@ def version_before(registered: Image, epoch_revision: int) -> int:
 def base_version(
     registered: Image, own_versions: list[int], base: int, attributes: list[str], run: range = range(0)
 ) -> int:
-    """Return the base version to send to the registry with an update of `attributes` made on version `base`.
+    """Return the base version, for the registry's conflict check, of an update of `attributes` made on version `base`.
 
     If no other client has changed any of the attributes since, this is the current version. Otherwise it is `base`,
     with which the registry detects the conflict. `own_versions` and `run` are the versions that this zone produced.

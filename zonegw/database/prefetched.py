@@ -46,7 +46,7 @@ def uuids(txn: Txn) -> Iterator[str]:
 def location(txn: Txn, uuid: str) -> Location | None:
     """Return the location of this zone's prefetched copy of the image, or None.
 
-    A copy doesn't count if its data were purged, or now belong to an undeleted image.
+    The result is also None if the copy's data were purged, or an undelete has given them to a new image.
     """
     row = get(txn, uuid)
     copy = row["location"] if row else None

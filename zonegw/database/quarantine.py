@@ -1,8 +1,8 @@
 """Quarantine: holds the records that this gateway can't process, so that they don't block the other records.
 
 There are two kinds: images from the registry (source `registry`), and database rows that a background task could not
-process (their table is the source). Each is kept unchanged, with the reason. An image leaves the quarantine with its
-next version that can be processed, and a row when it is put back.
+process (their table is the source). Each is kept unchanged, with the reason, as far as the quarantine's limits allow.
+An image leaves the quarantine with its next version that can be processed, and a row when it is put back.
 """
 
 import logging
@@ -211,8 +211,8 @@ class Quarantine:
         return txn.count("quarantine") + self.dropped(txn)
 
     def dropped(self, txn: Txn) -> int:
-        """Return how many unprocessable images were dropped because the quarantine was full. Only a resync restores
-        them.
+        """Return how often an unprocessable image was dropped because the quarantine was full, since the last resync
+        began.
         """
         return int(txn.row("meta", _DROPPED) or 0)
 

@@ -42,7 +42,10 @@ def is_protected(image: Image, zone: str | None) -> bool:
 
 
 def may_be_last(image: Image, zone: str) -> bool:
-    """Return whether the zone's replica is a backup of another zone's server, and so may become its last copy."""
+    """Return whether the zone's replica is a backup of another zone's server, and so may become a last copy.
+
+    A last copy is retained after its image's delete, until a newer backup of the server has arrived.
+    """
     return zone in of(image) and names_server(image) and bool(image["size"]) and origin(image) != zone
 
 
@@ -62,7 +65,7 @@ def may_have_any(row: bytes | None) -> bool:
 def wanted(image: Image, zone: str) -> Replica | None:
     """Return the copy of the image that replication should place in `zone`, or None.
 
-    This includes the home zone's lost original of a replicated image.
+    In the home zone of a replicated image, this is the original if its data were lost.
     """
     replica = of(image).get(zone)
     if replica is None and of(image) and zone == image["home_zone"]:

@@ -41,8 +41,10 @@ def _order(image: Image) -> int:
 
 
 def with_order(txn: Txn, properties: dict[str, str], now_us: int) -> dict[str, str]:
-    """Return a new image's properties, adding ORDER to a backup whose creation time would sort it before an earlier
-    one.
+    """Return a new image's properties, with the property ORDER added if a backup needs it to sort after earlier
+    backups.
+
+    That happens after the clock was set back.
     """
     if not recovery_points.names_server({"properties": properties}) or len(properties) >= ITEMS_MAX:
         return properties
@@ -52,7 +54,7 @@ def with_order(txn: Txn, properties: dict[str, str], now_us: int) -> dict[str, s
 
 
 def record_order(txn: Txn, image: Image) -> None:
-    """Raise the stored highest backup order to that of `image`, if this image of the zone is a server's backup.
+    """Update the highest sort order value of this zone's server backups with that of `image`, if it is such a backup.
 
     After the loss of the database, the images from the changefeed restore the value.
     """
@@ -69,7 +71,10 @@ def record_created(txn: Txn, image: Image) -> None:
 
 
 def record_deleted(txn: Txn, catalogue: Catalogue, image: Image) -> bool:
-    """Remove the rotation records of a deleted image, and return whether its server has a newer recovery point."""
+    """Remove the rotation records of a deleted image, and return whether this zone has a newer backup of its server.
+
+    That backup may be unfinished. A backup of another disk of the same recovery point is not newer.
+    """
     if (key := txn.get("meta", _backup_key(image))) is not None:
         txn.delete("meta", _backup_key(image))
     elif recovery_points.names_server(image):

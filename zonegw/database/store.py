@@ -6,7 +6,7 @@
   seen.
 - Work that must wait for the commit is registered with `after_commit` of its transaction.
 - Tasks and requests that use `read` or `transaction` run as a `writer`, so that a slow commit suspends only them.
-- Writes that need space are refused before the quota is reached. The changefeed may use a reserve, and deletes always
+- Writes that need space are refused once the quota is used up. The changefeed may use a reserve, and deletes always
   work, also on a full disk (`ballast`).
 
 A single gateway commits to its own disk (`local_store`), a group of gateways to its log (`zonegw.group.store`).
@@ -146,7 +146,8 @@ class Txn(ABC):
 
     def after_commit(self, callback: Callable[[], None]) -> None:
         """Call `callback` once the rows of this transaction are on the disk; never if the transaction fails. It is
-        called once per commit, however often it was registered, and may write to the store."""
+        called once per commit, however often it was registered, and may write to the database.
+        """
         if self._callbacks is None:
             raise AssertionError("after_commit needs a write transaction, but this is a read view")
         self._callbacks[callback] = None
@@ -227,8 +228,9 @@ class Store(ABC):
     def transaction(self, *, grows: bool = False, reserved: bool = False) -> AbstractContextManager[Txn]:
         """Open an atomic write transaction, which is rolled back if the block raises.
 
-        `grows` checks the quota first. `reserved` does too but may use the reserve; it is for the changefeed. Neither
-        is needed for writes that free space: deletes, acks, and the removal of data. Raises StorageFull.
+        `grows` first checks the metadata quota and the free disk space. `reserved` does too but may use the reserve
+        above the quota; it is for essential writes, such as the changefeed's. Neither is needed for writes that free
+        space: deletes, acks, and the removal of data. Raises StorageFull.
         """
 
     async def writer(self, run: Callable[[*Arguments], Coroutine[Any, Any, Result]], *arguments: *Arguments) -> Result:
@@ -276,7 +278,7 @@ class Store(ABC):
     def was_copied(self, txn: Txn) -> bool:
         """Return whether the database is a copy or a restored backup, whose original may still issue image numbers.
 
-        Call this at start. It returns True only once, so act on the result in `txn`.
+        Call this at start. The next start won't report the copy again, so act on the result in `txn`.
         """
 
     def on_commit(self, listener: Callable[[float], None]) -> None:
@@ -308,7 +310,7 @@ class Store(ABC):
         self._make_room = make_room
 
     def check_free_space(self, reserve_bytes: int = 0) -> None:
-        """Raise StorageFull if the quota plus `reserve_bytes` is used up, or the disk nearly full."""
+        """Raise StorageFull if the database exceeds its size quota plus `reserve_bytes`, or the disk is nearly full."""
         problem = self._space_problem(reserve_bytes)
         if not reserve_bytes and (problem is not None) != self._is_full:
             self._is_full = problem is not None
@@ -317,7 +319,9 @@ class Store(ABC):
             raise StorageFull(problem)
 
     def _free_bytes(self) -> int:
-        """Return the disk space that limits growth. If little is left, ask the data cache to free some."""
+        """Return the free disk space that the database can grow into. If little is left, have the data cache free
+        some.
+        """
         free = free_bytes(self.directory)
         wanted = 2 * self.limits.disk_reserve_bytes
         if free < wanted:

@@ -1,6 +1,6 @@
 """Usage by project: number and size of the images that readers see, updated in the transaction that changes an image.
 
-A quota check reads one row. An image with several copies counts its size for each, but not for those that
+A quota check reads one row. An image with several copies counts its size for each, but not for those that replication
 rules or prefetch have added. Sums that may be wrong are counted again in steps, by the task of `repair`.
 """
 
@@ -137,7 +137,10 @@ def _restart_recounts(txn: Txn) -> None:
 
 
 def _share(image: Image | None) -> tuple[str | None, int, int]:
-    """Return the image's contribution to the usage: (owner, number of images, bytes of its counted copies)."""
+    """Return the image's contribution to its owner's usage: (owner, number of images, bytes).
+
+    The bytes are the image's size times its copies, excluding those that replication or prefetch has added.
+    """
     if image is None or image["owner"] is None:
         return None, 0, 0
     copies = len(image["locations"])

@@ -28,7 +28,9 @@ def uuids(txn: Txn) -> list[str]:
 
 
 def applied(txn: Txn, image: Image) -> Image:
-    """Return the image as this zone's clients read it: deactivated if it is withdrawn."""
+    """Return the image as this zone's clients read it: deactivated if it is active but an operator has withdrawn it
+    here.
+    """
     if image["status"] == "active" and has(txn, image["uuid"]):
         return image | {"status": "deactivated"}
     return image

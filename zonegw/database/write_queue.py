@@ -6,10 +6,10 @@
   response, and `withdraw` does for an image that is deleted before its create was sent.
 - Positions only rise. The highest one survives restarts, also that of an empty queue.
 - A write gets its session sequence, its final payload and its previous hash in the transaction that marks it as sent.
-  They never change afterwards: the registry may have applied the write, so a retry must repeat it byte for byte.
+  They don't change while the registry may have applied the write, because a retry must repeat it byte for byte.
 - Writes that the registry refused are parked, that is, kept in a dead-letter queue, with the later writes of the same
-  image. None is dropped.
-- No project can fill the queue: the last `scarce_part` of its slots and bytes is shared (`queue_shares`).
+  image. `refuse` drops a write that needs no operator, for example because its client gets the refusal.
+- No project can fill the queue: the last `scarce_part` of its slots and bytes is shared fairly (`queue_shares`).
 - Applied writes are retained for `queue_retain_h`, so that they can be sent again to a registry that was restored
   (`zonegw.sync.rewind`). Of a refused write only its sequence and hash are retained.
 """
@@ -45,9 +45,9 @@ def chain_hash(previous: bytes, payload: bytes) -> bytes:
 class PendingWrite:
     """A queued write: the `command` that this zone acknowledged and, once it is sent, the exact payload.
 
-    `create_position` is the position of the image's create while that is pending. `epoch` is the one in which the base
-    version was read (the payload's, once sent), 0 before the first bootstrap. `reoffered` writes were sent before, and
-    may have been applied in a session or an epoch that was lost.
+    `create_position` is the position of the image's create while that is pending. `epoch` is the registry's epoch to
+    which the base version refers; 0 before the first bootstrap. `reoffered` writes were queued again, and may already
+    have been applied in a session or an epoch that was lost.
     """
 
     position: int
@@ -68,7 +68,7 @@ class PendingWrite:
         return [] if self.payload is None else unpack(self.payload).get("follows", [])
 
     def keep_sent_base(self) -> None:
-        """Copy the base version from the sent payload into `command`, since it includes this zone's own earlier
+        """Copy the sent payload's base version into `command`, so that a retry doesn't conflict with this zone's own
         changes.
 
         A write with predecessors is left alone: its command got that base when it was sent, and the base may have been
@@ -167,7 +167,7 @@ class WriteQueue:
     def check_share(self, txn: Txn, project: str) -> None:
         """Raise StorageFull if the queue is full, or is nearly full and the project has used up its fair share.
 
-        A project gets a slot while more slots are free than it occupies, or than `scarce_part` of all slots.
+        Once at most `scarce_part` of the slots are free, a project gets a slot only if it occupies fewer than are free.
         """
         if txn.count("queue") + 1 < (1 - self._limits.scarce_part) * self.depth_max:
             return
@@ -286,7 +286,9 @@ class WriteQueue:
         self.save_session(txn, session)
 
     def _unsend(self, txn: Txn, after: int) -> None:
-        """Undo `mark_sent` for all writes after a position. The registry certainly has none of them."""
+        """Undo `mark_sent` for all writes after the queue position `after`. The registry must have applied none of
+        them.
+        """
         sent = []
         for write in self.pending(txn, after):
             if write.sequence is None:
@@ -316,7 +318,8 @@ class WriteQueue:
         self.settle(txn, session, [(write, None)])
 
     def retract(self, txn: Txn, session: Session, write: PendingWrite, reason: Refusal) -> None:
-        """Park a sent write that the registry never accepted into the session.
+        """Park a sent write that the registry rejected without using up its session sequence, such as a malformed
+        write.
 
         The registry accepted no later write either, so these are sent again under new sequences.
         """

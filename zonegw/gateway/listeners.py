@@ -201,7 +201,8 @@ class Listeners:
 
 
 def as_writers(store: Store, routes: Routes, *, but: Collection[str] = (), zone: str | None = None) -> Routes:
-    """Wrap a single gateway's routes in `Store.writer` and a deadline, so that a slow commit suspends only them.
+    """Wrap a single gateway's routes in `Store.writer` and a deadline, so that a slow commit doesn't block other
+    requests.
 
     `but` lists the HTTP methods to leave unwrapped. If `zone` is given, the wrapped handlers refuse requests once it is
     retired: the commit that they waited for may have recorded the retirement.

@@ -106,7 +106,7 @@ class Machine:
         self.blobs.cache.on_fetch(self.metrics.count_fetch)
 
     async def close(self) -> None:
-        """Close links and stores, the database last. All background tasks must have ended."""
+        """Close the network clients, the data stores and finally the database. All background tasks must have ended."""
         await self.blobs.close()
         if self.barbican is not None:
             await self.barbican.close()

@@ -129,7 +129,9 @@ class Role:
                     raise
 
     def _recover(self, txn: Txn) -> None:
-        """Prepare the database for the first request: seal a copy's ID blocks, recover leases, and run migrations."""
+        """Prepare the database for the first request: seal its ID blocks if it was copied, recover leases, and run
+        migrations.
+        """
         if self.store.was_copied(txn):
             # The original of a copied or restored data directory may still issue numbers of the same blocks.
             lost = self.db.ids.seal(txn, "store identity changed")

@@ -1,7 +1,8 @@
 """Responds to the writes of a single gateway in bounded time, even if the disk of its database hangs.
 
 A commit can't be interrupted, and may still succeed. Cancelling a handler that waits for it could undo half of a
-committed write. So only the client stops waiting: the handler runs in a task of its own, and resumes with the disk.
+committed write. So only the client stops waiting: the handler runs in a task of its own, and resumes when the disk
+responds again.
 """
 
 import asyncio
@@ -33,7 +34,10 @@ class WriteDeadline:
     async def respond(
         self, request: web.Request, handling: Coroutine[Any, Any, web.StreamResponse]
     ) -> web.StreamResponse:
-        """Return the response of `handling`. Raises its error, or OutcomeUnknown while it continues."""
+        """Run the request handler `handling`, and return its response or raise its error.
+
+        If a commit hangs for over COMMIT_OVERDUE_S, this raises OutcomeUnknown and leaves the handler running.
+        """
         task = asyncio.create_task(handling)
         try:
             while not task.done() and self._store.commit_age_s() <= COMMIT_OVERDUE_S:

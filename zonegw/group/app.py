@@ -54,7 +54,8 @@ def build_group_app(
 ) -> web.Application:
     """Build the group's internal API from `routes` and the sub-applications for forwarded requests, keyed by prefix.
 
-    Responses carry this gateway's feed position, `cursor()`, which a follower passes on to the client of a write.
+    Successful responses carry this gateway's feed position, `cursor()`, which a follower passes on to the client of a
+    write.
     """
 
     @web.middleware

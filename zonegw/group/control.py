@@ -1,7 +1,7 @@
 """The operator's commands for a running group: list, add, move and remove peers, and transfer leadership.
 
-A new peer gets its directory with one token, as a peer of the registry does (`raftreg.offline.joining`). The leader
-keeps the sealed invitation in memory for an hour.
+A new peer fetches its identity and certificates, the invitation, with a join token, as a peer of the registry does
+(`raftreg.offline.joining`). The leader keeps the encrypted invitation in memory for an hour.
 """
 
 from collections.abc import Iterator

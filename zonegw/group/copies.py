@@ -101,7 +101,7 @@ class ReplicatedStores(OwnStores):
         """Write data to the data store and, if it is replicated, to other gateways.
 
         This returns when `copies` gateways have synced the data, or as many as can, but at least `copies_needed`. After
-        a failure the caller has the key deleted.
+        a failure, the caller must see to it that the key's data are deleted.
         """
         if not self._has_copies(store.name, key):
             return await super()._write(store, key, body, size, caller)
@@ -233,9 +233,10 @@ class ReplicatedStores(OwnStores):
     # Reading.
 
     async def find_elsewhere(self, name: str, key: str, size: int | None = None) -> Data | None:
-        """Find a copy of the data at another gateway of the group. Return None only if no other gateway has one.
+        """Find a copy of the data, of `size` bytes if that is given, at another gateway of the group.
 
-        Raises DataUnavailable if no copy was found and a gateway could not be queried.
+        Returns None if no other gateway has such a copy, or the data aren't replicated. Raises DataUnavailable if no
+        copy was found and a gateway could not be queried.
         """
         if not self._has_copies(name, key):
             return None
@@ -314,7 +315,7 @@ class ReplicatedStores(OwnStores):
     async def containers_at(self, gateway: str, store: str, digit: str) -> list[tuple[str, int, float]]:
         """List the packs and manifests at `gateway`, which may be this gateway, whose names start with the hex `digit`.
 
-        The entries are those of `FilesystemStore.containers`.
+        Each entry is (name, size, modification time).
         """
         if gateway == self._peers.name:
             return await self.replicated[store].containers(digit)
@@ -470,9 +471,7 @@ class _PeerFileReader:
 
 
 def _cancel_later(queries: list[asyncio.Task[Data | None]]) -> None:
-    """Cancel requests that are no longer needed after a grace period, because cancelling closes their TLS
-    connections.
-    """
+    """Give unneeded requests a grace period before cancelling them, because cancelling closes their TLS connections."""
     for task in queries:
         task.add_done_callback(_ignore_error)
         task.get_loop().call_later(_LATE_RESPONSE_MAX_S, task.cancel)

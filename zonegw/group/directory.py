@@ -90,7 +90,9 @@ class PeerDirectory:
             raise ConfigError(f"{file} is corrupt ({error}): restore it, or remove the peer and add it again") from None
 
     def create(self, record: PeerRecord, files: Mapping[str, bytes]) -> None:
-        """Create the peer's directory atomically, with its record and files. Raises ConfigError if it is not empty."""
+        """Create the peer's directory with its files, and write its record last. Raises ConfigError if it is not
+        empty.
+        """
         if not is_vacant(self.path, _RECORD):
             raise ConfigError(f"{self.path} (group.directory) is not empty: move it away, or name another directory")
         with fill_directory(self.path, _RECORD) as unfinished:

@@ -35,7 +35,8 @@ _UPLINK = "the uplink"
 # different times.
 _ROUNDS = 3
 _ROUND_PAUSE_S = 0.5
-# A gateway that has transferred leadership is no candidate for this time. That bounds transfers under flapping faults.
+# A gateway that has resigned because of its faults is no candidate for this time. That bounds transfers under flapping
+# faults.
 _REST_S = 60.0
 # If the leader's event loop stalls for longer than this during a probe, a failure of the probe is ignored.
 _STALLED_MAX_S = 0.25
@@ -75,7 +76,9 @@ class Fitness:
             await self.examine()
 
     async def examine(self) -> None:
-        """Transfer leadership if this gateway leads and another gateway has only a proper subset of its faults."""
+        """Transfer leadership if this gateway leads and another is healthier: it fails fewer probes, and no different
+        ones.
+        """
         role = self._roles.current
         faults = set[str]()
         candidates = list(filter(self._replica.can_lead, self._peers.linked()))
@@ -110,7 +113,8 @@ class Fitness:
     async def _faults_at(self, name: str) -> set[str] | None:
         """Fetch the failed probes of the gateway `name`, or None if it is no candidate for leadership.
 
-        It is no candidate if it is unreachable, runs release 922449c, has resigned recently, or alone has a slow disk.
+        It is no candidate if it is unreachable, is too old to have probes (release 922449c), has resigned recently, or
+        has a slow disk while this gateway doesn't.
         """
         max_s = self._limits.file_call_max_s + self._limits.uplink_deadline_s
         try:

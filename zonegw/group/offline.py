@@ -1,6 +1,7 @@
 """Commands for a stopped peer: bootstrap a group, join one, rejoin with an empty disk, or recover without a quorum.
 
-Each holds the lock of the data directory, and can be repeated after it was interrupted. All raise ConfigError.
+Each holds the lock of the data directory, and can be repeated after it was interrupted. They report failures as
+ConfigError.
 """
 
 import asyncio
@@ -315,7 +316,7 @@ def _uncertain_entries(replica: PeerStore) -> list[LogEntry]:
 
 
 def _blank_uncertain_entries(replica: PeerStore) -> None:
-    """Blank the possibly uncommitted log entries that `_uncertain_entries` returns.
+    """Empty the possibly uncommitted commits at the end of the log (`_uncertain_entries`), so that they have no effect.
 
     The log keeps its length, because the incarnations of later peers are log indexes, and must increase.
     """

@@ -1,9 +1,9 @@
 """Coordinates the data caches of a group's gateways, so that an image crosses the link between zones only once.
 
-A gateway first looks for a complete file at the other gateways. If there is none, it reads from the fetch of the
-connected gateway that ranks first for this image. All compute the same ranks and send requests only to a higher rank,
-so no two wait for each other, and no leader is needed. If that gateway can't fetch, or runs an older release, each
-gateway fetches for itself.
+A gateway first looks for a complete file at the other gateways. If there is none, the gateway that ranks first for this
+image (`fetcher`) pulls the data, and the others read them from there as they arrive. All compute the same ranks and
+send requests only to a higher rank, so no two wait for each other, and no leader is needed. If that gateway can't
+fetch, or runs an older release, each gateway fetches for itself.
 """
 
 import asyncio
@@ -109,8 +109,9 @@ class PeerCaches:
                 await asyncio.sleep(self._limits.retry_delay_min_s)
 
     async def _request_fetch(self, gateway: str, progress: Progress) -> str | None:
-        """Have `gateway` fetch the image, wait until it has the next bytes, and return their data key; None if it
-        fails.
+        """Have `gateway` fetch the image, wait until it has the next bytes, and return their data key.
+
+        Returns None if it responds with an error, and raises PeerAway if it doesn't respond.
         """
         while True:
             body = msgspec.json.encode(

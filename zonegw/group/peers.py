@@ -1,6 +1,6 @@
 """The HTTP client for the internal API of the group's other gateways (`zonegw.group.app`).
 
-A request ends as soon as the Raft link shows that its gateway is gone, so no wait depends on TCP's timeouts. Image
+A request ends shortly after the Raft link shows that its gateway is gone, so no wait depends on TCP's timeouts. Image
 data have connections of their own, so a small request never waits behind them.
 """
 
@@ -212,7 +212,9 @@ class Peers:
         return [name for name in self.others() if self._replica.raft.status.is_linked(name)]
 
     def is_impaired(self, name: str) -> bool:
-        """Return whether the gateway `name` has reported that it is slow or out of disk space."""
+        """Return whether the gateway `name` has reported that its disk is nearly full, or much slower than this
+        gateway's.
+        """
         raft = self._replica.raft
         return raft.pace.is_slower(name) or name in raft.storage_reports.of_others()
 
@@ -225,11 +227,16 @@ class Peers:
         return [name for name in self.others() if name in self._linked_at and name not in self.linked()]
 
     def all_take_steps(self) -> bool:
-        """Return whether all connected gateways are known to support steps, which release 922449c does not."""
+        """Return whether all connected gateways are known to support steps (`zonegw.blobs.steps`).
+
+        Release 922449c does not: it needs whole uploads to be forwarded to the leader.
+        """
         return all(map(self.takes_steps.get, self.linked()))
 
     async def find_unaware_of_withdrawals(self) -> list[str]:
-        """Return the other gateways that may serve a withdrawn image, because they are unreachable or too old."""
+        """Return the other gateways that may ignore an operator's withdrawal of an image: unreachable or older
+        releases.
+        """
         await asyncio.gather(*map(self._probe, self.linked()))
         aware = {name for name in self.linked() if ENFORCES_WITHDRAWALS in self._settings.get(name, ())}
         return sorted(set(self.others()) - aware)
@@ -305,6 +312,8 @@ class Peers:
     async def _watching(self, name: str, max_s: float) -> AsyncIterator[_Watch]:
         """Run the block with a timeout, which raises TimeoutError after `max_s` or when the gateway's Raft link is
         lost.
+
+        The timeout is extended a few times while the group is overloaded.
         """
         async with asyncio.timeout(None) as timeout:
             watch = _Watch(name, timeout, self._replica, max_s)

@@ -1,5 +1,4 @@
-"""Repair: the leader creates missing copies of files, and deletes the copies whose delete an unreachable gateway
-missed.
+"""Repair: the leader creates missing copies of files, and repeats the deletes that an unreachable gateway missed.
 
 It compares all gateways' files with the database when it becomes leader, whenever a gateway connects or is removed,
 when a gateway has been unreachable for `repair_after_s`, and every `lost_data_check_s`. Copies are made one at a time,
@@ -81,9 +80,7 @@ class Repair:
 
     @property
     def missing(self) -> int | None:
-        """The number of files with too few copies; None until they are counted after a change of the connected
-        gateways.
-        """
+        """The number of files with too few copies; None while a recount is due, as after a gateway has connected."""
         return self._missing if self._seen == self._situation() else None
 
     @property
@@ -204,9 +201,10 @@ class Repair:
                         yield file
 
     async def is_needed(self, store: Store, gateway: str) -> bool:
-        """Return whether removing `gateway` could lose image data, because no other connected gateway has them.
+        """Return whether removing `gateway` could lose staged data or a live image's data, which no other connected
+        gateway has.
 
-        `gateway` itself may be unreachable. Raises DataUnavailable.
+        Data in the trash are not considered. `gateway` itself may be unreachable. Raises DataUnavailable.
         """
         others = [name for name in (self._peers.name, *self._peers.linked()) if name != gateway]
         chunked = filter(self._stores.may_have_manifests, self._stores.replicated) if others else ()
@@ -238,7 +236,8 @@ class Repair:
         return any(location["store"] in self._stores.replicated for location in active)
 
     async def _wanted(self, store: Store) -> AsyncIterator[Wanted]:
-        """Yield the keys and hashes of this zone's staged and owned data, in batches.
+        """Yield the keys and SHA-512 hashes of this zone's data that are staged for an import or belong to an image, in
+        batches.
 
         Staged data come first, so that data which an image takes over meanwhile are not missed.
         """
@@ -323,7 +322,7 @@ class Repair:
                 yield piece
 
     async def _delete_leftovers(self, store: Store) -> None:
-        """Delete the copies whose delete a gateway missed while it was unreachable. Runs until cancelled.
+        """Repeat the deletes of copies that a gateway missed, as while it was unreachable. Runs until cancelled.
 
         For a gateway that was removed from the group, only the records are dropped.
         """

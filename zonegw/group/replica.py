@@ -1,7 +1,7 @@
 """One peer of a group: the Raft host, with the zone's database as its state.
 
-A peer without an API address is a **witness**: it has the log and votes. If it is elected, because no gateway has the
-whole log, it brings one up to date and transfers leadership.
+A peer without an API address is a **witness**: it has the log and votes. If it is elected, for example because no
+gateway has the whole log, it brings a gateway up to date and transfers leadership to it.
 """
 
 import asyncio
@@ -194,7 +194,10 @@ class Replica(Host):
         return self.raft.storage_reports.refusal()
 
     def free_bytes_of_others(self) -> int:
-        """Return the free disk space of a majority that could continue without this gateway; 0 if there is none."""
+        """Return the disk space that is free at each voter of a majority without this gateway.
+
+        Returns 0 if there is no such majority, or no other gateway with free space could lead.
+        """
         reports = self.raft.storage_reports
         has_successor = any(self.can_lead(name) and reports.has_space(name) for name in self.gateways())
         return reports.free_bytes_of_others() if has_successor else 0
@@ -244,7 +247,9 @@ class Replica(Host):
 
     @property
     def lacks_majority(self) -> bool:
-        """Whether too few voters are connected, or they elect no leader. An ordinary election does not count."""
+        """Whether this peer has lacked a connected majority or a leader for a while. False during an ordinary
+        election.
+        """
         is_alone = self._alone_since is not None and now() - self._alone_since >= _RELINK_S
         return is_alone or self.leadership.lost_for_long()
 
@@ -318,9 +323,7 @@ class Replica(Host):
         return self.raft.pace.others_are_busy or self.raft.stalls.total_s > stalled_s
 
     async def _gather_readers(self) -> None:
-        """Wait briefly while more reads keep arriving, so that they share one read index, which costs as much as
-        several reads.
-        """
+        """Wait briefly while more reads keep arriving, so that they share the cost of confirming one read index."""
         gathered = 0
         until = now() + _GATHER_MAX_S
         while gathered < len(self._readers_waiting) < _READS_TOGETHER_MAX and now() < until:

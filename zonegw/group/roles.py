@@ -273,7 +273,8 @@ class Roles:
     async def _confirm(self, role: GroupRole) -> None:
         """Wait until everything read so far is committed, and raise OutcomeUnknown unless this gateway still leads.
 
-        A response that has no commit of its own is valid only after this check.
+        A request that commits nothing needs this check before it responds, because a deposed leader may have read stale
+        rows.
         """
         await role.store.durable()
         with suppress(GatewayError):
@@ -336,8 +337,10 @@ class Roles:
         return successor
 
     async def _hold(self, wait_s: float, *, is_long: bool) -> None:
-        """Hold back new long or short writes, as `is_long` selects, and wait up to `wait_s` for the running ones to
+        """Hold back one kind of new writes for a leadership transfer, and wait up to `wait_s` for the running ones to
         finish.
+
+        `is_long` selects the writes that wait for image data or the registry; otherwise all others are held back.
         """
         self._held.add(is_long)
         with suppress(TimeoutError):

@@ -2,9 +2,9 @@
 
 A read is served where it arrives, once that gateway has applied everything that was acknowledged before. A write runs
 at the leader: a follower authenticates the client, and forwards the request with that identity. The request is resent
-only if its first recipient has certainly not started it. Uploads and imports stay where they arrive, and send steps to
-the leader (`leader`). While a gateway of release 922449c is connected, which may lead next, they are forwarded like
-other writes.
+only if it is safe to repeat, or its first recipient has certainly not started it. Uploads and imports stay where they
+arrive, and send steps to the leader (`leader`). While a gateway of release 922449c is connected, which may lead next,
+they are forwarded like other writes.
 """
 
 import asyncio
@@ -272,8 +272,8 @@ class Router:
         """Run work at the leader: `here()` if this gateway accepts writes, else `there(leader)`, which must use
         `request_leader`.
 
-        Raises NoQuorum, or PeerAway if the leader's API is unreachable, if no leader accepts the work within
-        `leader_wait_s`. The time of a leadership transfer doesn't count.
+        If no leader accepts the work within `leader_wait_s`, this raises NoQuorum, or PeerAway if the leader's API is
+        unreachable. That timeout is suspended while this gateway transfers leadership.
         """
         roles = self._roles
         replica = self._replica

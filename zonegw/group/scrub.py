@@ -1,7 +1,7 @@
 """Scrubs a group's replicated state: verifies each row against its checksum, and their sum against the state's digest.
 
-A state that release 922449c has changed has no digest. Its first scrub makes one; until then the peer takes no part in
-comparisons.
+A state that release 922449c has changed has no digest. Its first scrub makes one; until then the peer can't compare its
+digest with those of other peers.
 """
 
 from raftreg.raft.digests import StateChecks
@@ -13,8 +13,9 @@ _FINDINGS_MAX = 20
 
 
 class Pass:
-    """One scrub of the state, in bounded steps. Entries that are applied meanwhile adjust its running sum in
-    `watch`.
+    """One pass that verifies the checksums of the replicated state, in bounded steps.
+
+    `watch` has the sum of the checksums so far, which log entries that are applied meanwhile adjust.
     """
 
     def __init__(self) -> None:

@@ -25,7 +25,7 @@ CODES: Final = {table: bytes((code,)) for code, table in enumerate(TABLES, 1)}
 CHECKSUM_BYTES: Final = 4
 # LMDB's limit, less the code of the table.
 KEY_BYTES_MAX: Final = 510
-# The size of the changes in one entry. With one more row it stays far below the 2 MiB that the engine accepts.
+# The most bytes of changes in one entry: far below the 2 MiB that the engine accepts.
 PART_BYTES_MAX: Final = 512 << 10
 DIGEST_MODULUS: Final = 1 << 64
 DIGEST_MISMATCH: Final = "the rows of the group's state don't match its digest"
@@ -160,7 +160,10 @@ def may_change(payload: bytes, table: str, key: bytes) -> bool:
 
 
 def apply(view: View, index: int, payload: bytes | None) -> Changes | None:
-    """Apply a committed entry. Returns the changes that took effect; None for an entry that is skipped."""
+    """Apply a committed log entry to the replicated state, and return the row changes that took effect.
+
+    Returns None if the entry is skipped, because it doesn't build on the state's last commit or part.
+    """
     head = read_head(view)
     head.applied = index
     changes = _take(view, head, _entry(payload)) if payload else []

@@ -82,7 +82,7 @@ class LeaderReports:
     def staleness_s(self) -> float | None:
         """Return the catalogue's staleness in seconds according to the leaders' reports; None if none has reported it.
 
-        The bound stays valid under later leaders, since the catalogue is never rolled back.
+        The value is an upper bound. It stays valid under later leaders, since the catalogue is never rolled back.
         """
         return None if self._complete_to is None else age_now() - self._complete_to
 

@@ -175,7 +175,9 @@ class _Pending(Rows):
 
 @dataclass(slots=True)
 class _Commit:
-    """A batch of transactions that are replicated and committed together. `last` is the serial number of the last."""
+    """A batch of transactions that are replicated and committed together. `last` is its last transaction's serial
+    number.
+    """
 
     tables: Tables = field(default_factory=dict)
     callbacks: Callbacks = field(default_factory=dict)
@@ -280,8 +282,9 @@ class ReplicatedStore(Store):
         return self._is_copy
 
     def _free_bytes(self) -> int:
-        """Return the free disk space for new metadata. If this disk is low, a majority without this gateway counts
-        too.
+        """Return the free disk space for new metadata.
+
+        If this disk is low on space, this is the larger of its free space and that of a majority without this gateway.
         """
         own = super()._free_bytes()
         is_plenty = own >= self._scarce_below_bytes

@@ -39,9 +39,7 @@ of their image, and `epoch` the catalogue's epoch.
 
 
 class OwnerRow(TypedDict):
-    """The ledger row that links a data key to its image, with the digest of the data and the images that owned them
-    `before`.
-    """
+    """The ledger row that links a data key to its image and its SHA-512. `before` lists the data's former images."""
 
     uuid: str
     sha512: str | None
@@ -51,10 +49,10 @@ class OwnerRow(TypedDict):
 class GarbageRow(TypedDict):
     """The ledger row of data that wait for garbage collection.
 
-    Once all `keys` of a deleted image are gone, the zone confirms its `number` to the registry. `placed_by` is the zone
-    that wrote the data here; for orphans that is unknown. This zone computed `sha512`. `image` is the UUID of their
-    image, and `epoch` the epoch in which an interrupted transfer began. `ground` is the reason that is logged with the
-    removal.
+    Once all `keys` of a deleted image are gone, the zone confirms their removal to the registry, by the image's
+    `number`. `placed_by` is the other zone that wrote the data here, if any; for orphans that is unknown. `sha512` is
+    their hash as this zone computed it. `image` is the UUID of their image, and `epoch` the epoch in which an
+    interrupted transfer began. `ground` is the reason that is logged with the removal.
     """
 
     image: NotRequired[str]
@@ -101,10 +99,11 @@ class CopyStanding(TypedDict):
 
 
 class TrashRow(TypedDict):
-    """The ledger row of a deleted image, whose data are retained until the zone's running clock reaches `due_ms`.
+    """The ledger row of a deleted image in the trash, whose data stay at least until `RunningClock` reaches `due_ms`.
 
-    While its `standing` retains the copy, the retention period is suspended, and `delay_ms` is the remainder.
-    `kept_bytes` count towards its project's limit. Until `lent_until_us`, the project has temporary access to boot it.
+    While its status, `standing`, forbids deleting the copy, the retention period is suspended, and `delay_ms` is the
+    remainder. `kept_bytes` count towards its project's limit on retained copies. Until `lent_until_us`, the project has
+    temporary access to boot it.
     """
 
     image: Image

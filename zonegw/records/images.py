@@ -38,7 +38,7 @@ class Image(ImageFields):
     """An image as the catalogue stores it, or as readers see it with the pending writes applied."""
 
     number: int | None
-    """The image number; None until the registry has issued one."""
+    """The image number; None while it has none yet, for example because the gateway's ID blocks were used up."""
     unregistered: NotRequired[bool]
     """Whether only this zone knows the image, because a restored registry has lost it."""
 

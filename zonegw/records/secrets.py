@@ -8,7 +8,11 @@ KEY_PROPERTY = "cinder_encryption_key_id"
 
 
 class Signature(TypedDict):
-    """An image's signature properties, not validated. `certificate` is the ID in the catalogue."""
+    """An image's signature properties, not validated.
+
+    `certificate` is the signing certificate's ID as the image names it, which may differ from its ID in this zone's
+    Barbican.
+    """
 
     value: str
     hash_method: str

@@ -53,7 +53,8 @@ class UpdateImage(TypedDict):
     """The command that changes an image's attributes, locations or members.
 
     `set` and `unset` name attributes, `tags` and `properties.NAME`. With `base_version`, the registry refuses the
-    command if another client has changed one of them since that version.
+    command if another client has changed one of them since that version. Deactivating the image or narrowing its
+    visibility never conflicts.
     """
 
     op: Literal["update_image"]
@@ -168,7 +169,7 @@ class PendingWriteRow(TypedDict):
 
 
 class Refusal(TypedDict):
-    """The reason why the registry refused a command. The optional fields depend on `code`."""
+    """The reason why the registry refused a command, or the gateway parked it. The optional fields depend on `code`."""
 
     code: str
     message: str
@@ -188,8 +189,8 @@ class Refusal(TypedDict):
 class ParkedRow(TypedDict):
     """A write in the dead-letter queue.
 
-    `behind` is the position of the parked write that it depends on, and `session` the session in which the registry
-    refused it.
+    `behind` is the position of the parked write that it depends on, and `session` the session that refused it or was
+    lost, if any.
     """
 
     write: PendingWriteRow
@@ -219,7 +220,7 @@ class RetainedOperation(TypedDict):
 class RetainedRow(RetainedOperation):
     """A completed session operation, retained so that its write can be sent again to a restored registry.
 
-    `result` and `write` are None if the registry refused it.
+    `result` and `write` are None if the registry refused it, or its response could not be parsed.
     """
 
     hash: bytes
@@ -327,9 +328,7 @@ class OperationTaken(TypedDict):
 
 
 OperationResult = OperationTaken | Refused
-"""The registry's response to a session operation: either the result of its command, or a refusal by the session
-itself.
-"""
+"""The registry's response to a session operation: its command's result, or a session error such as `sequence_gap`."""
 
 
 class SessionLoss(TypedDict):
@@ -342,8 +341,10 @@ class SessionLoss(TypedDict):
 
 
 class Reoffer(TypedDict):
-    """The count of writes that were sent again to a restored registry, and of those `missing` because they were no
-    longer retained.
+    """A summary of the writes that were requeued for a restored registry.
+
+    `writes` counts them. `missing` estimates the lost operations that could not be requeued, because they had expired
+    or were corrupt.
     """
 
     epoch: int

@@ -12,7 +12,7 @@ from zonegw.database.subsystem import Database
 from zonegw.database.write_queue import PendingWrite, Session
 from zonegw.records import Command, ImageReference, PendingWriteRow
 
-# A recovery of the registry begins two epochs: one for its uncertain entries.
+# How far one recovery of the registry may raise its epoch: it begins an extra epoch for its uncertain log entries.
 _EPOCH_STEP = 2
 # The total metadata size of the images that all batches in flight change. The registry writes each image twice and
 # returns it, however small the change.
@@ -86,7 +86,11 @@ class Batches:
         return batch
 
     def _can_follow(self, txn: Txn, session: Session, write: PendingWrite, predecessors: list[PendingWrite]) -> bool:
-        """Return whether sending the write before the responses to its predecessors has the same outcome as waiting."""
+        """Return whether the write can be sent while earlier writes to its image (`predecessors`) await their
+        responses.
+
+        That requires the same outcome as waiting for them.
+        """
         if write.command["op"] == "create_image" or not self._may_be_followed(predecessors[-1]):
             return False
         if len(predecessors) > FOLLOWS_MAX or write.position - predecessors[0].position > SESSION_WINDOW_MAX:
@@ -102,7 +106,7 @@ class Batches:
         return self._final_command(txn, session, write).get("base_version") in (None, registered["version"])
 
     def _is_far_from_create(self, txn: Txn, write: PendingWrite) -> bool:
-        """Return whether the write is more than a session window after its image's pending create.
+        """Return whether the write is over SESSION_WINDOW_MAX queue positions after its image's pending create.
 
         The write refers to that create by its sequence, whose result the registry may have dropped by then.
         """
@@ -131,7 +135,7 @@ class Batches:
             pack(self._final_command(read, self._queue.session(read) or Session("", 0), write))
 
     def _assign_number(self, txn: Txn, write: PendingWrite) -> None:
-        """Give a number to an image that was created while the zone had none. It identifies the image from now on."""
+        """Give a number to an image that was created while the zone had no free image numbers, if one is free now."""
         command = write.command
         if command["op"] == "create_image" and command.get("number") is None and not write.reoffered:
             number = self._ids.take(txn, again=True)
@@ -140,8 +144,9 @@ class Batches:
                 self._catalogue.assign_number(txn, write.uuid, number)
 
     def _final_command(self, txn: Txn, session: Session, write: PendingWrite) -> Command:
-        """Return the write's command as it will be sent, with the safest reference to its image and a current base
-        version.
+        """Return the write's command as it will be sent, with an updated image reference and base version.
+
+        Where possible, the reference has the image's number or its create's sequence, since a UUID can be reused.
         """
         if write.command["op"] == "create_image":
             return write.command
@@ -192,7 +197,8 @@ def _changes_by_image(batches: Sequence[Batch]) -> defaultdict[str, list[Pending
 
 
 def _name_predecessors(write: PendingWrite, final: Command, predecessors: list[PendingWrite]) -> None:
-    """List the predecessors' sequences as `follows` in the outgoing command `final`.
+    """Make the outgoing command `final` depend on its image's updates in flight, by listing their sequences as
+    `follows`.
 
     Also copy its base version to the stored command (see `PendingWrite.keep_sent_base`).
     """

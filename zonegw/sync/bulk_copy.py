@@ -277,8 +277,9 @@ class BulkCopy:
                 self._data.image_arrived(txn, uuid)
 
     def _merge(self, txn: Txn, image: Image) -> None:
-        """Store an image that the database already knows as a bootstrap would, after removing its bulk-written index
-        entries.
+        """Merge a copied image whose UUID the database already has, keeping the newer version.
+
+        The index entries that the bulk copy wrote for it are removed first.
         """
         txn.delete("numbers", u64(image["number"] or 0))
         for entry in listing.keys(image, zone=self._zone):

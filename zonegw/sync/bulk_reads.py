@@ -1,4 +1,4 @@
-"""Reads many images from the registry (`raftreg.api.bulk`), using the leader only if no other peer responds."""
+"""Reads many images from the registry (`raftreg.api.bulk`), preferably from a nearby peer that is not the leader."""
 
 import time
 from collections.abc import Awaitable, Callable
@@ -41,8 +41,8 @@ class NoBulkReads(Exception):
 class Batch:
     """One page of a bulk read: still encoded images, ordered by number, as of the position `start` or later.
 
-    `unchanged` has the numbers of the omitted images. `next` is the number after which to continue, or None on the last
-    page.
+    `unchanged` has the numbers of the images that were omitted because they haven't changed. `next` is the number after
+    which to continue, or None on the last page.
     """
 
     images: list[msgspec.Raw]
@@ -127,7 +127,10 @@ class BulkReads:
     async def _read_page(
         self, request: Callable[[dict[str, str]], Awaitable[Any]], size: BatchSize, on_failure: OnFailure | None
     ) -> tuple[Any, float]:
-        """Return the response to `request(headers)`, and the seconds that it took. Each retry asks for fewer rows."""
+        """Return the response to `request(headers)`, and the seconds that it took.
+
+        A temporary failure may shrink the page `size`, and is retried if `on_failure` is given and returns.
+        """
         while True:
             began = time.monotonic()
             try:
@@ -140,8 +143,9 @@ class BulkReads:
                 await on_failure(error)
 
     def _distance_s(self, endpoint: Endpoint) -> float:
-        """Return a peer's round-trip time for ranking, halved for the last batch's peer to avoid another TCP slow
-        start.
+        """Return a peer's round-trip time, for choosing the nearest peer.
+
+        It is halved for the peer of the last batch, because switching peers costs another TCP slow start.
         """
         round_trip_s = endpoint.rtt_s or inf
         return round_trip_s / 2 if endpoint is self._source else round_trip_s

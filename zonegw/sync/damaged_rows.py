@@ -1,5 +1,6 @@
-"""Handles corrupt rows in the tables that all tasks share. The first reader fails, and the row is then treated by
-table:
+"""Handles corrupt rows in the tables that all tasks share.
+
+The operation that finds such a row fails. What happens next depends on the table:
 
 - `catalogue`, `overlay`: the registry's version of the image is dropped, and the quarantine lists the image until it is
   fetched again, which starts at once. Its queued writes stay, and so do its data: as orphans, if another zone has
@@ -75,8 +76,9 @@ class CorruptRowHandler:
         return True
 
     def _rebuild_overlay(self, txn: Txn, uuid: str, registered: Image | None) -> None:
-        """Rebuild the image's overlay from its pending and parked writes, which may have deleted it or made it
-        private.
+        """Rebuild the image's corrupt overlay row from its pending and parked writes.
+
+        Otherwise readers could see an image that these writes have deleted or made private.
         """
         parked = [PendingWrite(**row["write"]) for row in self._queue.parked_of(txn, uuid)]
         pending = [write for write in self._queue.pending(txn) if write.uuid == uuid]

@@ -1,10 +1,10 @@
 """Drainer: sends pending writes to the registry, in order and exactly once, and keeps the session and ID pool ready.
 
 Writes are durably marked as sent before they leave, and are resent unchanged until the registry has responded. Several
-batches of a long queue are in flight; if one fails, all are resent. A write is parked if it is refused or its responses
-can't be parsed. If the session is lost, the ID blocks are sealed, all pending writes are parked, and a new session
-starts. A registry in a new epoch first gets the writes that it lacks (`rewind`), once the catalogue is in that epoch
-too.
+batches of a long queue are in flight; if one fails, all are resent. A write is parked if its responses can't be parsed.
+So is a refused write, unless it needs no operator, as when its client gets the refusal. If the session is lost, the ID
+blocks are sealed, all pending writes are parked, and a new session starts. A registry in a new epoch first gets the
+writes that it lacks (`rewind`), once the catalogue is in that epoch too.
 """
 
 import asyncio
@@ -151,7 +151,8 @@ class Drainer:
     async def wait_for_result(self, position: int, wait_s: float) -> None:
         """Wait until the registry has applied the queued write at `position`, or raise its refusal.
 
-        A refused write is dropped, unless later writes depend on it. Raises OutcomeUnknown after `wait_s`.
+        A write that is refused during the wait is normally dropped instead of parked, unless later writes depend on it.
+        Raises OutcomeUnknown after `wait_s`, or if the write is parked meanwhile without a refusal of its own.
         """
         read = self._store.read()
         if (row := self._queue.parked_at(read, position)) is not None:
@@ -279,7 +280,9 @@ class Drainer:
         return has_sent
 
     async def _refill_pipeline(self, session: Session) -> None:
-        """Keep the pipeline going between two responses: prune, park, refill the ID pool, and send more batches."""
+        """Do the work between two responses: delete expired retained writes, run parking jobs, refill the ID pool, and
+        send more batches.
+        """
         self.last_error = None
         self._prune()
         await self._park()
@@ -540,7 +543,10 @@ class Drainer:
         return parked
 
     def _is_retained_copy(self, txn: Txn, write: PendingWrite, error: Refusal) -> bool:
-        """Return whether the refused write only adds a copy that the ledger takes over, to register it again later."""
+        """Return whether a refused write that only adds a copy can be dropped, because the data are retained or gone.
+
+        This may hand the copy over to the ledger, which registers it again later.
+        """
         command = write.command
         if command["op"] != "update_image" or not _only_adds_copy(write) or error["code"] not in _LOST_IMAGE_CODES:
             return False
@@ -584,7 +590,9 @@ class Drainer:
             self._notify_client(write, OutcomeUnknown(message))
 
     def _prune(self) -> None:
-        """Delete drained writes after their retention time, or earlier if the metadata quota is nearly used up."""
+        """Delete a batch of drained writes that exceed their age or count limit, or any if over 75 % of the metadata
+        quota is used.
+        """
         pressed = self._store.used_bytes() > self._limits.store_soft_limit_bytes * 3 // 4
         read = self._store.read()
         if not self._queue.prunable(read, under_pressure=pressed):
@@ -595,9 +603,9 @@ class Drainer:
 
 
 def _only_adds_copy(write: PendingWrite) -> bool:
-    """Return whether the write is an update that adds locations and sets no attribute, and is no fresh user request.
+    """Return whether the write only registers a copy: an update that adds locations and sets no attribute.
 
-    That is, the gateway itself made the copy, or the write is being resent after a restore or a lost session.
+    A user's write qualifies only when it is being resent, as after a restore or a lost session.
     """
     command = write.command
     is_own = (command["actor"].get("user"), command["actor"].get("project")) == ("zonegw", "")

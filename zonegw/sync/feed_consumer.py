@@ -109,7 +109,7 @@ class FeedConsumer:
         return self._last_contact.age_s() if self._state.complete_to is None else self.measured_staleness_s()
 
     def measured_staleness_s(self) -> float | None:
-        """Return the catalogue's staleness in seconds as measured since the start, without relying on the wall clock.
+        """Return the catalogue's staleness in seconds, from this consumer's own heartbeats rather than a stored time.
 
         Returns None until the catalogue has caught up with the first heartbeat.
         """
@@ -141,8 +141,10 @@ class FeedConsumer:
             await self._moved.wait()
 
     async def wait_until_current(self) -> None:
-        """Wait until the catalogue contains everything that the registry had at the time of this call. Raises Degraded
-        after `feed_silence_max_s`."""
+        """Wait until the catalogue contains everything that the registry had at the time of this call.
+
+        Raises Degraded after `feed_silence_max_s`, which is extended on a slow link and in a large cloud.
+        """
         called_at = self._clock()
         try:
             async with asyncio.timeout(self._silence_max_s()):
@@ -234,7 +236,7 @@ class FeedConsumer:
     async def _wait_to_resume(self, error: Exception) -> None:
         """Wait after a page of images has failed, so that the read can retry that page and keep the earlier pages.
 
-        Raises RegistryAway if the registry that responds afterwards may have another history.
+        Raises RegistryAway if the registry that responds afterwards was rolled back or replaced.
         """
         # The uplink reports a partition, and stops doing so while a long copy still goes on.
         self.last_error = str(error) if self._source.up else None
@@ -278,7 +280,10 @@ class FeedConsumer:
             self._idle.expire()
 
     async def _consume(self) -> bool:
-        """Complete the catalogue and follow the changefeed. Return True if the feed was closed to load new projects."""
+        """Bootstrap or resync the catalogue if needed, then follow the changefeed until it is closed.
+
+        Returns True if it was closed for the on-demand loading of projects (`Learning.has_work`).
+        """
         await self._history.verify()
         self._learning.decide()
         await self._make_complete()
@@ -330,8 +335,9 @@ class FeedConsumer:
         return False
 
     def _begin_fill(self) -> Tenants | None:
-        """Start a back-fill if tenants were added to the configuration, and return the previous tenant set; else
-        None.
+        """Record the start of a back-fill, which loads the images of tenants that were added to the configuration.
+
+        Returns the previous tenant set, or None if no back-fill is due.
         """
         widened_from = self._tenants.widened_from(self._store.read())
         if widened_from is not None:

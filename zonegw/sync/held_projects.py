@@ -1,6 +1,4 @@
-"""Lets any gateway of a zone with `registry.learn_tenants` have the leader load a project's images, and wait for
-them.
-"""
+"""Lets a request at any gateway wait until the leader has loaded a project's images (`registry.learn_tenants`)."""
 
 import asyncio
 from collections.abc import Iterable

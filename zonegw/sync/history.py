@@ -1,9 +1,9 @@
 """Detects a registry that has lost changes which this zone has already seen.
 
 If the disks of all its peers were rolled back without a new epoch, the registry lacks acknowledged writes, and reuses
-their revisions for other changes. This zone then exchanges nothing with it until a new epoch begins, even after the
-registry has reached its former revision. The same holds for a cluster with another ID, which peers with static
-membership bootstrap when all their disks are empty.
+their revisions for other changes. This zone then neither sends it queued writes nor applies its changes until a new
+epoch begins, even after the registry has reached its former revision. The same holds for a cluster with another ID,
+which peers with static membership bootstrap when all their disks are empty.
 """
 
 from __future__ import annotations

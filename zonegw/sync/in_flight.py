@@ -1,7 +1,7 @@
 """Tracks the batches of writes that are in flight to the registry, whose responses are processed in order.
 
-Batches share the link. So after several have failed, the next is sent alone: on a link that is up only briefly, a
-single batch may get through.
+Batches share the link. So after a failure with several in flight, the next is sent alone: on a link that is up only
+briefly, a single batch may get through.
 """
 
 import asyncio
@@ -40,8 +40,10 @@ class InFlight:
         return not self.batches or (self.batches[-1].is_full and len(self.batches) < batches_max)
 
     def add(self, send: Send, session: str, batch: Batch) -> None:
-        """Start sending the batch. All responses processed so far must be durable, since the registry may now forget
-        them.
+        """Start sending the batch.
+
+        The results of all responses processed so far must be on disk, because the new batch lets the registry drop old
+        results.
         """
         self.batches.append(batch)
         self._requests.append(asyncio.create_task(self._request(send, session, batch)))

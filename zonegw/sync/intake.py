@@ -102,10 +102,9 @@ class Intake:
             self._apply(txn, change, acked)
 
     def apply_gone(self, message: ImageGone, missing: Callable[[Txn, list[Image]], None], then: Step) -> None:
-        """Drop an image that has left the configured tenants, and pass it to `missing`, unless pending writes still
-        hold it.
+        """Drop an image that the zone's tenants can no longer see, and pass it to `missing`.
 
-        `then` runs in the same transaction.
+        An image to which this zone has pending writes is dropped later. `then` runs in the same transaction.
         """
         uuid = message["uuid"]
 

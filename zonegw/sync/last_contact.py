@@ -16,8 +16,9 @@ _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
 def machine_clocks() -> dict[str, float]:
-    """Read the clocks that outlast a process, in seconds by name: the wall clock, and the boot clock, which can't be
-    set.
+    """Return the readings, in seconds and by name, of the clocks that keep running when the process restarts.
+
+    These are the wall clock and, if available, the time since boot, which can't be set.
     """
     clocks = {"wall": time.time()}
     with suppress(OSError):

@@ -118,8 +118,9 @@ class Learning:
     # Reading images.
 
     async def bootstrap(self, on_failure: OnFailure) -> AsyncIterator[BootstrapChunk]:
-        """Yield, in pages, the images that the catalogue must hold: public, community, this zone's and its
-        projects'.
+        """Yield, in pages, the images that a catalogue with on-demand loading must hold.
+
+        These include public and community images, this zone's own images, and those of the projects requested so far.
         """
         zone = self._config.zone
         parts = deque([Part("visibility", "public"), Part("visibility", "community"), Part("held_by", EVERY_ZONE)])
@@ -215,8 +216,9 @@ def _parts_of(project: str) -> list[Part]:
 
 
 def _advance(parts: deque[Part], done: int, after: str) -> None:
-    """Remove the first `done` parts from the queue. If the next was read up to the cursor `after`, move it to the
-    end.
+    """Update the queue of image selectors after a page was read: remove the first `done`, which are complete.
+
+    If the next was read up to the cursor `after`, it moves to the end, so that the selectors take turns.
     """
     for _ in range(done):
         parts.popleft()

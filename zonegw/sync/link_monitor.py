@@ -43,8 +43,9 @@ class Sample(NamedTuple):
 
 
 def estimate_drain_s(samples: Sequence[Sample], depth: int) -> float | None:
-    """Estimate the seconds until a queue of `depth` writes is empty, allowing for new writes; None unless it
-    shrinks.
+    """Estimate the seconds until a queue of `depth` writes is empty, allowing for new writes.
+
+    Returns 0 for an empty queue, and None if the queue isn't shrinking.
     """
     if not depth:
         return 0.0
@@ -56,7 +57,9 @@ def estimate_drain_s(samples: Sequence[Sample], depth: int) -> float | None:
 
 
 def describe_overload(samples: Sequence[Sample]) -> str | None:
-    """Return a message if a backlog has lasted for the whole window and has grown, although work gets through."""
+    """Return an overload message if a backlog of writes or changes has grown over WINDOW_S despite progress, else
+    None.
+    """
     if not samples:
         return None
     span_s = samples[-1].time_s - samples[0].time_s
@@ -85,7 +88,7 @@ def describe_overload(samples: Sequence[Sample]) -> str | None:
 class LinkMonitor:
     """The monitor of the registry link's throughput and backlog, which takes samples at heartbeats.
 
-    Image data to and from other zones count too, since they usually share the link.
+    The throughput includes image data to and from other zones, since they usually share the link.
     """
 
     def __init__(self, db: Database, uplink: Uplink, interzone: InterzoneClient) -> None:

@@ -22,7 +22,7 @@ from zonegw.sync.history import History
 from zonegw.sync.intake import Intake
 from zonegw.sync.pauses import Pauses
 
-# This factor times `turn_rows_max` acks share a transaction, which then takes about a millisecond.
+# One transaction records up to this factor times `turn_rows_max` acks, which takes about a millisecond.
 SHARED_ROWS_FACTOR = 8
 # The total size of the responses that wait for the feed: some ten thousand responses.
 BUFFER_MAX_BYTES = 16 << 20

@@ -1,11 +1,11 @@
 """Parking: keeps writes that the registry refused, and the writes that depend on them, for an operator to decide on.
 
-A refused write is parked in the transaction that applies the refusal. Its many dependents, and all pending writes of a
-lost session, are parked by jobs: a bounded number of writes per transaction. Nothing is sent before the jobs are done,
-and a restart continues them.
+A refused write is parked in the transaction that applies the refusal. Dependents that don't fit into that transaction,
+and all pending writes of a lost session, are parked by jobs: a bounded number of writes per transaction. Nothing is
+sent before the jobs are done, and a restart continues them.
 
-Dependents that were sent already are parked when their own refusals arrive. The unsent ones then come last, since the
-overlay gives up the writes of an image only in their order.
+Dependents that were sent already are parked when their own refusals arrive. The unsent ones then come last, since an
+image's writes must leave the overlay in queue order.
 """
 
 from itertools import islice, takewhile
@@ -92,8 +92,7 @@ class Parking:
         return self._park_dependents(txn, write, behind)
 
     def retract(self, txn: Txn, session: Session, write: PendingWrite, reason: Refusal) -> list[PendingWrite]:
-        """Park a write that the registry never accepted into the session, such as a malformed write, and its
-        dependents.
+        """Park a write that the registry rejected before running it, such as a malformed write, and its dependents.
 
         The write uses up no sequence. Returns the writes parked so far, starting with `write`.
         """
@@ -104,7 +103,7 @@ class Parking:
         return self._park_dependents(txn, write, None)
 
     def hold_dependents(self, txn: Txn) -> None:
-        """Schedule the parking of sent writes whose predecessor is parked, so that they aren't resent without it.
+        """Schedule the parking of sent writes that depend on a parked update, so that they aren't resent without it.
 
         Call this before sent writes lose their sequences.
         """
@@ -115,8 +114,9 @@ class Parking:
         self._save(txn, [*self._jobs(txn), *jobs.values()])
 
     def _parked_head(self, txn: Txn, write: PendingWrite) -> int | None:
-        """Return the queue position that heads the parked chain with the write's last predecessor; None if that isn't
-        parked.
+        """Return the queue position of the first write in the chain of parked writes on which `write` depends.
+
+        Returns None unless `write` was sent as a dependent of an update that is now parked.
         """
         if predecessors := write.predecessors():
             earliest = max(0, write.position - SESSION_WINDOW_MAX - 1)

@@ -85,8 +85,8 @@ class RegistryCalls:
             return [status["fate"] for status in await self._client.deletion_statuses(images)]
 
     async def standings(self, copies: list[CopyRef]) -> list[CopyStanding]:
-        """Fetch the registry's facts that decide whether each of this zone's copies may be deleted, in the order of
-        `copies`.
+        """Fetch the registry's status of each of `copies`, in order. The zone uses it to decide whether it may delete
+        the copy.
         """
         with translated_errors():
             zone = self._config.zone
@@ -106,8 +106,8 @@ class RegistryCalls:
             await self._client.offer_copy(zone, copy_records.offer(image, zone, is_deleted=is_deleted))
 
     async def retained_copies(self) -> AsyncIterator[list[Image]]:
-        """Yield pages of the deleted images of which this zone retains a copy by rule. An older registry reports
-        none.
+        """Yield pages of the deleted images of which this zone retains a copy under a replication rule. An older
+        registry reports none.
         """
         with translated_errors(), suppress(errors.NotFound):
             async for images in self._client.kept_copies(self._config.zone):
@@ -150,8 +150,8 @@ class RegistryCalls:
         """Report the IDs that identify the storage behind this zone's data stores, so that shared storage can be
         detected.
 
-        Returns these records by zone and data store: for this zone, for zones that share storage with it, and for the
-        zones in `others`.
+        Returns these records by zone and data store: for this zone, for zones that share storage with any other zone,
+        and for the zones in `others`.
         """
         with translated_errors():
             return await self._client.set_places(self._config.zone, places, others)
@@ -185,7 +185,10 @@ class RegistryCalls:
             await self._client.report_servers(self._config.zone, findings, last_run_us)
 
     async def set_prefetched(self, uuid: str, location: Location | None) -> None:
-        """Replace or remove this zone's prefetched location. Raises RegistryRefused, also for a deleted image."""
+        """Register the location of this zone's prefetched copy of an image, or remove it with None.
+
+        Raises RegistryRefused, for example if the image is deleted.
+        """
         with translated_errors():
             await self._client.set_prefetched(self._config.zone, uuid, location)
 
@@ -229,7 +232,9 @@ def parse_position(cursor: Any) -> Position:
 
 @contextmanager
 def translated_errors() -> Iterator[None]:
-    """Translate errors of the registry's client into those of this package."""
+    """Translate errors of the registry's client into those of `zonegw.errors`, such as RegistryAway and
+    RegistryRefused.
+    """
     try:
         yield
     except (errors.Compacted, errors.WrongEpoch) as error:

@@ -1,8 +1,8 @@
 """Stops a gateway's work when the registry reports that its zone is retired.
 
-The gateway records the retirement in its database and stops all background work, so that the queue, catalogue and image
-data stay unchanged until an operator has exported them. The catalogue never gets the changes that remove this zone from
-images: the uplink ends the changefeed before them, and the registry refuses all later requests.
+The gateway records the retirement in its database and stops its subsystems' background tasks, so that the queue,
+catalogue and image data stay unchanged until an operator has exported them. The catalogue never gets the changes that
+remove this zone from images: the uplink ends the changefeed before them, and the registry refuses all later requests.
 """
 
 import asyncio

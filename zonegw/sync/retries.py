@@ -93,9 +93,9 @@ class Retries:
     def _requeue(self, txn: Txn, rows: list[ParkedRow], uuid: str, *, overrides: bool) -> None:
         """Requeue parked writes of one image, in order, for the image `uuid`.
 
-        That is one transaction, however many they are (`image_writes_max`). If some were left behind, the registry
-        could refuse the create before them, or a client could change the image: they would then reach another image
-        with this UUID, or replace newer values.
+        That is one transaction, whose size `image_writes_max` bounds. If some were left behind, the registry could
+        refuse the create before them, or a client could change the image: they would then reach another image with this
+        UUID, or replace newer values.
         """
         self.queue.check_capacity(txn, len(rows))
         old_uuid = rows[0]["write"]["uuid"]
@@ -322,7 +322,9 @@ class Retries:
 
 
 def _wins_always(command: Command) -> bool:
-    """Return whether the registry applies the command even if other clients have changed the image since."""
+    """Return whether the registry may apply the command without a conflict although it overwrites another client's
+    change.
+    """
     if command["op"] != "update_image":
         return command["op"] == "delete_image"
     values = command["set"]

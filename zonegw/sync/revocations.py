@@ -17,8 +17,9 @@ from zonegw.sync.uplink import Uplink
 
 _KEY = b"revocations"
 LEADER_EVERY_PERIODS = 20
-"""The periods of `zones_refresh_s` between two requests to the leader, while nothing changes and other peers
-respond.
+"""The interval, in multiples of `zones_refresh_s`, at which revocations are fetched from the registry's leader too.
+
+In between, only other peers are queried, as long as they respond and nothing changes.
 """
 
 

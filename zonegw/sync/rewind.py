@@ -111,7 +111,10 @@ class Rewind:
         return next((loss["ordinal"] for loss in losses if loss["session"] == follows["session"]), session.ordinal)
 
     def _missing(self, txn: Txn, state: RewindState) -> int:
-        """Return an upper bound of the operations that the registry lacks and that are no longer retained."""
+        """Estimate how many operations the restored registry lacks that are no longer retained here.
+
+        Only the session of the last expired operation is counted.
+        """
         pruned: RetainedOperation | None = txn.row("meta", PRUNED)
         if pruned is None or not _lacks(state, pruned):
             return 0

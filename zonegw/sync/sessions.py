@@ -1,8 +1,9 @@
 """The gateway's session with the registry: its handshake, its epoch, its ID blocks, and its loss.
 
 The handshake compares the operations that both sides have. If in the same epoch the registry has fewer than it
-acknowledged, or more than were sent, this gateway's store was rolled back or cloned, and the session is lost. In a new
-epoch the registry may have fewer because it was restored from a backup; the missing writes are sent again (`rewind`).
+acknowledged, or more than were sent, the session is lost; usually this gateway's database was rolled back or cloned. In
+a new epoch the registry may have fewer because it was restored from a backup; the missing writes are sent again
+(`rewind`).
 
 Without a new epoch, a registry whose own disks were rolled back would end every session. So there is no handshake with
 a registry that lacks what this zone has seen (`history`); this zone treats such a registry as unreachable.
@@ -31,7 +32,7 @@ SESSION_LOST_CODES = ("session_diverged", "session_fenced")
 
 
 class SessionLost(Exception):
-    """The registry fenced the session or found it diverged."""
+    """The session with the registry can't continue: it was fenced, is unknown there, or the two sides have diverged."""
 
 
 class Link(Protocol):
@@ -100,7 +101,8 @@ class Sessions:
     async def keep_open(self, session: Session) -> bool:
         """Refill the ID pool while batches are in flight, and return whether more batches may be sent.
 
-        False means that a handshake or history check is due, which must wait for the outstanding responses.
+        False means that a handshake or a check for a rolled-back registry is due, which must wait for the outstanding
+        responses.
         """
         if self._opened and not self._history.is_suspect:
             await self._fill_pool(session)
@@ -109,8 +111,8 @@ class Sessions:
     async def perform_handshake(self, session: Session) -> int:
         """Perform the session handshake, and return the last sequence that the registry has applied.
 
-        In a new epoch, this seals the ID blocks and starts a rewind. Raises SessionLost if the session was fenced or
-        has diverged.
+        In a new epoch, this seals the ID blocks and begins to requeue any writes that the registry has lost. Raises
+        SessionLost if the session was fenced or has diverged.
         """
         await self._store.durable()
         seen = self._history.position()
@@ -183,8 +185,10 @@ class Sessions:
         return session
 
     async def _fill_pool(self, session: Session) -> None:
-        """Request ID blocks until enough are on hand. If the registry refuses, writes still drain, new images get no
-        numbers, and the request is repeated later."""
+        """Request ID blocks until the pool has enough free image numbers.
+
+        A refusal is logged and retried later. It doesn't stop the draining of writes.
+        """
         wanted = self._wanted_block_size()
         while wanted is not None and self._clock() >= self._grant_at:
             try:

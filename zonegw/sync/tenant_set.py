@@ -1,8 +1,9 @@
 """Tenant set: the projects whose images the catalogue holds ([registry] tenants), and how it follows a changed setting.
 
-The set that the catalogue holds is stored with it. If tenants were only added, their images are back-filled while the
-feed continues. After any other change the catalogue is bootstrapped again, and images that no configured tenant sees
-are dropped. Until that is done, both sets are stored, so that an interrupted change starts again.
+The set that the catalogue holds is stored with it. If tenants were only added, their images are normally loaded
+(back-filled) on their own, and the feed then resumes at its old position. After any other change the catalogue is
+bootstrapped again, and images that no configured tenant sees are dropped. Until that is done, both sets are stored, so
+that an interrupted change starts again.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ class TenantSet:
         return (held, filling) != (self._wanted, None) and self.widened_from(txn) is None
 
     def widened_from(self, txn: Txn) -> Tenants | None:
-        """Return the tenants that the catalogue holds if a back-fill can extend them to the configured set, else
+        """Return the tenants that the catalogue holds if it suffices to load the images of newly added tenants, else
         None.
         """
         held, filling = self._noted(txn)

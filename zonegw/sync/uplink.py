@@ -1,8 +1,8 @@
 """The uplink: this gateway's link to the registry, through which its subsystems send their requests.
 
 Heartbeats test the link in the background. After `heartbeat_failures_max` failures in a row the link counts as down:
-client requests don't use it until a heartbeat succeeds. That heartbeat goes to the leader; while the link is up,
-followers and observers respond to heartbeats.
+client requests don't use it until a heartbeat succeeds. That heartbeat goes to the leader; while the link is up, a
+follower or observer may respond instead.
 """
 
 import asyncio
@@ -81,7 +81,7 @@ def _registry_client(config: Config, holder: CertificateHolder | None) -> Client
 async def renew_certificate(config: Config, holder: CertificateHolder) -> bytes:
     """Request a renewed certificate for this gateway from the registry.
 
-    Each gateway of a group renews its own copy, even while it has no uplink.
+    Each gateway of a group renews its own copy, including followers, so this opens its own connection.
     """
     async with _registry_client(config, holder) as client:
         return await client.renewed_certificate()
@@ -90,7 +90,8 @@ async def renew_certificate(config: Config, holder: CertificateHolder) -> bytes:
 def _report(status: StatusSource, every_s: float, stores: list[str]) -> ZoneReport | None:
     """Build the zone's status report for a heartbeat, which the registry's console shows.
 
-    A failure is logged and returns None, because the lease must not depend on the report.
+    A failure is logged and returns None, because the heartbeat, which renews the gateway's lease, must not depend on
+    the report.
     """
     try:
         document = status()
@@ -165,8 +166,10 @@ class Uplink(RegistryCalls):
         self._on_link_change.append(listener)
 
     def on_position(self, listener: Callable[[tuple[int, int], float], None]) -> None:
-        """Call `listener(position, age_s)` for each heartbeat: at `position` the registry had everything that was
-        written up to `age_s` ago."""
+        """Call `listener(position, age_s)` for each heartbeat response that has the registry's position.
+
+        At `position` the registry had everything that was written up to `age_s` seconds ago.
+        """
         self._on_position.append(listener)
 
     def on_retired(self, listener: Callable[[], None]) -> None:
@@ -195,8 +198,8 @@ class Uplink(RegistryCalls):
         return self._failures < self._limits.heartbeat_failures_max
 
     def unanswered_s(self) -> float:
-        """Return the seconds since the first heartbeat after the last successful one was sent; 0 if none was sent
-        since.
+        """Return for how many seconds heartbeats have gone without a successful response; 0 if the last one
+        succeeded.
         """
         return 0.0 if self._unanswered_since is None else age_now() - self._unanswered_since
 
@@ -422,8 +425,10 @@ class Uplink(RegistryCalls):
         return self._client.feed_progress
 
     def set_feed_filter(self, learnt: frozenset[str] | None) -> None:
-        """Set the filter of the next changefeed to this zone's images plus the `learnt` projects; None selects all
-        images.
+        """Set the filter of the next changefeed to the `learnt` projects' images, this zone's, and those that every
+        zone needs.
+
+        None selects all images.
         """
         zone = None if learnt is None else self._config.zone
         self._wanted = replace(self._wanted, tenants=learnt or frozenset(), zone=zone)

@@ -31,7 +31,9 @@ _DIGEST_KEY = b"zones_digest"
 # A cache of the last decoded row, because decoding 5,000 zones takes milliseconds.
 _decoded: dict[bytes | None, dict[str, list[str]]] = {}
 FEED_TRUSTED_PERIODS = 20
-"""The periods of `zones_refresh_s` between two reads of the zone list, while the changefeed is current."""
+"""The interval, in multiples of `zones_refresh_s`, between two reads of the zone list while the changefeed is
+current.
+"""
 
 
 class Source(Protocol):

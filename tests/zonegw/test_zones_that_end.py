@@ -105,8 +105,8 @@ async def test_a_gateway_with_an_empty_store_says_that_its_queued_writes_are_los
             await fra.drained()
             noted = (await fra.get("/zonegw/v1/status"))["began_empty"]
             assert (noted["session"], noted["last_sequence"]) == (before["session"], 1)
-            assert "only queued or parked in the earlier store are lost" in await status_table(fra)
-        assert caplog.text.count("began with an empty store") == 1
+            assert "only queued or parked in the earlier database are lost" in await status_table(fra)
+        assert caplog.text.count("began with an empty database") == 1
 
 
 @pytest.mark.slow

@@ -128,7 +128,7 @@ class IdPool:
         if first <= state["highest"]:
             raise ValueError(
                 f"the registry granted the ID block {first}..{last}, but image number {state['highest']} was already "
-                "issued"
+                "issued or discarded"
             )
         state["blocks"].append({"first": first, "last": last, "next": first, "token": token, "sealed": None})
         state["blocks"].sort(key=lambda block: block["first"])

@@ -86,7 +86,8 @@ class Quarantine:
         self.resolve(txn, source, key)
         reason = f"{type(error).__name__}: {error}"[: self._limits.quarantine_reason_max_chars]
         logger.error(
-            "%s record %s can't be processed and is quarantined (see `zonegw quarantine list`): %s",
+            "%s record %s can't be processed and is quarantined, unless the quarantine is full "
+            "(see `zonegw quarantine list`): %s",
             source,
             key.hex(),
             reason,

@@ -89,8 +89,8 @@ def empty_start_message(row: BeganEmpty) -> str:
     writes.
     """
     return (
-        f"this gateway began with an empty store, but the registry knows its earlier session {row['session']}, up to "
-        f"write {row['last_sequence']}. Writes that were only queued or parked in the earlier store are lost, and the "
-        "registry can't list them; `raftreg image lost` lists images without data. If data_dir is wrong or not "
-        "mounted, correct that and restart"
+        f"this gateway began with an empty database, but the registry knows its earlier session {row['session']}, up "
+        f"to write {row['last_sequence']}. Writes that were only queued or parked in the earlier database are lost, "
+        "and the registry can't list them; `raftreg image lost` lists images without data. If data_dir is wrong or "
+        "not mounted, correct that and restart"
     )

@@ -184,7 +184,7 @@ def _decode_fetch_request(body: bytes) -> _FetchRequest:
         copies = fetch_request.expected.copies
         if str(UUID(uuid)) == uuid and copies and all(is_plain_key(copy.key) for copy in copies):
             return fetch_request
-    raise BadRequest("the body must name an image by its UUID, and its copies by plain keys")
+    raise BadRequest("the body must name an image by its UUID, and its copies by keys that are safe as file names")
 
 
 def _not_cached(request: web.Request) -> NotFound:

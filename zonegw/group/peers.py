@@ -60,7 +60,9 @@ class PeerAway(GatewaysAway):
     """A request to another gateway of the group failed. With `is_unsent`, it certainly had no effect there."""
 
     def __init__(self, name: str, cause: str, *, is_unsent: bool = False) -> None:
-        super().__init__("another gateway of this zone does not respond", cause=f"{name}: {cause}", retry_after_s=1)
+        super().__init__(
+            "another gateway of this zone does not respond correctly", cause=f"{name}: {cause}", retry_after_s=1
+        )
         self.is_unsent = is_unsent
 
 

@@ -414,7 +414,7 @@ class Replica(Host):
         problems += raft.storage_reports.of_others().values()
         if disconnected and not raft.status.connected and (own := self.addresses.own()) != self._listen:
             problems.append(
-                f"the others dial {self.name} at {own}, which must lead to group.raft_listen ({self._listen})"
+                f"other peers connect to {self.name} at {own}, which must lead to group.raft_listen ({self._listen})"
             )
         waiting = [name for name in sorted(raft.members.effect.learners) if not raft.status.is_linked(name)]
         problems += [f"{name} has not joined at {self.addresses.raft()[name][0]}" for name in waiting if raft.is_leader]

@@ -146,8 +146,8 @@ class History:
             raise RegistryAway("the registry's new leader has not yet confirmed that it has all committed changes")
         if seen is not None and position is not None and _is_older(position, seen):
             raise RegistryAway(
-                f"the registry has {position[1]} changes in epoch {position[0]}, and this zone has seen {seen[1]}. "
-                f"If this lasts, {_ADVICE}"
+                f"the registry is at revision {position[1]} of epoch {position[0]}, but this zone has seen revision "
+                f"{seen[1]}. If this lasts, {_ADVICE}"
             )
 
     def _record(self, lost: Position | None) -> None:

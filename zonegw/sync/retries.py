@@ -276,7 +276,7 @@ class Retries:
         if done:
             logger.warning(
                 "finished retrying the writes parked with reason %(code)s: %(retried)d writes retried, %(left)d left "
-                "parked",
+                "parked (not counting the writes that depend on them)",
                 job,
             )
 

@@ -205,7 +205,7 @@ class Rewind:
         )
         if state["missing"]:
             logger.error(
-                "the restored registry (epoch %(epoch)d) lacks up to %(missing)d more operations, which can't be "
+                "the restored registry (epoch %(epoch)d) lacks about %(missing)d more operations, which can't be "
                 "resent because they have expired (limits.queue_retain_h) or are quarantined: compare the registry's "
                 "images with this zone's data",
                 state,

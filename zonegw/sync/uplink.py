@@ -349,7 +349,7 @@ class Uplink(RegistryCalls):
             for listener in self._on_link_change:
                 listener(self.up)
         elif not self.up:
-            logger.warning("the registry can't be reached: %s", error)
+            logger.warning("uplink is still down: %s", error)
 
     async def position(self) -> Position | None:
         """Send a heartbeat to the registry's leader, and return a lower bound of its position; None if not known

@@ -1,4 +1,4 @@
-"""A peer's archive files on disk. They are inside its store's directory, so they move with the store.
+"""A peer's archive files on disk. They are in the directory of its LMDB environment, and so move with that directory.
 
 A file's name is its serial number and its digest. A corrupt file gets the suffix `.damaged` and stays until it is
 replaced, since most of it can still be read. All methods block on disk I/O.
@@ -45,7 +45,7 @@ class Files:
         return [self.path / match[0] for match in self._entries()]
 
     def names(self) -> list[str]:
-        """Return the names of the complete files, oldest first."""
+        """Return the names of the complete archive files that are not marked as corrupt, oldest first."""
         return sorted(match[0] for match in self._entries() if not match[3])
 
     def write(self, name: str, data: bytes) -> None:
@@ -64,7 +64,7 @@ class Files:
         (self.path / f"{name}.damaged").unlink(missing_ok=True)
 
     def sync(self) -> None:
-        """Make the names of all files durable."""
+        """Fsync the archive directory and its parent, so that the files' names survive a crash."""
         sync_directory(self.path)
         sync_directory(self.path.parent)
 
@@ -110,10 +110,11 @@ class Directory(Files):
         return is_sound
 
     def collect_garbage(self, listed: Sequence[File], added: int) -> set[int]:
-        """Delete the archive files that have expired or belong to another epoch, and return the serials of the `listed`
-        files that are present.
+        """Delete the archive files that have expired or belong to another epoch. Return the serial numbers of the
+        `listed` files that are present.
 
-        Files with a serial above `added` are kept, because the state does not list them yet.
+        `listed` are the files that the replicated state lists, and `added` is its latest serial number. Files with a
+        higher number are kept, because the state does not list them yet.
         """
         self.path.mkdir(mode=0o700, exist_ok=True)  # so that an operator can restore files into it
         entries = self._entries()

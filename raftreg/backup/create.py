@@ -77,8 +77,8 @@ def create(
 def wait_until_committed(data_dir: Path, name: str, limits: Limits) -> None:
     """Wait until a running peer has recorded on disk that its currently newest log entry is committed.
 
-    A restore renumbers the images of entries that are not known to be committed. Without a majority, this gives up
-    after a few seconds. Don't call it in the peer's own process (see `in_use`).
+    Call it before a backup, because a restore renumbers the images of entries that are not known to be committed. It
+    gives up after a few seconds, as when there is no quorum. Don't call it in the peer's own process (see `in_use`).
     """
     if not in_use(data_dir):
         return

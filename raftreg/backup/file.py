@@ -9,8 +9,8 @@
     label     msgpack map, the fields of `Label`
     footer    magic (16 bytes), offset of the label (8), crc32 of label, magic and offset (4)
 
-Integers are big-endian. The state on disk may be a second older than the last acknowledged write, the log is not. Every
-byte is covered by a checksum, and chunks and entries are numbered, so that a lost or swapped one is noticed.
+Integers are big-endian. The log is included because the state on a peer's disk may lag a second behind it. Every byte
+is covered by a checksum, and chunks and entries are numbered, so that a lost or swapped one is noticed.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ def no_progress(_done: int, _total: int) -> None:
 
 
 class BackupError(StoreError):
-    """The file is not a complete backup, or none can be made; the message says what to do."""
+    """A backup can't be created, or a file is not a complete and intact backup. The message says what to do."""
 
 
 class Unreadable(BackupError):
@@ -271,7 +271,9 @@ class Backup:
             raise self._damaged("its label does not match its state")
 
     def _head(self, row: bytes) -> Head:
-        """Decode the state's head row. Raises BackupError if it is corrupt or has an unsupported feature level."""
+        """Decode the head row of the backup's state, which holds its counters and digest. Raises BackupError if the row
+        is corrupt or has an unsupported feature level.
+        """
         try:
             return decode_head(row)
         except UnknownLevel as unknown:

@@ -61,8 +61,8 @@ class Folder:
                 self._trusted = {name for name in names_beside(last.file) if not _is_due(name, last.created_us, now_us)}
 
     def present(self) -> set[str]:
-        """Return the names of the archive files that this or another peer's folder has, which probably need no more
-        space.
+        """Return the names of the archive files that are already in this or another peer's backup folder. They are
+        reused or hard-linked, so they probably need no more space.
         """
         names = set(self._files.names())
         for other in self._others:
@@ -102,9 +102,10 @@ class Folder:
             self._files.sync()
 
     def collect_garbage(self) -> None:
-        """Delete the archive files that none of this peer's backups refers to; renamed backups count too.
+        """Delete the archive files that none of this peer's backups in the directory refers to. A renamed backup counts
+        too, if its name still ends in `.backup`.
 
-        If a backup is unreadable, keep every file that is not newer than it.
+        If a backup with this peer's name is unreadable, keep every archive file that is not newer than it.
         """
         if not (paths := self._files.paths()):
             return

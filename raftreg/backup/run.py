@@ -66,9 +66,9 @@ EmitEvent = Callable[..., None]
 
 
 def run(job: Job, emit: EmitEvent, go_on: Callable[[], bool], now_us: int) -> None:
-    """Make a backup if one is due, verify it, then delete expired ones. Reports progress by `emit(event, **facts)`.
+    """Make a backup if one is due, verify it, then delete expired backups. Reports progress by `emit(event, **facts)`.
 
-    Raises BackupError, StoreError, OSError; then no older backup was deleted.
+    Raises BackupError, StoreError, OSError. No older backup is deleted before the new one is verified.
     """
     directory = Path(job.directory)
     directory.mkdir(mode=0o700, exist_ok=True)

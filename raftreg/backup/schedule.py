@@ -20,7 +20,7 @@ from raftreg.config import PeerConfig
 
 logger = logging.getLogger(__name__)
 
-# A process that does not end at its deadline, for instance because a disk hangs, is killed so long after it.
+# The grace period after which a backup process that overruns its deadline, as on a hanging disk, is killed.
 _OVERDUE_S = 5.0
 # A new cluster has something to back up as soon as the first entry of its leader is on disk.
 _NOTHING_YET_RETRY_S = 2.0
@@ -82,7 +82,7 @@ class BackupKeeper:
             await asyncio.sleep(wait_s)
 
     def _pause_s(self) -> float:
-        """Return the shortest pause between two backup attempts, in seconds."""
+        """Return the seconds to wait after a failed backup. This is also the shortest pause after a successful one."""
         return min(self._limits.backup_retry_s, self._schedule.every_s)
 
     async def _back_up_if_due(self) -> float:

@@ -22,10 +22,11 @@ class Addresses:
         self._raft = raft
         self._api = api
         self.news = ""
-        """The list of voters that is sent to clients; empty until the voters have changed.
+        """The space-separated list of voters from which clients learn of membership changes; empty before the first
+        change.
 
-        It has their names, with =URL for those that were added or moved. After an offline change clients may not know
-        the others either, so these have ~URL from this peer's configuration.
+        A voter that was added or moved appears as NAME=URL, and any other as NAME. After an offline change clients may
+        not know the others either, so these appear as NAME~URL, with the URL from this peer's configuration.
         """
         members.on_change(self._update_voter_list)
         self._update_voter_list()
@@ -40,8 +41,8 @@ class Addresses:
             )
 
     def _names(self) -> set[str]:
-        """Return the names of all members. A removed peer is included until its removal is committed, and all
-        configured peers are included until the first change is.
+        """Return the names of all voters and learners. A removed peer is included until its removal is committed. All
+        configured peers are included until the first membership change is committed.
         """
         committed = self._members.committed
         first = self._raft.keys() if committed.index == 0 else ()

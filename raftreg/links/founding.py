@@ -32,7 +32,7 @@ def reply(link: FrameProtocol, answer: Empty | Standing) -> None:
 
 
 class Founding:
-    """Queries the other voters until this voter, which has no store yet, can bootstrap or join a cluster.
+    """Queries the other voters until this voter can decide whether to bootstrap a cluster or to join one.
 
     `peers` are the Raft addresses of all voters by name, and `waits_for` explains the current wait. With a `permit`, an
     empty cluster is bootstrapped only if that file exists.

@@ -39,7 +39,9 @@ OBSERVER = "observer"
 
 @dataclass(frozen=True)
 class FeatureLevels:
-    """The highest feature level that this release supports, and the one that a peer needs to read the state."""
+    """The feature levels for the handshake between peers. `supported` is the highest level that this release supports,
+    and `needed()` returns the level that a peer must support to read the current state.
+    """
 
     supported: int
     needed: Callable[[], int]
@@ -91,8 +93,8 @@ class FrameProtocol(asyncio.Protocol):
         return stall_timeout_s(self._round_trip_s())
 
     def poll_progress(self, at: float) -> None:
-        """Advance `heard_at` if the kernel has received packets that cannot be read yet, because they wait for a lost
-        packet or for the end of their TLS record.
+        """Count the link as alive at time `at` if the kernel has received packets that cannot be read yet, because they
+        wait for a lost packet or for the end of their TLS record.
         """
         if at - self.heard_at < _POLL_PERIOD_S or at - self._polled_at < _POLL_PERIOD_S:
             return
@@ -185,7 +187,7 @@ class FrameProtocol(asyncio.Protocol):
                 break
             try:
                 message = msgpack.unpackb(memoryview(buffer)[start + LENGTH.size : end])
-                # Only voters may send large frames, and so make this peer decompress.
+                # Only accepted voters and learners may send large frames, and so make this peer decompress.
                 if type(message) is bytes and self._frame_bytes_max > HELLO_BYTES_MAX:
                     message = msgpack.unpackb(compression.decompress(message, self._frame_bytes_max))
             except ValueError as error:

@@ -110,8 +110,8 @@ class VoterLinks:
                 self._network.send(voter, PING)
 
     def _follow_leader(self, link: FrameProtocol, at: float) -> None:
-        """Keep the leader from timing out while a slow link delays its heartbeats. Pings don't count, since a former
-        leader sends them too.
+        """Keep this observer from treating the leader as lost while a slow link delays its heartbeats. A partly
+        received frame counts as a heartbeat. A ping doesn't, since a former leader sends pings too.
         """
         self._raft.pace.follow_path(link.stall_s())
         if link.is_receiving_frame(at):

@@ -24,8 +24,9 @@ def timeout_s(shortest_s: float, timeouts: int) -> float:
 
 
 def non_voter_silence_s(stall_s: float) -> float:
-    """Return how many seconds the link of an observer or learner may be silent, given its path's stall timeout.
+    """Return how many seconds the link of an observer or learner may be silent before it is closed. `stall_s` is the
+    silence that the link's round-trip time can explain.
 
-    No failover waits for such a link, so it outlasts the repeated loss of a packet.
+    No failover waits for such a link, so the timeout is long enough for a packet to be lost several times.
     """
     return min(_NON_VOTER_SILENCE_S + 2 * stall_s, _NON_VOTER_SILENCE_MAX_S)

@@ -7,8 +7,8 @@ bytes. A message is sent at most once: what a broken connection held is lost.
 
 Observers dial as well, and use their connection in both directions; see `raftreg.links.observers`.
 
-The voters may change while this one runs (`raftreg.raft.membership`). Only members of the set in effect are linked, and
-peers send each other the committed set. A removed peer learns of its removal when it dials.
+The membership may change while this peer runs (`raftreg.raft.membership`). The links follow it, and peers send each
+other the committed membership. A removed peer learns of its removal when it dials.
 """
 
 from __future__ import annotations
@@ -507,7 +507,9 @@ class PeerLinks:
             self._update(name)
 
     def _objection(self, name: str | None, observer: str | None, hello: Message) -> str | None:
-        """Return why a hello must be refused, or None. The caller checks whether the sender is a member."""
+        """Return why a connecting peer's handshake (hello) must be refused, or None. The caller checks whether the
+        sender is a member.
+        """
         identity = self._raft.store.identity
         if name is None or hello.get("type") != "hello":
             return "a Raft connection needs a peer's certificate and must begin with a hello message"

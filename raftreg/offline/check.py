@@ -36,7 +36,8 @@ class Report:
 
 
 def check(data_dir: Path, progress: Callable[[int, int], None] = lambda _done, _total: None) -> Report:
-    """Check log, meta rows, every row of the state against its digest, derived rows and invariants.
+    """Check a stopped peer's store for corruption: its Raft log and metadata, the digest, indexes and invariants of its
+    state, and its archive files.
 
     `progress(rows read, rows in total)` is called periodically. All images are in memory while they are compared.
     Raises StoreError when the store cannot be opened.

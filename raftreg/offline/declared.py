@@ -19,7 +19,8 @@ logger = logging.getLogger(__name__)
 
 
 def prepare_start(config: PeerConfig) -> Empty | None:
-    """Return this peer's response to bootstrap queries if it must still bootstrap or join a cluster.
+    """Check at startup whether a peer with static membership must still bootstrap or join a cluster. If so, return the
+    response that it gives to the other voters' bootstrap queries.
 
     If its store is ready, delete the leftover bootstrap files and return None. Raises StoreError.
     """

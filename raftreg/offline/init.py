@@ -89,8 +89,8 @@ class Plan:
 
 @dataclass(frozen=True)
 class ClusterIdentity:
-    """The cluster, epoch and voter set that a new store belongs to. `founders` are the initial voters of the membership
-    generation; if empty, the configured voters are used.
+    """The cluster, epoch and voter set that a new store belongs to. `founders` are the voters as of the cluster's
+    creation, or of its last offline change or recovery; if empty, the configured voters are used.
     """
 
     cluster_id: str

@@ -101,8 +101,8 @@ class Token:
 
     @staticmethod
     def parse(text: str, command: str = "raftreg peer add", *, may_have_expired: bool = False) -> Token:
-        """Decode a join token. Raises InitError if it is invalid or expired; the message names the `command` that
-        prints such tokens.
+        """Decode a join token. Raises InitError if it is invalid or, unless `may_have_expired`, expired. The message
+        names the `command` that prints such tokens.
         """
         try:
             join, urls, cert, number = msgpack.unpackb(base64.urlsafe_b64decode(text + "=" * (-len(text) % 4)))
@@ -188,8 +188,9 @@ def check_vacant(directory: Path) -> None:
 
 
 def make_peer(directory: Path, invitation: Invitation) -> PeerConfig:
-    """Make the directory of the invited peer: certificate, configuration and empty store. One that was made from the
-    same invitation stays as it is. Raises InitError."""
+    """Create the directory of an invited peer, with certificate, configuration and empty store, and return the
+    configuration. A directory that was created from the same invitation stays as it is. Raises InitError.
+    """
     cert = directory / "tls" / "cert.pem"
     if (directory / config.FILE_NAME).is_file() and cert.is_file() and cert.read_bytes() == invitation.cert:
         return config.load(directory)

@@ -1,4 +1,5 @@
-"""A file that records the highest epoch in which a peer has run.
+"""A file that records the highest epoch in which a peer has run. Each recovery or restore begins a new epoch, with its
+own range of image numbers.
 
 It lies beside the store, so it is still there when the store was moved away for a restore. The restore then begins a
 higher epoch, and so continues with higher IDs, however old its backup is.

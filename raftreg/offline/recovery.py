@@ -75,10 +75,11 @@ def cluster_age_us(settings: PeerConfig, now_us: int) -> int:
 
 
 def id_offset(age_us: int) -> int:
-    """Return the offset at which a new epoch starts within its range of IDs. It grows with the cluster's age.
+    """Return the offset at which a new epoch starts within its range of image numbers. It grows with the cluster's age.
 
-    This orders two restores or recoveries that choose the same epoch. The offset grows by 1.6 * 10^11 / (age + 1 h): by
-    5,000 a second after a year. If the clock is evidently wrong, it is random.
+    So if two restores or recoveries choose the same epoch, the later one starts at higher numbers. Each second the
+    offset grows by 1.6 * 10^11 / (age in seconds + 3600), which is 5,000 after a year. If the clock is evidently wrong,
+    the offset is random.
     """
     if not 0 < age_us < _AGE_MAX_H * _HOUR_US:
         return secrets.randbelow(EPOCH_IDS // 2)
@@ -100,8 +101,8 @@ def begin_epoch_entry(epoch: int, id_floor: int | None, now_us: int, age_us: int
 
 
 def _floor_before(epoch: int, id_floor: int | None) -> int | None:
-    """Return the ID floor for the epoch before `epoch`, in which possibly uncommitted entries are applied. It is
-    `id_floor`, or None if that lies above the ID range of that epoch.
+    """Return the lowest image number for `epoch - 1`, in which a recovery applies the possibly uncommitted entries. It
+    is `id_floor`, or None (the default) if that lies above the numbers of that epoch.
     """
     return id_floor if id_floor is not None and id_floor < (epoch - 1) * EPOCH_IDS else None
 
@@ -191,8 +192,10 @@ def describe_losses(stored: StoredPeer) -> list[str]:
 
 
 def is_begun(stored: StoredPeer, voters: Sequence[str]) -> bool:
-    """Return whether a recovery was already written to this store, alone or with these voters, and is not applied yet.
-    Running the command again then only completes it.
+    """Return whether an earlier `raftreg recover` or `restore` has written a new epoch to this store that is not
+    applied yet. Running the command again then only completes it.
+
+    The store's voters must be this peer alone, or have just been extended to `voters`.
     """
     alone = (stored.identity.peer,)
     identity = stored.identity
@@ -250,7 +253,9 @@ def renumber(stored: StoredPeer, id_floor: int, now_us: int) -> None:
 
 
 def from_survivor(configured: Configured, *, id_floor: int | None, now_us: int, epoch: int | None = None) -> Identity:
-    """Make a survivor the only voter of a new epoch, with everything that its log holds."""
+    """Recover from a surviving voter: make it the only voter of a new epoch, keeping all of its log. Return its new
+    identity.
+    """
     with stored_peer.writable(configured.settings) as store:
         head = tables.read_head(store.view())
         begun = new_epoch(store.identity.epoch, head.next_id, epoch)
@@ -277,7 +282,8 @@ def begin_epoch(
     commands = [*uncertain, begin_epoch_entry(epoch, id_floor, now_us, age_us)]
     first = next((command for command in uncertain if command.startswith(regular_entry(b""))), None)
     if first is not None:
-        # With a date of its own, the epoch of these entries would make the registry's time go there and back.
+        # This epoch takes the timestamp of its first entry. With the current time, the registry's time would jump
+        # forward and then back.
         commands.insert(0, begin_epoch_entry(epoch - 1, _floor_before(epoch, id_floor), _date_us(first, now_us)))
     store.put_identity(
         replace(
@@ -414,7 +420,9 @@ def stand_alone(configured: Configured, identity: Identity) -> None:
 
 
 def set_aside_older(directory: Path, identity: Identity) -> list[str]:
-    """Move the stores of older epochs aside, so that their peers can join the new epoch. Return a message for each."""
+    """Move aside the stores of other peers in `directory` that are in an older epoch, so that those peers can join the
+    new epoch. Return a message for each. Stores that are in use or were never started stay.
+    """
     moved = []
     for configured in stored_peer.load_peers(directory):
         data_dir = configured.settings.data_dir

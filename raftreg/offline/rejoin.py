@@ -1,4 +1,5 @@
-"""`raftreg rejoin`: an empty store for a voter whose disk was wiped, replaced or rolled back. It then catches up.
+"""`raftreg rejoin`: creates an empty store for a peer whose disk was wiped, replaced or rolled back. The peer then
+catches up from the others.
 
 Cluster ID, epoch and voter set of the new store come from the other voters, never from the old disk.
 """

@@ -29,7 +29,9 @@ from raftreg.stored_peer import Configured, StoredPeer
 
 @dataclass(frozen=True)
 class Origin:
-    """The voter set that a change starts from. Its text form is an argument of the command on the other machines."""
+    """The voter set from which an offline change of voters starts. Its string form is the `--after` argument of
+    `raftreg peer rewrite` on the other machines.
+    """
 
     cluster_id: str
     epoch: int
@@ -67,7 +69,9 @@ class Change:
 
     @property
     def local(self) -> list[PeerConfig]:
-        """The configurations of the peers in this directory, without the never-started `copies`."""
+        """The configurations of the affected peers in `directory`, except peers whose store from `raftreg init` was
+        never started here.
+        """
         return [*(peer.settings for peer in self.stored), *(configured.settings for configured in self.empty)]
 
     @property
@@ -95,15 +99,18 @@ class Change:
         return new_voters_recover(kept=len(self.kept), voters=len(self.names))
 
     def is_due(self, peer: StoredPeer) -> bool:
-        """Return whether a peer remains a voter and its store still has the previous voter set."""
+        """Return whether a peer's store must still be changed: the peer remains a voter, and the store has the previous
+        voter set.
+        """
         return self.origin is not None and _origin_of(peer.identity) == self.origin and peer.identity.peer in self.names
 
 
 def new_voters_recover(*, kept: int, voters: int) -> bool:
-    """Return whether added voters start as recovering, so that they are not part of a quorum until they have caught up.
+    """Return whether voters that are added offline start as recovering, so that they are not part of a quorum until
+    they have caught up.
 
-    Where the kept ones are not a majority of the new set, no leader could be elected that way. Then the new voters vote
-    at once, under the rule of `raftreg.raft.voter_set`.
+    They do if the `kept` voters are a majority of the new number of `voters`. Otherwise no leader could be elected, so
+    they vote at once, under the rule of `raftreg.raft.voter_set`.
     """
     return 2 * kept > voters
 
@@ -156,8 +163,8 @@ def _present(stored: list[StoredPeer], names: tuple[str, ...]) -> list[StoredPee
 
 
 def _common_origin(stored: Sequence[StoredPeer], peers: Sequence[PlannedPeer]) -> Origin | None:
-    """Return the voter set from which all these stores start the change, or None if it need not change. Raises
-    InitError if the stores disagree.
+    """Return the voter set from which all these stores start the change, or started it if they are already changed.
+    Return None if only the configurations have to change. Raises InitError if the stores disagree.
     """
     names = tuple(sorted(peer.name for peer in peers))
     wanted = {peer.name: (peer.raft, peer.api) for peer in peers}
@@ -175,7 +182,8 @@ def _common_origin(stored: Sequence[StoredPeer], peers: Sequence[PlannedPeer]) -
         else:
             origins[_origin_before(identity) if identity.previous_peers else None] = identity.peer
     if None in origins and len({_origin_of(peer.identity) for peer in stored}) == 1:
-        return None  # some have missed a change by the log, which completed that of their generation
+        # The stores differ only in that some have missed an online change, which completed the last offline change.
+        return None
     if len(origins) > 1:
         listed = "; ".join(f"{name}: {origin or 'this set, from the start'}" for origin, name in origins.items())
         raise InitError(
@@ -207,7 +215,8 @@ def _check(change: Change) -> None:
     _check_votes(change)
     for peer in change.stored:
         _check_stored(change, peer)
-    # `carry_out` makes new stores first. Where all that stay are in the new set already, a missing one was lost later.
+    # `carry_out` creates new stores first. So if all remaining voters are already changed, a missing store was lost
+    # afterwards.
     staying = [peer for peer in change.stored if peer.identity.peer in change.names]
     complete = not change.given and bool(staying) and not any(map(change.is_due, staying))
     for configured in change.empty:
@@ -284,10 +293,11 @@ def addresses_of(settings: PeerConfig) -> list[str]:
 
 
 def carry_out(change: Change) -> list[str]:
-    """Apply a voter change to the peers in its directory. Return the names of the added peers whose directories were
-    created or renewed.
+    """Apply an offline voter change to the peers in its directory. Return the names of the added peers that got a new
+    directory, or whose unused store was replaced.
 
-    New stores are made first: while an old store is unchanged, running it again finds what is missing.
+    New stores are created before old ones are changed, so that a repeated command recognizes an interrupted change and
+    creates the missing stores.
     """
     made = _make_added(change) + _make_anew(change)
     for configured in change.empty:

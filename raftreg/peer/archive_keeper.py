@@ -36,7 +36,7 @@ _Done = TypeVar("_Done")
 _CHECK_PERIOD_S = 1.0
 # The scrub verifies one file in this time. With a million deletes a day, all files take a week.
 _SCRUB_STEP_S = 60.0
-# Fetch at most 12 MiB/s, to leave most of the bandwidth to log replication.
+# Fetch at most 12.5 MiB/s, to leave most of the bandwidth to log replication.
 _PIECE_BYTES = 256 * 1024
 _PIECE_PAUSE_S = 0.02
 _REQUEST_TIMEOUT_S = 30.0
@@ -150,8 +150,8 @@ class ArchiveKeeper:
     # -- other peers ----------------------------------------------------------------------------------------------
 
     def _others(self) -> list[str]:
-        """Return the other voters and learners in the order in which to query them: connected peers first, and among
-        those the leader last.
+        """Return the other voters and learners in the order in which to request archive files from them: connected
+        voters first, and among those the leader last.
         """
         raft = self._peer.raft
         names = self._peer.addresses.api().keys() - {self._peer.name}

@@ -1,4 +1,4 @@
-"""The leader's part of the archive: writes files of old tombstones, and removes their rows when the voters have them.
+"""The leader's task that writes old tombstones to archive files, and deletes their rows once the voters have the files.
 
 A pass reads all tombstones, so those of earlier releases need no migration. It keeps nothing in the state: after an
 interruption, the next pass puts the remaining tombstones into a new file.
@@ -75,7 +75,8 @@ class Archiver:
             await asyncio.sleep(min(_PAUSE_S, peer.limits.archive_after_s / 8) if has_few else _PAUSE_S)
 
     async def run_pass(self, until_us: int) -> None:
-        """Expire old archive files, and archive the images whose deletion was confirmed by `until_us`.
+        """Expire old archive files, and move the tombstones that are due into new ones. Only images whose deletion was
+        confirmed by `until_us` can be due.
 
         Raises RegistryError, OSError.
         """
@@ -154,7 +155,7 @@ class Archiver:
 
 
 class GuardedVoterChanges(VoterChanges):
-    """Membership changes that don't remove a running peer while the leader may need its archive files.
+    """Membership changes that don't remove a connected voter while the leader may need its archive files.
 
     New voters have the log long before the archive, and replacing all voters in a row must not lose it.
     """
@@ -164,8 +165,8 @@ class GuardedVoterChanges(VoterChanges):
         self._keeper = keeper
 
     async def remove(self, name: str) -> None:
-        """Remove a voter or learner as the base class does. Raise Conflict if it is connected and may have archive
-        files that this leader lacks.
+        """Remove a voter or learner from the cluster. Raise Conflict for a connected voter that may have archive files
+        which this leader lacks.
         """
         raft = self._raft
         for _ in range(_REMOVAL_CHECKS):

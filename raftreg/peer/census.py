@@ -1,7 +1,7 @@
 """Counts of zones, servers, base images and lost images, for metrics.
 
-They need all rows of a table, which a scrape must not read. So a scrape returns the last result and starts the next
-count, which runs in small steps beside the other work. A peer that is not scraped counts nothing.
+Counting may read all rows of a table, which takes too long for a scrape. So a scrape returns the last result and
+requests the next count, which runs in the background with pauses. A peer that is not scraped counts nothing.
 """
 
 from __future__ import annotations
@@ -25,9 +25,11 @@ from raftreg.state.servers.report import STATES, Report
 logger = logging.getLogger(__name__)
 
 STEP_ROWS = 100
-"""The rows that one step of a count reads, in about a millisecond."""
+"""The number of zones or images that a count for the metrics reads between two pauses, in about a millisecond."""
 BUSY_PART = 0.02
-"""The fraction of time that each count may use. A million images then take several minutes."""
+"""The fraction of the event loop's time that each background count for the metrics may use. Counting a million images
+then takes several minutes.
+"""
 UNREACHABLE_NAMED_MAX = 100
 """The maximum number of zones with an expired lease (state `away`) that get their own time series."""
 SERVER_ZONES_MAX = 100
@@ -35,7 +37,9 @@ SERVER_ZONES_MAX = 100
 OWING_NAMED_MAX = 100
 """The maximum number of zones with missing base images that get their own time series."""
 OTHER_ZONES = "(other)"
-"""The zone label for all further zones, and for servers whose zone is unknown. No zone can have this name."""
+"""The metrics' zone label for the sum of the zones that get no time series of their own, and for servers whose zone is
+unknown. No zone can have this name.
+"""
 
 Result = TypeVar("Result")
 Steps = Generator[None, None, Result]
@@ -91,8 +95,8 @@ def count_lost(view: Callable[[], View]) -> Steps[dict[str, int]]:
 
 
 def count_servers(now_us: Callable[[], int], view: Callable[[], View]) -> Steps[ServerSums | None]:
-    """Compute the totals of `raftreg server list` for a bounded number of zones. Return None if the feature level has
-    no servers yet.
+    """Compute the totals of `raftreg server list` by zone, for metrics. Zones beyond `SERVER_ZONES_MAX` are added up as
+    `OTHER_ZONES`. Return None below the feature level at which the registry tracks servers.
     """
     if queries.level(view()) < backups.LEVEL:
         return None
@@ -119,7 +123,9 @@ def _sum_zones(zones: list[ZoneServers]) -> ZoneServers:
 
 @dataclass
 class BaseImages:
-    """The report of `raftreg image distribution`, and when its count began."""
+    """The report of `raftreg image distribution` as cached for metrics, with the time at which its computation
+    began.
+    """
 
     time_us: int
     report: DistributionReport

@@ -1,8 +1,9 @@
-"""Deletes old change records: the leader proposes a higher compaction floor, in bounded steps.
+"""Deletes old records of the changefeed. The leader does so by raising the compaction floor, the oldest revision that
+is kept, in bounded steps.
 
-Records beyond `changes_keep_rows` and those older than `changes_keep_s` are deleted, but a bootstrap that began
-`bootstrap_max_s` ago must still find every change since its start. While the database is full, only the last
-`changes_keep_full_rows` are kept. A consumer that lags behind the floor must resync.
+Records beyond `changes_keep_rows` and those older than `changes_keep_s` are deleted. But those of the last
+`bootstrap_max_s` stay, since a gateway that downloads the catalogue needs every change since it began. While the
+database is full, only the last `changes_keep_full_rows` are kept. A consumer that lags behind the floor must resync.
 """
 
 from __future__ import annotations
@@ -86,7 +87,7 @@ class ChangeCompactor:
 
     def _settled(self, revision: int) -> int:
         """Record the current revision, and return the revision of `bootstrap_max_s` ago, or 0 if this process is
-        younger.
+        younger. A gateway that is downloading the catalogue may still need the later changes.
         """
         now = self._clock()
         self._seen.append((now, revision))

@@ -89,9 +89,9 @@ class Endpoint:
 class Host(ABC):
     """The base class of a running Raft peer, which connects the node to links, timers and reads.
 
-    The store determines whether it is a voter or an observer. Call `start` within a running event loop. If the peer
-    `shares_disk` with image data, it sends keepalives (`raftreg.links.pulse`) while it waits for that disk. Other peers
-    send them only while they compute.
+    The store determines whether it is a voter or an observer. Call `start` within a running event loop. A voter whose
+    ticks are overdue sends keepalives (`raftreg.links.pulse`) while it computes. If it `shares_disk` with image data,
+    it also sends them while it waits for that disk.
     """
 
     def __init__(
@@ -227,7 +227,9 @@ class Host(ABC):
         await self.links.close()
 
     def close(self) -> None:
-        """Close the Raft node and its store. Uncommitted changes are dropped, but nothing acknowledged is lost."""
+        """Close the Raft node and its store. The open LMDB transaction is discarded, but nothing acknowledged is
+        lost.
+        """
         self.raft.close()
 
     # -- hooks for subclasses -------------------------------------------------------------------------------------

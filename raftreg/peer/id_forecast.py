@@ -18,8 +18,8 @@ LAST_NUMBERS = {"int32": 2**31 - 1, "int53": NUMBER_MAX}
 WINDOW_S = 86_400.0
 SAMPLE_PERIOD_S = 300.0
 OBSERVED_MIN_S = 6 * 3600.0
-"""The shortest observation that gives a meaningful rate: gateways take blocks of thousands of numbers, which then last
-for days.
+"""How long the consumption of image numbers must be observed before it is forecast. Gateways take blocks of thousands
+of numbers, which then last for days.
 """
 _DAY_S = 86_400.0
 

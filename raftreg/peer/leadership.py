@@ -71,7 +71,7 @@ class Leadership:
         self._transfer: _Transfer | None = None
 
     def on_change(self, listener: Callable[[], None]) -> None:
-        """Call `listener` whenever `version` has changed."""
+        """Call `listener` whenever the term, the leader or the state of the link to the leader has changed."""
         self._listeners.append(listener)
 
     def delay_transfer_while(self, busy: Callable[[], bool]) -> None:
@@ -264,8 +264,8 @@ class Leadership:
         return {"from": self._raft.name, "to": self._raft.leader, "took_s": self._clock() - transfer.began}
 
     def _target(self, to: str | None) -> str | None:
-        """Return the successor among the voters that can take over, or None. Unless `to` names it, prefer a voter that
-        is neither slow nor full, and then the longest log.
+        """Return the voter to transfer leadership to, or None if no suitable one can take over. Unless `to` names it,
+        prefer a voter that is neither slow nor out of space, and then the one with the longest log.
         """
         able = [peer for peer in self._raft.others if to in (None, peer) and self.is_able(peer)]
         return max(able, key=lambda peer: (self.is_fit(peer), self._raft.match_index(peer) or 0, peer), default=None)
@@ -282,7 +282,9 @@ class Leadership:
         )
 
     def is_fit(self, peer: str) -> bool:
-        """Return whether another voter would keep leadership: it has not reported that it is slow or out of space."""
+        """Return whether another voter is a good choice as the next leader: it reports neither a mostly blocked event
+        loop nor a lack of space.
+        """
         return not self._raft.slowness.is_blocked(peer) and peer not in self._raft.storage_reports.of_others()
 
     def _unable(self, peer: str) -> str:

@@ -1,4 +1,5 @@
-"""Zone leases. Heartbeats are kept in the leader's memory; only a change of a lease is a command.
+"""Tracks which zones are live. Gateways renew their zone's lease by heartbeats, which the leader keeps only in memory.
+A command is replicated only when a lease expires or is granted again.
 
 A new leader does not know the heartbeats that its predecessor has received, so every lease lasts its full time from the
 election on. The command names the version of the zone on which it is based; apply refuses it when the zone has changed.
@@ -50,10 +51,10 @@ class LeaseReads(Protocol):
 
 
 class LeaseKeeper:
-    """Decides which zones are live while this peer leads.
+    """Decides from the gateways' heartbeats which zones are live, while this peer leads.
 
-    `run` is a background task; `heartbeat` is called by the API. Zones and their gateways are bounded by what is
-    registered: a heartbeat of an unknown zone is refused.
+    `run` is a background task; `heartbeat` is called by the API. Only registered zones and gateways are tracked, which
+    bounds the memory.
     """
 
     def __init__(

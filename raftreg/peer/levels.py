@@ -82,8 +82,8 @@ class Levels:
         """Return the feature level to raise the cluster to: `wanted`, or by default the highest that any voter
         supports.
 
-        Raises LevelHeldBack if a peer or gateway does not support it, and BadRequest if a higher level is in force or
-        being migrated to. Also raises NotLeader and NoQuorum.
+        Raises LevelHeldBack if the level is new and a peer or gateway is not known to support it. Raises BadRequest if
+        a higher level is in force or being migrated to, and also NotLeader and NoQuorum.
         """
         head = read_head(self._peer.store.view())
         members = self._members(self._leases.levels())

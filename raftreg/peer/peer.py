@@ -157,8 +157,8 @@ class Peer(Host):
     # -- storage --------------------------------------------------------------------------------------------------
 
     def full(self) -> str | None:
-        """Return why commands that need space are refused, or None. They are refused if no majority of the voters could
-        store them.
+        """Return the error message for commands that need storage space if no majority of the voters could store them.
+        Otherwise return None.
         """
         reports = self.raft.storage_reports
         if reports.own is not None and self._growth_refusal() is None:  # a delete has freed space since the last check

@@ -35,7 +35,7 @@ _HEADER_BYTES = 32
 ENTRY_APPLY_S = 0.1
 # Smaller entries would spend their time on commits. One request is never split, and may have more commands.
 ENTRY_COMMANDS_MIN = 256
-# These free more space than they need, so they are accepted while the database is full.
+# These commands are accepted while the database is full: they free space, or are needed before space can be freed.
 _SHRINKING = frozenset(
     {
         "add_archive_file",
@@ -55,16 +55,16 @@ _SHRINKING = frozenset(
 
 
 def weight_of(command: Command) -> int:
-    """Return a command's weight towards `entry_commands_max`: the number of its operations or image numbers, and at
-    least 1.
+    """Return how much a command counts towards the limit of commands in one log entry (`entry_commands_max`): the
+    number of its operations or image numbers, and at least 1.
     """
     fields: Mapping[str, Any] = command
     return len(fields.get("operations") or fields.get("numbers") or ()) or 1
 
 
 def _shrinks(command: Command) -> bool:
-    """Return whether a command is accepted while the database is full. For a session operation, the wrapped command
-    decides.
+    """Return whether a command is accepted while the database is full. For a gateway's queued write
+    (`session_operation`), the wrapped command decides.
     """
     op: str = command["op"]
     if command["op"] == "session_operation":
@@ -85,8 +85,8 @@ class _Submission:
     deadline: float
     future: asyncio.Future[list[Result]]
     is_bulk: bool
-    """Whether this has several commands, or operations of a session, which must keep their order. Single commands may
-    overtake it.
+    """Whether this request is a batch, or a write from a gateway's queue. Such requests keep their order among
+    themselves, but single commands may overtake them.
     """
     proposed: bool = field(default=False)
 
@@ -195,8 +195,9 @@ class Proposer:
         return _Submission(packed, weight, size, deadline, future, is_bulk)
 
     def _form_entries(self) -> None:
-        """Append entries of waiting commands, in a leader's tick. During a leadership transfer nothing is appended,
-        since the successor must have the whole log."""
+        """Append the waiting commands to the log, in a leader's tick. Nothing is appended in the last stages of a
+        leadership transfer, since the successor must have the whole log.
+        """
         while self._waiting and len(self._in_flight) < self._limits.inflight_entries_max:
             if self._leadership.holding or not self._may_date():
                 return
@@ -208,9 +209,10 @@ class Proposer:
         self._entry_commands = int(min(max(fitting, ENTRY_COMMANDS_MIN), self._limits.entry_commands_max))
 
     def _gather(self) -> list[_Submission]:
-        """Take the submissions of the next entry from the queue: the oldest, then single commands, then bulk.
+        """Take the requests for the next log entry from the queue: first the oldest, then single commands, then batches
+        and gateways' queued writes.
 
-        So an ID or a lease doesn't wait for the backlogs of all zones, and those still advance with every entry.
+        So an ID allocation or a lease doesn't wait for the backlogs of all zones, and the backlogs still advance.
         """
         limits = self._limits
         waiting = [submission for submission in self._waiting if not submission.future.done()]

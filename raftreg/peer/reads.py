@@ -124,7 +124,7 @@ class Reads:
         await reached
 
     def after_tick(self) -> None:
-        """Complete the reads whose index is applied now."""
+        """Wake the linearizable reads whose read index has now been applied."""
         while self._for_index and self._for_index[0][0] <= self._raft.applied:
             reached = heapq.heappop(self._for_index)[3]
             if not reached.done():

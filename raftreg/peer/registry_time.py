@@ -81,8 +81,11 @@ class RegistryTime:
             self._known = self._wall_us() + round((self._clocks.median_skew_s() or 0.0) * 1e6), now()
 
     def _follow(self, state_us: int) -> None:
-        """Adopt the latest entry's timestamp as the current time, if it is the first one seen or has jumped by more
-        than the elapsed time. Otherwise the time keeps running.
+        """Take the registry's time from the latest log entry's timestamp `state_us`, as long as the voters' clocks have
+        not agreed.
+
+        The timestamp is adopted if it is the first one seen, or has jumped by more than the elapsed time. Otherwise the
+        time keeps running.
         """
         is_new = state_us != self._entry_us
         self._entry_us = state_us

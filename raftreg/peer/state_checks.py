@@ -1,4 +1,4 @@
-"""The functions with which consensus verifies the registry's state, whose content it does not know."""
+"""The digest and scrub functions with which the Raft layer checks the registry's state for corruption."""
 
 from __future__ import annotations
 

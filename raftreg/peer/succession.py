@@ -70,8 +70,8 @@ class Succession:
         return self._slow_commits >= _COMMITS_IN_A_ROW
 
     def decide(self) -> Transfer | None:
-        """Return the leadership transfer to start now, or None. Call it after each sample of `Slowness`, on followers
-        too.
+        """Return the leadership transfer to start now because this leader is slow or out of disk space, or None. Call
+        it after each sample of `Slowness`, on followers too.
         """
         if not self._raft.is_leader:
             self._samples_as_leader = 0
@@ -128,7 +128,9 @@ class Succession:
         return min(fit, key=slowness.has_resigned, default=None)
 
     def error(self) -> str | None:
-        """Return an error message for the status if this peer's disk or event loop is slow, or else None."""
+        """Return an error message for the status if this peer's disk is slow, or if its event loop is blocked much more
+        than another voter's. Otherwise return None.
+        """
         raft = self._raft
         if self.has_slow_disk:
             return (

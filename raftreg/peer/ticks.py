@@ -159,8 +159,10 @@ class TickLoop:
         return f"a Raft tick failed: {error!r}"
 
     def _rest(self, *, may_begin: bool) -> None:
-        """Postpone the periodic timer of an idle node if `may_begin`, or else bring a postponed timer forward when
-        needed. Setting the timer after every tick would slow a busy peer down.
+        """Adjust the periodic timer after a tick, so that an idle node wakes up less often.
+
+        With `may_begin`, the timer may be postponed. Otherwise a postponed timer is only brought forward when needed,
+        since setting it after every tick would slow a busy peer down.
         """
         if self._loop is None or self._due:
             return
@@ -192,8 +194,8 @@ class TickLoop:
         self.wake()
 
     def _measure_blocking(self, ended_at: float) -> None:
-        """Add a timer period that ended late to `blocked_s`, minus its CPU time. The whole period counts, because it is
-        unknown when the blocking began.
+        """Measure for how long the event loop was blocked, if a timer period ended late, and add that to `blocked_s`.
+        The whole period counts, minus its CPU time, because it is unknown when the blocking began.
         """
         computed_s = self._cpu_s() - self._cpu_before_s
         self._cpu_before_s += computed_s

@@ -35,7 +35,8 @@ class MemberStatus(TypedDict):
 class VoterChanges:
     """Adds, promotes, moves and removes peers of a running cluster. Every change is idempotent.
 
-    In a group of gateways (`is_group`) a witness has no API, and a single voter may move: no client uses its addresses.
+    In a group of gateways (`is_group`), a peer may lack an API address, as a witness does. The only voter of a group
+    may also change its addresses, since no client uses them.
     """
 
     def __init__(self, peer: Host, *, is_group: bool = False) -> None:
@@ -64,7 +65,7 @@ class VoterChanges:
         }
 
     def removed(self) -> list[str]:
-        """Return the names of the removed peers."""
+        """Return the names of the most recently removed peers, including names that a new peer has reused since."""
         return sorted(self._raft.members.effect.removed)
 
     def incarnation(self, name: str) -> int:
@@ -158,9 +159,11 @@ class VoterChanges:
         await self._change(wanted)
 
     async def remove(self, name: str) -> None:
-        """Remove a voter or learner, which may be dead. A leader that is removed transfers leadership before.
+        """Remove a voter or learner, which may be dead.
 
-        Raises NotFound, NotLeader with the successor, Conflict if the others would have no quorum.
+        A leader can't remove itself: it transfers leadership and raises NotLeader, so that the caller repeats the
+        request at its successor. Raises NotFound for an unknown peer, and Conflict if the remaining voters would have
+        no quorum.
         """
         members = self._require_changeable_membership()
         if name not in members.members and name in members.removed:
@@ -177,7 +180,11 @@ class VoterChanges:
         await self._change(wanted)
 
     async def move(self, name: str, raft: str, api: str) -> None:
-        """Change the addresses of a voter or learner. Raises NotFound, BadRequest."""
+        """Change the addresses of a voter or learner.
+
+        Raises NotFound for an unknown peer, and BadRequest for an invalid address. Raises Conflict if another peer has
+        the address, or if there would be no quorum while the moved voter restarts.
+        """
         members = self._require_changeable_membership()
         member = self._member(name)
         _check_addresses(raft, None if self._is_group and not api else api)
@@ -188,8 +195,10 @@ class VoterChanges:
             await self._change(members.with_member(name, member._replace(raft=raft, api=api)))
 
     def _next_index(self, members: Membership, name: str) -> int:
-        """Return the incarnation for a new peer: the next log index, but above the name's previous incarnation. After a
-        restore from a backup, an index may have been used before.
+        """Return the incarnation for a new peer, which distinguishes it from earlier machines with that name.
+
+        It is the next log index, but above the name's previous incarnation: after a restore from a backup, an index may
+        have been used before.
         """
         return max(self._raft.journal.last_index, members.incarnation(name)) + 1
 
@@ -230,8 +239,11 @@ class VoterChanges:
             self._require_changeable_membership()
 
     def _available_voters(self, wanted: Membership, promoted: str | None, away: str | None) -> set[str]:
-        """Return the voters of `wanted` that are connected and up to date, except `away`. Raises Conflict if they are
-        no quorum, or NoQuorum if outstanding responses may still complete it.
+        """Return the voters of the membership `wanted` that are connected and up to date, except `away`, which is about
+        to restart.
+
+        If they are too few for a quorum, raise Conflict, or NoQuorum if voters that have not responded yet could make
+        up for it.
         """
         able = {
             voter

@@ -20,8 +20,8 @@ class AppendWindow:
         self._bytes: dict[str, int] = defaultdict(int)
 
     def cut(self, peer: str, entries: list[LogEntry]) -> list[LogEntry]:
-        """Return the leading entries that fit into the peer's window. The first entry is always included, because the
-        size of an entry has its own limit.
+        """Return the leading `entries` that a peer may be sent within its limit of unacknowledged bytes. At least one
+        entry is included, because the size of an entry has its own limit.
         """
         free_bytes = self._bytes_max - self._bytes[peer]
         for count, entry in enumerate(entries):
@@ -39,13 +39,15 @@ class AppendWindow:
         return self._bytes[peer] >= self._bytes_max
 
     def record_acknowledged(self, peer: str, index: int) -> None:
-        """Remove the batches up to log index `index` from the window of a peer that has acknowledged them."""
+        """Stop counting the batches up to log index `index` as in flight, because the peer has acknowledged them."""
         in_flight = self._in_flight[peer]
         while in_flight and in_flight[0][0] <= index:
             self._bytes[peer] -= in_flight.popleft()[1]
 
     def forget(self, peer: str) -> None:
-        """Empty a peer's window, because its entries in flight are lost or will be sent again."""
+        """Reset a peer's count of unacknowledged bytes, because its entries in flight are lost or will be sent
+        again.
+        """
         self._in_flight.pop(peer, None)
         self._bytes.pop(peer, None)
 

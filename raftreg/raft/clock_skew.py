@@ -106,7 +106,8 @@ class Clocks:
         }
 
     def majority(self) -> Skew | None:
-        """Return the median skew, against this peer's clock, of the majority of voters whose clocks agree best.
+        """Return how far the majority's time is ahead of this peer's clock. That time is the median of the majority of
+        voters whose clocks agree best.
 
         Return None if too few clocks are known, or if no majority agrees within `CLOCK_SKEW_MAX_S`.
         """

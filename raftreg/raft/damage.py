@@ -54,8 +54,8 @@ class Damage:
 
     @property
     def stopping(self) -> bool:
-        """Whether this peer is about to stop because of corruption. It then accepts no proposals and serves no
-        reads.
+        """Whether this peer is about to stop because of corruption. It then appends no proposals to the log and accepts
+        no linearizable reads.
         """
         return self._stopping_since is not None
 
@@ -122,8 +122,8 @@ class Damage:
             self._mailbox.send_after_commit(status.leader, report)
 
     def may_stop(self, peer: str, index: int) -> bool:
-        """Return whether a majority of healthy voters holds the log up to `index` without `peer`, so that `peer` may
-        stop. A peer that does not vote always may. Call it only on the leader.
+        """Return whether the corrupt `peer` may stop: the other healthy voters that hold the log up to `index` must be
+        a majority of all voters. A peer that does not vote always may. Call it only on the leader.
         """
         status = self._status
         if peer != status.name and not status.is_voter(peer):

@@ -49,7 +49,7 @@ class Pass(Protocol):
 
 @dataclass(frozen=True)
 class StateChecks:
-    """The functions with which consensus verifies a state whose content it does not know.
+    """The functions with which the Raft layer checks a replicated state for corruption, without knowing its content.
 
     `digest(view)` is equal on all peers that have applied the same index, for the same `version`. `checked_rows` (see
     `snapshot_file.CheckedRows`) raises DamagedRecord when the rows contradict the digest. `copy_module` is the program
@@ -234,8 +234,8 @@ class Digests:
         return due if due in self._noted and due > self.compared_index else self._status.applied
 
     def _conclude(self) -> None:
-        """End the current comparison when its period is over: announce the digests received, if a majority agrees or if
-        they differ.
+        """End the current digest comparison without waiting for further voters. Send the collected digests to all
+        connected peers if a majority agrees, or if they differ.
         """
         checkpoint = self._checkpoint
         if checkpoint is None or checkpoint.announced:

@@ -47,8 +47,8 @@ class Elections:
         self._term = 0
         self._may_stand = False
         self.lacks_pre_vote = False
-        """Whether a candidacy is forbidden in this tick. It is needed because the election timeout may expire between
-        `seek_votes` and pysyncobj's own check.
+        """Whether pysyncobj must not start an election in this tick, because this voter has won no pre-vote. The
+        election timeout may expire between `seek_votes` and pysyncobj's own check.
         """
         mailbox.register("pre_vote", self._on_pre_vote)
         mailbox.register("pre_vote_granted", self._on_pre_vote_granted)

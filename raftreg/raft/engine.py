@@ -432,10 +432,10 @@ class _NoPoller:
 
 @contextmanager
 def _replaced_parts(journal: Journal, snapshots: Snapshots) -> Iterator[None]:
-    """Patch pysyncobj's module so that a `SyncObj` constructed in this context uses our journal and snapshots
-    (SEAM).
+    """Temporarily patch pysyncobj's module, so that a `SyncObj` constructed in this context uses our journal and
+    snapshots.
     """
-    replaced = {
+    replaced = {  # SEAM
         "createJournal": lambda _file: journal,
         "Serializer": lambda *_: snapshots,
         "PIPE_NOTIFIER_ENABLED": False,

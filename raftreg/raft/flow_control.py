@@ -46,16 +46,20 @@ class Flow:
         self._unacknowledged: deque[_Sent] = deque(maxlen=_UNACKNOWLEDGED_MESSAGES_MAX)
         self._sent_bytes = 0
         self.is_slow = False
-        """Whether the latest acknowledgement was late."""
+        """Whether the link counts as slow, because the latest acknowledgement took several heartbeat periods."""
         self.repaired_in = 0
-        """The round in which the leader last reacted to a log mismatch, by rewinding or by sending a snapshot chunk."""
+        """The number of the tick (round) in which the leader last reacted to a mismatch of the peer's log, by resending
+        earlier entries or by sending a snapshot chunk.
+        """
 
     def record_sent(self, round_number: int, message: AppendEntries) -> None:
         self._unacknowledged.append(_Sent(round_number, now(), self._sent_bytes))
         self._sent_bytes += sum(len(entry.command) for entry in message.get("entries", ()))
 
     def record_acknowledged(self, round_number: int) -> None:
-        """Record an acknowledgement: drop the first message of its round and all earlier ones, and update `is_slow`."""
+        """Record that the peer has acknowledged an append_entries from the leader's tick `round_number`, and update
+        `is_slow`. Messages from earlier ticks count as acknowledged too.
+        """
         while self._unacknowledged and self._unacknowledged[0].round <= round_number:
             sent = self._unacknowledged.popleft()
             if sent.round == round_number:

@@ -31,7 +31,7 @@ from raftreg.storage.program import Program
 
 
 class Empty(msgspec.Struct, frozen=True, tag="empty"):
-    """The response to a bootstrap query from a voter that has no Raft store yet.
+    """The response to a bootstrap query from a voter that has yet to bootstrap or join the cluster.
 
     `names` are its configured voters, and `address` is its own address. `has_data` means that it has initial data with
     which the cluster must begin. `scope` describes the further configuration on which all voters must agree.
@@ -66,7 +66,7 @@ Answer = Empty | Standing | str
 
 @dataclass(frozen=True)
 class Bootstrap:
-    """The decision to bootstrap a new cluster by creating its first store."""
+    """The decision that this voter bootstraps a new cluster, empty or from its own initial data."""
 
     identity: Identity
 

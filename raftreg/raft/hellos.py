@@ -16,7 +16,9 @@ class Hellos:
         self._voters = voters
 
     def own(self) -> Hello:
-        """Return the hello that describes this node's disk. Between two ticks, everything in it is durable."""
+        """Return this node's handshake (hello), with its term, log position and store ID. Between two ticks, all of
+        that is durable.
+        """
         status = self._status
         journal = self._status.journal
         identity = status.store.identity
@@ -32,8 +34,8 @@ class Hellos:
         )
 
     def accept(self, peer: str, hello: Hello) -> bool:
-        """Record another voter's hello, and return whether it may connect. It may not if it reports less than it is
-        known to have acknowledged.
+        """Record another voter's handshake (hello), and return whether it may connect. It may not if its term, log or
+        store ID suggests that it has lost votes or acknowledged entries.
         """
         status = self._status
         status.note_recovery(peer, hello.recovering)
@@ -52,8 +54,8 @@ class Hellos:
         return accepted
 
     def _lacks_its_log(self, peer: str, hello: Hello) -> bool:
-        """Return whether a voter that was added to the running cluster reports an empty log without being in recovery.
-        It had entries when it was promoted.
+        """Return whether a voter that was added to the running cluster seems to have lost its log: it had entries when
+        it was promoted, but reports none and is not recovering.
         """
         member = self._status.members.effect.members.get(peer)
         was_promoted = member is not None and member.votes and member.incarnation > 1

@@ -18,14 +18,14 @@ from raftreg.storage.records import LogEntry
 from raftreg.storage.store import Store
 
 MEMBERS = b"\x10"
-"""First byte of an entry that changes the voters (`raftreg.raft.membership`)."""
+"""The first byte of a log entry that changes the voters or learners (`raftreg.raft.membership`)."""
 
 
 class Journal:
     """The Raft log for pysyncobj, indexed like a list (`[-1]`, `[i]`, `[a:b]`), with term, vote and commit index.
 
-    `dirty` is true after a change that must be durable before any message of this tick is sent. `replaced` is the
-    lowest index at which the last message replaced an entry by another one.
+    `dirty` is true after a change that must be durable before this tick's votes and acknowledgements are sent.
+    `replaced` is the lowest index at which the last message replaced an entry by another one.
     """
 
     def __init__(self, store: Store) -> None:
@@ -196,7 +196,9 @@ class Journal:
         return self._vote
 
     def flush(self) -> None:
-        """Write the commit index, which may lag, and clear `dirty`; call it right before the store commits."""
+        """Write the commit index to the store, and clear `dirty`. Call it right before each disk commit; a new commit
+        index alone does not need one.
+        """
         if self._commit_index != self._commit_index_written:
             self._store.put_commit_index(self._commit_index)
             self._commit_index_written = self._commit_index

@@ -64,7 +64,9 @@ class Mailbox:
             self._send(peer, message)
 
     def put(self, peer: str, message: AnyMessage) -> None:
-        """Queue a message of any type until after the tick's disk commit; see `release_appends` for the exception."""
+        """Queue an outgoing message of any type until after the tick's disk commit. A leader's append_entries may leave
+        earlier; see `release_appends`.
+        """
         self._outbox.append((peer, message))
 
     def has_appends(self) -> bool:

@@ -54,8 +54,9 @@ class Member(NamedTuple):
 class Membership:
     """One version of the cluster's set of voters and learners.
 
-    `index` is the log index of the entry that set it, or 0 for the initial set. `removed` maps the name of each removed
-    peer to its last incarnation (the log index that added it).
+    `index` is the log index of the entry that set it, or 0 for the initial set. `removed` maps the names of removed
+    peers to the highest incarnation that counts as removed. Incarnations distinguish machines that have used the same
+    name.
     """
 
     index: int
@@ -78,8 +79,8 @@ class Membership:
         return incarnation <= self.removed.get(name, 0) or (member is not None and incarnation < member.incarnation)
 
     def incarnation(self, name: str) -> int:
-        """Return the latest incarnation of a peer name, which distinguishes machines that reuse it. Return 0 for an
-        unknown name.
+        """Return a member's incarnation, which distinguishes machines that have used the same name. For a removed peer,
+        return the highest incarnation that counts as removed, and for an unknown name 0.
         """
         member = self.members.get(name)
         return member.incarnation if member is not None else self.removed.get(name, 0)
@@ -91,15 +92,17 @@ class Membership:
         return Membership(self.index, {**self.members, name: member}, self.removed)
 
     def without(self, name: str, incarnation: int = 0) -> Membership:
-        """Return a copy without the peer `name`. It is recorded as removed up to its own incarnation or `incarnation`,
-        whichever is higher.
+        """Return a copy of the membership without the peer `name`. All machines with that name count as removed up to
+        the peer's own incarnation or `incarnation`, whichever is higher.
         """
         members = {other: member for other, member in self.members.items() if other != name}
         last = max(incarnation, self.members[name].incarnation)
         return Membership(self.index, members, self.removed_with({name: last}))
 
     def removed_with(self, gone: Mapping[str, int]) -> dict[str, int]:
-        """Return `removed` updated with the peers in `gone`, and limited to the latest `REMOVED_MAX` names."""
+        """Return the record of removed peers (name to incarnation) with those in `gone` added, limited to the latest
+        `REMOVED_MAX` names.
+        """
         before = {name: last for name, last in self.removed.items() if name not in gone}
         return dict([*before.items(), *gone.items()][-REMOVED_MAX:])
 

@@ -54,7 +54,9 @@ class MembershipChanges:
             self._wanted = wanted, done
 
     def append(self) -> None:
-        """Append the entry of a requested change, or refuse the request."""
+        """Append the requested membership change, if any, to the log. If it is not allowed now, report the reason to
+        its callback.
+        """
         if self._wanted is None:
             return
         wanted, done = self._wanted

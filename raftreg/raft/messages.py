@@ -237,7 +237,9 @@ class DigestReply(TypedDict):
 
 
 class DigestVerdict(TypedDict):
-    """The digests that the leader received for one index, by voter."""
+    """The leader's message with the voters' state digests at one log index, by which each peer checks its own state for
+    corruption.
+    """
 
     type: Literal["digest_verdict"]
     term: int
@@ -331,7 +333,9 @@ def is_position(value: object) -> bool:
 
 
 def is_raft_message(message: Message) -> bool:
-    """Return whether a message may pass to or from pysyncobj. Its split entries and forwarded commands never do."""
+    """Return whether a message is one of the five Raft messages that may pass to or from pysyncobj. That library's
+    messages for fragments of large entries and for forwarded commands never pass.
+    """
     return message["type"] in _RAFT_FIELDS and "transmission" not in message
 
 

@@ -1,6 +1,6 @@
 """One Raft voter: pysyncobj's algorithm with our journal, transport rules and snapshots. No sockets, no asyncio.
 
-The owner calls `tick` whenever frames, proposals or reads wait, and at least once per timer period. One tick is:
+The owner calls `tick` whenever frames, proposals or reads wait, and periodically (see `rest_s`). One tick is:
 
     deliver all frames -> pre-vote -> pysyncobj's tick -> send a leader's append_entries
     -> one durable commit, if log, term or vote changed -> send the other messages
@@ -83,7 +83,8 @@ class RaftNode:
     """The Raft node of a voter or learner. All methods are called from one thread; listeners must only enqueue work.
 
     `apply` is called once per committed entry, in order. `fatal(reason)` ends the process. `wall_us` is this machine's
-    clock, in microseconds since 1970. `copy_module` is that of `StateChecks`, for a state without checks.
+    clock, in microseconds since 1970. Without `checks`, `copy_module` names the module that copies the state for a
+    snapshot.
     """
 
     sends: ClassVar[frozenset[str] | None] = None
@@ -195,7 +196,7 @@ class RaftNode:
         self._leadership_listeners.append(listener)
 
     def on_commit(self, listener: Callable[[float], None]) -> None:
-        """Call `listener(seconds)` after every durable commit."""
+        """Call `listener(seconds)` after every disk commit, with its duration."""
         self._commit_listeners.append(listener)
 
     @property
@@ -290,8 +291,8 @@ class RaftNode:
     # -- links ----------------------------------------------------------------------------------------------------
 
     def greet(self, peer: str, hello: Hello) -> bool:
-        """Record a voter's handshake, and return whether it may connect. It may not if it reports less than it is known
-        to have acknowledged.
+        """Record a voter's handshake, and return whether it may connect. It may not if its term, log or store ID
+        suggests that it has lost votes or acknowledged entries.
         """
         accepted = self.hellos.accept(peer, hello)
         if accepted:
@@ -333,10 +334,10 @@ class RaftNode:
     # -- one tick -------------------------------------------------------------------------------------------------
 
     def tick(self, housekeeping: bool = True) -> bool:
-        """Run one tick, and return whether another should follow at once.
+        """Run one iteration (tick) of the Raft loop, and return whether another should follow at once.
 
-        A single voter commits in that next tick. A leader uses it to send its new commit index, or to confirm reads
-        that had to wait. Only one tick per `tick_s` needs `housekeeping`.
+        A cluster's only voter needs that next tick to commit its new entries. A leader uses it to send its new commit
+        index, or to confirm reads that had to wait. Only one tick per `tick_s` needs `housekeeping`.
         """
         inbox = self._inbox
         self._inbox = []

@@ -1,8 +1,8 @@
 """Tracks the observers that are connected to a voter, and limits the rate at which a leader sends to them.
 
-An observer receives log and snapshots and is never part of a quorum: no majority, no read round, no position, no
-refusal of storage. pysyncobj keeps it apart from the voters once it is connected as a read-only node; of its messages,
-only those in `FROM_OBSERVERS` are handled. A voter remembers nothing of an observer whose link broke.
+An observer receives log and snapshots. It is never part of a quorum, so voters track neither its log position nor its
+free space. pysyncobj keeps it apart from the voters once it is connected as a read-only node; of its messages, only
+those in `FROM_OBSERVERS` are handled. A voter remembers nothing of an observer whose link broke.
 
 Observers must not slow the voters down. What a leader sends to all of them together is bounded by
 `observers_bytes_per_s_max`, in equal shares, and a link with a full buffer gets only empty heartbeats. An observer
@@ -34,8 +34,8 @@ class _Observer:
 
 
 class Observers:
-    """The observers connected to one voter, with their rate limits. `buffered(name)` returns the bytes in the send
-    buffer of the link to a peer.
+    """The observers and learners that are connected to this peer, with the limits on the rate at which a leader sends
+    to them. `buffered(name)` returns the bytes in the send buffer of the link to a peer.
     """
 
     def __init__(self, limits: Limits, timing: Timing, buffered: Callable[[str], int]) -> None:
@@ -55,7 +55,7 @@ class Observers:
         return len(self._linked)
 
     def add(self, name: str) -> None:
-        """Register an observer whose link has opened."""
+        """Register a connected observer or learner."""
         self._linked[name] = _Observer(self._burst_bytes, now())
 
     def remove(self, name: str) -> None:
@@ -64,8 +64,8 @@ class Observers:
     # -- what a leader sends --------------------------------------------------------------------------------------
 
     def waiting(self, name: str) -> int:
-        """Return the bytes in the send buffer for a voter or observer. For an observer that has exhausted its rate
-        limit, return a number above any limit.
+        """Return the bytes in the send buffer of the link to a peer, by which snapshot transfers are throttled. For an
+        observer that has exhausted its rate limit, return a huge number, so that it gets no further chunk.
         """
         if name in self._linked and self._allowance(self._linked[name]) <= 0:
             return _FULL
@@ -80,7 +80,8 @@ class Observers:
         return observer.allowance
 
     def ration(self, name: str, message: AppendEntries, *, receives_snapshot: bool) -> bool:
-        """Charge an append_entries to an observer's allowance, and remove the entries that exceed it.
+        """Count an append_entries against an observer's rate limit, and remove the entries that exceed the limit or its
+        send buffer.
 
         Return whether the removed entries must follow in a later message. An observer that receives a snapshot
         gets no entries, since they would not fit its log.

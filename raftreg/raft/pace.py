@@ -69,8 +69,8 @@ class Pace:
         self._busy_until = now() + _BUSY_S
 
     def expect_stalls(self, voters: list[str]) -> None:
-        """Set the connected voters whose release exchanges no keepalives while busy. Timeouts are longer while there
-        are any.
+        """Record which connected voters run an older release that sends no keepalives while it is busy. Raft's timeouts
+        are longer while there are any.
         """
         self._without_pulse = voters
 
@@ -108,8 +108,8 @@ class Pace:
 
     @property
     def extra_s(self) -> float:
-        """The seconds that are added to the configured timeouts. A disk commit counts with at most `turn_max_s`, since
-        a longer one ends the process.
+        """The seconds that are added to the configured Raft timeouts for slow disks, busy voters and a slow network. A
+        disk commit counts as at most `turn_max_s`, since a longer one ends the process.
         """
         if self._without_pulse:
             return self._commits_s + _WITHOUT_PULSE_EXTRA_S

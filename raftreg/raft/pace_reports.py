@@ -37,7 +37,9 @@ class PaceReports:
                 self.send_to(voter)
 
     def send_to(self, voter: str) -> None:
-        """Send this peer's commit time, blocked share and recovery status to one voter now."""
+        """Report to one voter how long this peer's disk commits take, how much its event loop is blocked, and whether
+        it is recovering.
+        """
         own = self._slowness.own
         report = PaceReport(
             type="pace",

@@ -1,8 +1,8 @@
 """Remembers the other voters' durable log positions, to detect a wiped or rolled-back disk at the handshake (hello).
 
 A position is the latest term that a voter is known to have been in, the highest index that it has acknowledged to the
-leader of that term, and the ID of its store. Within a term neither of the two ever decreases, even while entries of
-older terms are replaced. A voter whose hello has less, or another store ID, has lost votes or entries.
+leader of that term, and the ID of its store. The pair (term, index) never decreases, even while entries of older terms
+are replaced. A hello with a lower pair, or with another store ID, indicates lost votes or entries.
 """
 
 from __future__ import annotations

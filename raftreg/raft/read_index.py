@@ -48,7 +48,9 @@ class ReadIndex:
 
     @property
     def round(self) -> int:
-        """Number of the latest round of append_entries."""
+        """The number of the leader's latest tick (round). Its append_entries carry it, and followers echo it to confirm
+        reads.
+        """
         return self._round
 
     @property

@@ -21,7 +21,7 @@ ANNOUNCED_MAX = 256
 
 Complete = Callable[[int | None], None]
 Completions = list[tuple[Callable[[Any], None], Any]]
-"""Callbacks with their result, to be called at the end of the tick."""
+"""A list of (callback, result) pairs for finished reads and proposals. The node calls them at the end of the tick."""
 
 
 @dataclass
@@ -160,8 +160,8 @@ class Freshness:
     def announce(self, commit_index: int, confirmed_at: float) -> None:
         """Record that the state is current as of `confirmed_at` (on our clock) once it has applied `commit_index`.
 
-        All announcements are kept until they are reached: with the newest alone, a state that always lags a little
-        would seem to grow older and older.
+        Up to `ANNOUNCED_MAX` such records wait for their index: with the newest alone, a state that always lags a
+        little would seem to grow older and older.
         """
         if len(self._announced) < ANNOUNCED_MAX:
             self._announced.append((commit_index, confirmed_at))

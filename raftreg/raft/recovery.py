@@ -65,8 +65,8 @@ class VoterRecovery:
             self._end = _End(message["term"], message["index"], peer)
 
     def caught_up_with(self) -> str | None:
-        """Return the leader's name if this recovering voter has applied the index that the leader set in the current
-        term. Otherwise return None.
+        """Check whether this voter's recovery may end: it has applied the index that the leader set for it in the
+        current term. Return that leader's name if so, and otherwise None.
         """
         status = self._status
         end = self._end
@@ -84,28 +84,30 @@ class VoterRecovery:
         self._status.end_recovery()
 
     def _forget_goals(self) -> None:
-        """Drop all recovery targets, because the confirmations so far belong to another leadership or set of voters."""
+        """Drop the conditions that this leader has set for ending other voters' recoveries, because its role or the
+        membership has changed.
+        """
         self._goals.clear()
 
     # -- its leader -----------------------------------------------------------------------------------------------
 
     def forget_goal(self, peer: str) -> None:
-        """Drop the recovery target of a peer that is not recovering or has reconnected. A leftover target would end its
-        next recovery too early.
+        """Drop the conditions for ending a peer's recovery, because it is not recovering or has reconnected. Leftover
+        conditions would end its next recovery too early.
         """
         self._goals.pop(peer, None)
 
     def set_goals(self, number: int, index: int) -> None:
-        """Give each connected recovering voter a target, unless it has one: the other voters must acknowledge round
-        `number`, and it must apply `index`.
+        """Set the conditions under which each connected recovering voter may vote again, unless they are set already.
+        The other voters must acknowledge round `number` of append_entries, and the recovering voter must apply `index`.
         """
         for peer in self._status.connected:
             if peer in self._status.recovering_peers:
                 self._goals.setdefault(peer, _Goal(number, index))
 
     def send_goals(self, echoed: Callable[[str], int]) -> None:
-        """Send a recovering voter its target index, once every other voter has confirmed this leader since the target
-        was set.
+        """Send each recovering voter the log index at which it may vote again, once every other voter has confirmed
+        this leader since that index was chosen.
 
         `echoed(peer)` returns the latest read round that a voter has acknowledged. No other voter can then be a
         candidate or a leader of a higher term which holds a vote, or relies on an acknowledgement, that the recovering

@@ -12,7 +12,9 @@ from typing import NamedTuple
 from raftreg.raft.clock import now
 
 SAMPLES = 5
-"""The number of consecutive slow samples, of about a second each, after which a voter counts as slow."""
+"""The number of consecutive samples, of about a second each, in which a voter's event loop must be mostly blocked
+before the voter counts as slow.
+"""
 # A starved voter takes samples rarely, so a longer one counts twice. A single pause still isn't enough.
 _LONG_SAMPLE_S = 2.0
 # A slow voter runs for less than a quarter of the time, a quick voter for more than three quarters. The gap is wide
@@ -87,7 +89,9 @@ class Slowness:
         return sorted(quick, key=self._reports.__getitem__)
 
     def is_blocked(self, voter: str) -> bool:
-        """Return whether a voter reports that its event loop was blocked for most of a recent sample."""
+        """Return whether a voter reports that its event loop was recently blocked for at least three quarters of the
+        time.
+        """
         return voter in self._reports and self._reports[voter].blocked_share >= _SLOW_SHARE
 
     def has_resigned(self, voter: str) -> bool:

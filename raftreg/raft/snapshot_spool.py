@@ -42,9 +42,10 @@ _FULL_DISK_RETRY_S = 1.0
 
 @dataclass
 class Spool:
-    """One snapshot as a file. `index` is 0 until its header is written; chunks may be sent before it is `complete`.
+    """The snapshot file from which a leader serves lagging peers. Its chunks may be sent before it is `complete`.
 
-    `offsets` are the positions of all chunks that were read before.
+    `index` is the snapshot's log index, or 0 until the header is written. `offsets` are the file positions of the
+    chunks read so far, for resuming a transfer.
     """
 
     path: Path
@@ -81,10 +82,12 @@ class Spool:
 
 
 class SpoolReader:
-    """Reads the chunks of a spool one after the other."""
+    """Reads the chunks of the leader's snapshot file in order, for one lagging peer."""
 
     def __init__(self, spool: Spool, sequence: int = 0) -> None:
-        """Open the spool at chunk `sequence` if that chunk was read before, and otherwise at the first chunk."""
+        """Open the snapshot file at chunk `sequence`, to resume a transfer. If that chunk's offset is unknown, start at
+        the first chunk.
+        """
         self.spool = spool
         self._file: BinaryIO = spool.path.open("rb")
         if 0 < sequence < len(spool.offsets):
@@ -155,7 +158,8 @@ class SpoolKeeper:
                 leftover.unlink()
 
     def ready(self, first_index: int, *, for_slow_link: bool = False) -> Spool | None:
-        """Return the snapshot file if a log that begins at `first_index` can continue it.
+        """Return the snapshot file, if there is one that is recent enough: the log, which begins at `first_index`, must
+        reach back to the snapshot's index.
 
         Otherwise return None, and request a new copy unless one is starting or has just failed. A copy `for_slow_link`
         has small chunks.
@@ -230,8 +234,8 @@ class SpoolKeeper:
             reader.close()
 
     def follow(self, in_use: bool) -> None:
-        """Poll the running copy, or delete a snapshot file that was unused for `snapshot_resume_s`. Call it once per
-        tick.
+        """Poll the process that writes the snapshot file, or delete a file that was unused for `snapshot_resume_s`.
+        Call it once per tick.
         """
         spool = self._spool
         if spool is None:
@@ -297,7 +301,7 @@ class SpoolKeeper:
             spool.remove()
 
     def close(self) -> None:
-        """Drop the spool and wait until its file is deleted."""
+        """Stop writing the snapshot file, and wait until it is deleted."""
         self.drop()
         if self._removal is not None:
             self._removal.join()

@@ -250,8 +250,8 @@ class Snapshots:
             self._trouble = None
 
     def _is_close(self, index: int) -> bool:
-        """Return whether a peer that has the log up to `index` needs at most half of the entries that are kept
-        anyway.
+        """Return whether a peer that has the log up to `index` has nearly caught up: it lacks at most half of what log
+        compaction keeps anyway.
         """
         missing = self._journal.last_index - index
         missing_bytes = missing * self._journal.bytes // len(self._journal)
@@ -313,7 +313,9 @@ class Snapshots:
         return peer in self._senders
 
     def index_sent(self, peer: str) -> int:
-        """Return the log index after which replication to a peer continues. Valid right after its last chunk."""
+        """Return the log index of the snapshot that a peer was sent, after which replication continues. Call it right
+        after the last chunk.
+        """
         return self._served[peer].needs
 
     def begin_tick(self) -> None:

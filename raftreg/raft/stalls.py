@@ -1,5 +1,5 @@
-"""Measures the time in which this peer ran no tick. It could receive nothing then, so that time must not count towards
-its timeouts for other peers.
+"""Measures the time by which this peer's Raft ticks were overdue. It could handle no messages then, so that time must
+not count towards its timeouts for other peers.
 """
 
 from __future__ import annotations

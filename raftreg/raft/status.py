@@ -124,8 +124,8 @@ class Status:
         )
 
     def is_known_to_recover(self, voter: str) -> bool:
-        """Return whether a voter is recovering. For another voter this relies on its latest report, sent once a second,
-        and is meant for status output and operators' changes.
+        """Return whether a voter is recovering from a possible loss of votes or entries. For another voter this relies
+        on its latest report, sent once a second, so Raft's safety must not depend on it.
         """
         return self.recovering if voter == self.name else voter in self._reported_recovering
 

@@ -52,13 +52,15 @@ class StorageReports:
             self._mailbox.send_now(voter, self._own_report)
 
     def has_space(self, voter: str) -> bool:
-        """Return whether another voter currently reports free disk space. Releases up to 0.4.0 never do; as leaders
-        they require free space on every voter.
+        """Return whether another voter currently reports that it has space for more data. Releases up to 0.4.0 never
+        report that; as leaders they require free space on every voter.
         """
         return self._is_current(voter) and self._reports[voter].refusal is None and self._reports[voter].free_bytes > 0
 
     def of_others(self) -> dict[str, str]:
-        """Return the reasons of the other connected voters that are out of space, by name."""
+        """Return the other connected voters that are out of space, each with its message that describes the
+        shortage.
+        """
         return {
             voter: report.refusal
             for voter, report in self._reports.items()
@@ -81,7 +83,9 @@ class StorageReports:
         return next(iter(full.values()))
 
     def free_bytes_of_others(self) -> int:
-        """Return how many more bytes a quorum of the other voters could each store, or 0 if too few have reported."""
+        """Return the free disk space, in bytes, that each voter of a quorum without this peer has at least. Return 0 if
+        too few voters have reported.
+        """
         status = self._status
         voters = (voter for voter in status.others if self._is_current(voter) and voter not in status.recovering_peers)
         free_bytes = sorted(self._reports[voter].free_bytes for voter in voters)

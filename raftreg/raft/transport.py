@@ -1,11 +1,11 @@
 """The rules for Raft's own messages between pysyncobj and the network, which make its consensus safe.
 
-This module opens no socket: messages leave through the mailbox after the durable commit, and arrive by `deliver`. Each
-rule is one small method, so that a test can disable it and show what breaks:
+This module opens no socket: messages leave through the mailbox once what they confirm is durable, and arrive by
+`deliver`. Each rule is one small method, so that a test can disable it and show what breaks:
 
 - acknowledgements carry the sender's term; one of another term is dropped (`accepts_acknowledgement`);
 - a message with a snapshot chunk announces no commit index (`without_unchecked_commit`);
-- a follower whose log does not fit names a point that surely matches (`matching_reset`);
+- a follower whose log does not match reports an index at which it surely does (`matching_reset`);
 - a successful acknowledgement never makes the leader send entries again (`restored_next_index`);
 - the unacknowledged entries of a peer are bounded (`append_window`): a peer that lags gets the log in pieces
   (`_bounded`);
@@ -96,8 +96,8 @@ class RaftTransport:
     # -- out ------------------------------------------------------------------------------------------------------
 
     def open_round(self, confirmed_age: float | None) -> int:
-        """Return a new round number for this tick's append_entries, and pause the observers for which no message is
-        due.
+        """Begin a leader's tick, and return the new round number that its append_entries carry and followers echo.
+        Observers whose slow link allows no message yet are skipped in this tick.
 
         `confirmed_age`: seconds since a quorum last confirmed this leader.
         """
@@ -196,7 +196,9 @@ class RaftTransport:
         self._paused.append(peer)
 
     def end_tick(self) -> None:
-        """Resume the peers that were paused during pysyncobj's tick. They get the rest with the next heartbeat."""
+        """Resume sending to the peers that were paused during this tick. They get their remaining entries with the next
+        heartbeat.
+        """
         paused = self._paused
         self._paused = []
         for peer in paused:
@@ -293,7 +295,9 @@ class RaftTransport:
             self._core.set_next_index(peer, self.restored_next_index(before, self._core.next_index(peer)))
 
     def _update_flow(self, peer: str, message: Acknowledgement) -> None:
-        """Record an acknowledgement. A voter's flow control ends when it has caught up."""
+        """Update a peer's flow control from its acknowledgement, and neutralize a repeated report of the same log
+        mismatch. A voter's flow control ends when it has caught up.
+        """
         flow = self._flows.get(peer) or self._begin_flow(peer)
         echo = message.get(ROUND)
         if not isinstance(echo, int):
@@ -312,8 +316,8 @@ class RaftTransport:
         return self._flows[peer]
 
     def is_repeated_reset(self, flow: Flow, echo: int) -> bool:
-        """Return whether a reported log mismatch responds to a message sent before the leader's last repair. Acting on
-        each such report would resend the same data.
+        """Return whether a follower's report of a log mismatch is outdated, because the leader has reacted to that
+        mismatch since it sent the rejected message. Acting on each such report would resend the same data.
         """
         return echo <= flow.repaired_in
 

@@ -94,8 +94,8 @@ class VoterSet:
         )
 
     def meet(self, peer: str, hello: Hello) -> None:
-        """Count an accepted hello towards the required majority of the previous voters, unless its sender is
-        recovering.
+        """Record a previous voter's handshake (hello), unless that voter is recovering. After an offline change of
+        voters, this voter votes only once it has heard from a majority of the previous ones.
         """
         if self.settled or peer not in self._previous:
             return
@@ -125,15 +125,15 @@ class VoterSet:
         self._store.put_voters_met(*floor)
 
     def settle_on_own_log(self) -> None:
-        """Stop waiting for the previous voters, because this voter has all committed entries from a leader of the new
-        set.
+        """Lift the voting restriction that follows an offline change of voters, because this voter has received all
+        committed entries from a leader of the new set.
         """
         if not self.settled:
             self._settle(Standing(0, 0, 0))
 
     def followed(self, leader: str | None, term: int, applied: int) -> None:
-        """Stop waiting for the previous voters once this voter has applied an entry of its leader's `term`. Call it
-        regularly.
+        """Lift the voting restriction that follows an offline change of voters, once this voter has applied an entry of
+        its leader's `term`. Call it regularly.
         """
         if self.settled or leader is None:
             return
@@ -143,7 +143,9 @@ class VoterSet:
 
     @property
     def term_floor(self) -> int:
-        """The lowest term that this voter must have reached before it stands for election."""
+        """The term that this voter must reach before it stands for election after an offline change of voters, so that
+        no term of the previous voters is used again.
+        """
         return self.floor.term if self.floor is not None else 0
 
     def may_stand(self) -> bool:
@@ -161,8 +163,8 @@ class VoterSet:
         return self.admits(message["term"], message["last_log_term"], message["last_log_index"])
 
     def admits(self, term: int, log_term: int, log_index: int) -> bool:
-        """Return whether a candidate's term is above those of the previous voter set, and its log is known to have all
-        entries that this set has committed.
+        """Return whether a candidate may be elected after an offline change of voters. Its term must be above those of
+        the previous voter set, and its log must be known to have all entries that this set has committed.
         """
         floor = self.floor
         return floor is not None and term > floor.term and (log_term, log_index) >= floor[1:]

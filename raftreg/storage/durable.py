@@ -1,7 +1,6 @@
 """Atomic, durable changes of files and directories.
 
-Offline commands change the disk only in this way, or by one LMDB commit. Therefore each of them can be repeated after a
-kill at any point.
+Offline commands use them, and single LMDB commits, so that they can be repeated after a kill at any point.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from pathlib import Path
 
 
 def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable."""
+    """Fsync a directory, so that files created, renamed or deleted in it stay so after a crash."""
     _sync(path)
 
 

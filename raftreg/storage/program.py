@@ -7,7 +7,8 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """The words in which the Raft messages of the registry and of a gateway differ.
+    """The program-specific wording, of the registry or of a gateway, for the error and log messages of their shared
+    Raft code.
 
     `name` is the command, and `whole` is the noun for the cluster, such as "registry". `recover` and `scrub` are advice
     on how to recover a cluster and how to check its data.

@@ -22,7 +22,7 @@ from raftreg.storage.snapshot_file import CheckedRows, copy_to_spool
 from raftreg.storage.store import committed_state
 from raftreg.storage.view import DamagedRecord, View
 
-# A copy that does not end at its deadline, for instance because the disk hangs, is killed so long after it.
+# The grace period after which a copy that overruns its deadline, as on a hanging disk, is killed.
 _OVERDUE_S = 5.0
 _EXIT_DAMAGED = 65  # EX_DATAERR
 _PACKAGE = Path(__file__).resolve().parents[1]

@@ -1,13 +1,13 @@
 """The LMDB environment of a peer: identity, hard state, log and the replicated state, in one durable transaction.
 
-A write transaction is always open, and every read of the owning process goes through it. `commit()` makes everything
+A write transaction is always open, and the peer's ordinary reads go through it too. `commit()` makes everything
 written since the last commit durable (LMDB syncs data pages, then the meta page) and opens the next transaction.
 
 Named databases: `meta` (rows with fixed keys), `log` (index -> term + entry), `state@G` (the whole replicated state of
 generation G; a table is a key prefix). A snapshot is installed into generation G+1 and becomes the current state by one
 small change of `meta`. Rows of older generations are deleted in bounded steps.
 
-Rows of `meta` and `log` carry checksums (`raftreg.storage.records`). All of them are verified when a store is opened,
+Rows of `meta` and `log` carry checksums (`raftreg.storage.records`). All of them are verified when a peer starts,
 and they must be consistent with each other: a peer never serves from a disk that contradicts itself.
 """
 
@@ -212,7 +212,9 @@ class Store:
         return identity
 
     def _members_changed(self, identity: Identity) -> bool:
-        """Return whether a log entry has changed the membership in the current epoch and membership generation."""
+        """Return whether a committed membership change is stored for the epoch and membership generation of
+        `identity`.
+        """
         if (packed := self.members()) is None:
             return False
         epoch, generation, *_ = msgpack.unpackb(packed)
@@ -269,7 +271,9 @@ class Store:
         return self._commit_wanted
 
     def watch_rows(self, watch: RowWatch | None) -> None:
-        """Attach a scrub's running digest to all later views, until a snapshot replaces the state. None detaches it."""
+        """Attach the partial digest of a running scrub to all later views, so that applied commands keep it up to date.
+        None detaches it, and so does the installation of a snapshot.
+        """
         self._row_watch = watch
 
     def close(self) -> None:
@@ -341,7 +345,9 @@ class Store:
         self.want_commit()
 
     def removed(self) -> dict[str, int]:
-        """Return the removed voters of earlier epochs, with the last incarnation of each."""
+        """Return the peers that were removed up to the last offline change of voters or new epoch. Each name maps to
+        the highest incarnation that counts as removed; see `raftreg.raft.membership`.
+        """
         return cast("dict[str, int]", self._get_packed(_REMOVED, {}))
 
     def put_removed(self, removed: Mapping[str, int]) -> None:
@@ -494,7 +500,7 @@ class Store:
         """Delete up to `rows_max` rows of an obsolete state database, or all of it if at most `whole_rows_max` are
         left.
 
-        Return the number of rows deleted, at least 1, or 0 if there is nothing to delete now. Dropping a whole database
+        Return about how many rows were deleted, or 0 only if nothing can be deleted now. Dropping a whole database
         takes a hundredth of the time, but cannot be interrupted.
         """
         if not self._garbage_generations:

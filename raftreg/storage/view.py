@@ -20,7 +20,8 @@ class UnknownLevel(Exception):
 
 
 class RowWatch:
-    """A scrub's running digest: the sum of the hashes of all canonical rows before the key `position`.
+    """The partial digest of a running scrub: the sum of the hashes of the rows before the key `position`. Derived rows,
+    such as indexes, don't count.
 
     Apply updates it when those rows change, so a scrub in many small steps needs no read transaction across them.
     """

@@ -4,6 +4,6 @@
 - Timeouts follow the measured round trip (`paths`). `connector` applies both rules to HTTP requests.
 - Batches and pages follow the throughput (`batch_size`), and are compressed (`compression`).
 - Image data keep the link's queue short, so that metadata don't wait in it (`pacing`).
-- Slow or failing DNS stops no connection to a known host (`resolver`). `outgoing` opens all connections.
+- Slow or failing DNS stops no connection to a known host (`resolver`). `outgoing` opens connections with it.
 - Links between peers reconnect soon after a break (`sockets`).
 """

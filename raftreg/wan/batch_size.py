@@ -3,8 +3,8 @@
 from raftreg.wan.paths import Paths
 
 TARGET_S = 4.0
-"""The target duration of one request. On a high-latency path the target is the stall timeout instead, since round trips
-would otherwise dominate.
+"""The duration that the request for one batch or page should take. On a high-latency path the target is `Paths.stall_s`
+instead, since round trips would otherwise dominate.
 """
 _GROWTH_MAX = 4
 
@@ -30,5 +30,7 @@ class BatchSize:
             self.rows = max(min(self.rows, fitting), self.rows // _GROWTH_MAX, 1)
 
     def record_failure(self) -> None:
-        """Halve the size after an interrupted request: the link may never stay up for long enough."""
+        """Halve the batch size after an interrupted request, since the link may never stay up long enough for a large
+        batch.
+        """
         self.rows = max(self.rows // 2, 1)

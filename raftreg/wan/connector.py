@@ -1,4 +1,6 @@
-"""HTTP over the WAN: a connector that measures its paths, and a timeout that watches a request's connection."""
+"""HTTP over the WAN: a connector that measures the round-trip time to each host, and a timeout that expires when a
+request stops making progress.
+"""
 
 import asyncio
 import math
@@ -41,7 +43,9 @@ _REQUEST: ContextVar["RequestTimeout | None"] = ContextVar("request", default=No
 
 @lru_cache(256)
 def address_of(url: str) -> tuple[str | None, int | None]:
-    """Return the key of a URL in `Paths`. An invalid URL is left for the request to report."""
+    """Return a URL's host and port, which are its key in `Paths`. For an invalid URL return (None, None); the request
+    itself then reports the error.
+    """
     try:
         parsed = URL(url)
         return parsed.raw_host, parsed.port
@@ -105,7 +109,8 @@ class _Dial:
 
 
 class Connector(HttpConnector):
-    """A connector whose timeout `sock_connect` is extended to the stall timeout of the path.
+    """An HTTP connector that measures round-trip times, and extends the connect timeout (`sock_connect`) on slow
+    network paths.
 
     One abandoned connection attempt for each host goes on as a *spare*. If the timeout was only too short for the link,
     the spare measures the round trip and serves the next request. So timeouts need no backoff, which would slow down
@@ -198,13 +203,16 @@ class StaleConnection(aiohttp.ClientConnectionError):
 
 
 class RequestTimeout:
-    """An idle timeout for one HTTP request. It raises TimeoutError when no data have moved for `idle_s`, or for the
-    path's `stall_s` if that is longer.
+    """An idle timeout for one HTTP request, which must use a `Connector`.
 
-    The request must use a `Connector`. The block may be entered again, to read more of the response; each time it ends
-    after `total_s` in any case. Requests that wait for each other at the server set `shares_progress`. A caller that
-    `retries_stale` gets StaleConnection, without waiting for the whole timeout. Without `limits_connect`, the idle time
-    counts only once there is a connection.
+    It raises TimeoutError when no data have moved for `idle_s`. A slow path extends that time, and so does a long
+    transfer (see `IdleTimeout`). The block may be entered again, to read more of the response; each time it ends after
+    `total_s` in any case.
+
+    - `shares_progress`: the progress of other such requests to the host counts too, since they wait for each other
+      there.
+    - `retries_stale`: raise StaleConnection early if a pooled connection seems dead, so that the caller can retry.
+    - `limits_connect`: if false, the idle time counts only once there is a connection.
     """
 
     def __init__(

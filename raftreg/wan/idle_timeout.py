@@ -17,7 +17,8 @@ _NOT_POLLED = object()
 
 
 class IdleTimeout:
-    """Like `asyncio.timeout`, but raises TimeoutError only when `progress()` has not changed for `limit_s()`.
+    """A timeout like `asyncio.timeout` that expires when `progress()` has not changed for `limit_s()` seconds. Work
+    that has made progress for a long time may pause for longer, since a retry would repeat it.
 
     Both functions are polled, so the limit may change meanwhile. The first poll only takes the initial value of
     `progress()`: a block that ends quickly never calls it. The block ends after `total_s` in any case.

@@ -1,4 +1,4 @@
-"""Opens the outgoing connections of both programs and of the client.
+"""Opens outgoing asyncio and aiohttp connections for the registry, the gateway and the client library.
 
 Names go through `raftreg.wan.resolver`, and TLS never falls back to an unverified context.
 """
@@ -45,7 +45,9 @@ async def open_streams(
 
 
 async def _try_addresses(host: str, connect_to: Callable[[str], Awaitable[_Connection]]) -> _Connection:
-    """Connect to the first address of `host` that accepts. If none does, raise the error of the preferred address."""
+    """Connect to the first address of `host` that accepts. If none does, raise the error of the preferred address. A
+    TLS error is raised at once.
+    """
     failures = []
     for address in await shared_resolver().resolve(host):
         try:
@@ -61,7 +63,8 @@ async def _try_addresses(host: str, connect_to: Callable[[str], Awaitable[_Conne
 
 
 class HttpConnector(aiohttp.TCPConnector):
-    """The connector of all HTTP clients, with the other options of aiohttp's.
+    """The connector for this project's aiohttp sessions, with its own DNS resolver and TLS context. `options` are
+    passed to `aiohttp.TCPConnector`.
 
     HTTPS uses the context `tls`. Without one, the server needs a certificate for its host name from an authority of
     the system. `resolve` replaces the shared resolver.

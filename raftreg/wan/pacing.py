@@ -33,7 +33,9 @@ _UNLIMITED = 2**32 - 1
 
 
 class RateControl:
-    """Chooses the rate of one connection, once in each round trip. `base_s` is the round trip of the idle link."""
+    """Chooses the sending rate of one connection, so that the link's queue stays short. `base_s` is the round-trip time
+    of the idle link.
+    """
 
     def __init__(self, base_s: float) -> None:
         self.base_s = base_s
@@ -42,7 +44,9 @@ class RateControl:
         self._rounds_at_floor = 0
 
     def choose_limit(self, round_trip_s: float, throughput: float) -> float:
-        """Return the limit in bytes per second, or infinity, after a round with these measurements."""
+        """Return the connection's next rate limit in bytes per second, or infinity, from its latest round-trip time and
+        throughput. Call it about once per round trip.
+        """
         self._best = max(self._best, throughput)
         if round_trip_s < self.base_s or self._rounds_at_floor >= _FUTILE_ROUNDS:
             self.base_s = round_trip_s
@@ -61,7 +65,9 @@ class RateControl:
 
 
 class Pacing:
-    """Paces the connections on which one process sends image data. `delivered_bytes` have reached the receivers."""
+    """Limits the rate of the connections on which this process sends image data, so that metadata are not delayed.
+    `delivered_bytes` counts the bytes that the receivers have acknowledged.
+    """
 
     def __init__(self) -> None:
         self._senders: dict[asyncio.BaseTransport, _Sender] = {}
@@ -69,7 +75,7 @@ class Pacing:
 
     @contextmanager
     def sending(self, transport: asyncio.BaseTransport | None, destination: str) -> Iterator[None]:
-        """Pace the connection during the block, and afterwards until its buffers are empty."""
+        """Limit a connection's sending rate as needed during the block, and afterwards until its buffers are empty."""
         info = tcp.read_info(tcp.socket_of(transport))
         if transport is None or info is None:
             yield

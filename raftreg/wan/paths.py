@@ -12,9 +12,11 @@ from raftreg.wan import tcp
 STALL_ROUND_TRIPS = 6
 """The number of round trips of silence that count as a stall. TCP retransmits a lost packet twice in this time."""
 STALL_MAX_S = 20.0
-"""The longest stall timeout: that of a round trip of 1.5 s with a queue of about 2 s."""
+"""The longest silence that a slow round trip can excuse. It suits a round trip of 1.5 s plus about 2 s of queueing."""
 STALLS_PER_DEADLINE = 3
-"""The number of stall timeouts that fit into the deadline of work that retries: one per voter of a usual registry."""
+"""The number of attempts that can time out on a slow path within one deadline: one for each voter of a usual
+registry.
+"""
 # The weight of a longer round trip. A single slow response is mostly a busy peer or a lost packet.
 _RISE = 0.25
 
@@ -25,13 +27,15 @@ def stall_timeout_s(round_trip_s: float) -> float:
 
 
 def extend_for_connection(configured_s: float, transport: asyncio.BaseTransport | None) -> float:
-    """Return a server's idle timeout for one connection. It outlasts the timeout of the client, which can retry."""
+    """Return a server's idle timeout for one connection: `configured_s`, or more if its round trip is long. The
+    extension is larger than the client's, so that the client times out first and can retry.
+    """
     info = tcp.read_info(tcp.socket_of(transport))
     return max(configured_s, STALLS_PER_DEADLINE * stall_timeout_s(info.round_trip_s if info else 0))
 
 
 class Path:
-    """The network path to one host and port."""
+    """The network path to one host and port, with its estimated round-trip time."""
 
     def __init__(self, paths: "Paths") -> None:
         self._paths = paths
@@ -62,7 +66,9 @@ class Path:
             self.round_trip_s = seconds
 
     def record_at_least(self, seconds: float) -> None:
-        """Raise the estimated round trip to TCP's measurement, which covers only the way to the first proxy."""
+        """Raise the estimated round trip to TCP's own measurement, if that is higher. It is only a lower bound, since
+        it covers just the way to the first proxy.
+        """
         if seconds > (self.round_trip_s or 0):
             self.round_trip_s = seconds
 
@@ -76,9 +82,9 @@ class Paths(dict[tuple[str | None, int | None], Path]):
 
     @property
     def stall_s(self) -> float:
-        """The `stall_s` of the slowest path; 0 before the first measurement."""
+        """The seconds for which the slowest path may be silent although it works; 0 before the first measurement."""
         return max((path.stall_s for path in self.values() if path.round_trip_s is not None), default=0.0)
 
     def extend_deadline(self, configured_s: float) -> float:
-        """Return a deadline that leaves time for retries on the slowest path."""
+        """Return the timeout `configured_s`, extended if necessary to leave time for retries on the slowest path."""
         return max(configured_s, STALLS_PER_DEADLINE * self.stall_s)

@@ -21,7 +21,9 @@ from raftreg.service import unpatched
 from raftreg.service.causes import cause_of
 
 FRESH_WAIT_S = 0.25
-"""How long a lookup may delay a connection to a known host. It leaves most of the shortest timeout, 0.8 s."""
+"""How long a connection to a known host waits for DNS before it uses the cached addresses. This leaves most of the
+shortest timeout, 0.8 s, for connecting.
+"""
 SLOW_S = 3.0
 """The duration above which a DNS lookup is reported as slow. A satellite link needs less, and a dead name server costs
 5 s by default.
@@ -31,7 +33,9 @@ RECHECK_S = 5.0
 would hide that DNS has recovered.
 """
 REPORT_MAX_S = 120.0
-"""How long a lookup's result is reported. It spans two scrapes of Prometheus, and is too short to raise the alert."""
+"""How long a slow or failed DNS lookup shows in status and metrics. This spans two Prometheus scrapes, but is too short
+for one lookup to raise the alert DNSLookupsFailing.
+"""
 # A lookup ends within this time if only the last of three name servers responds.
 _PREPARE_MAX_S = 12.0
 # More than the gateways of a thousand zones have. A name has at most one lookup, so this bounds the threads too.
@@ -142,9 +146,10 @@ class Resolver:
         raise socket.gaierror(error.errno, f"the DNS lookup of {host} failed: {cause_of(error)}")
 
     async def prepare(self, host: str) -> None:
-        """Wait for a first address of `host`, before an attempt that has a short timeout and no retry.
+        """Look up a new host name in advance, so that slow DNS doesn't use up the short timeout of a request that is
+        not retried.
 
-        A failure is left for the attempt to report. After it, later calls don't wait.
+        A failed lookup raises nothing here; the request reports it. Once a lookup has ended, later calls don't wait.
         """
         with self._lock:
             name = self._names.get(host)
@@ -213,7 +218,9 @@ class Resolver:
                 waiter.get_loop().call_soon_threadsafe(waiter.set_result, None)
 
     def explain(self, host: str | None, error: BaseException) -> str:
-        """Return why a connection to `host` failed, as `cause_of` does. A timeout without an address is due to DNS."""
+        """Return a message on why a connection to `host` failed. A timeout is attributed to DNS if no address of the
+        host is known yet.
+        """
         with self._lock:
             name = self._names.get(host or "")
         if isinstance(error, TimeoutError) and name is not None and not name.addresses:
@@ -239,7 +246,9 @@ class Resolver:
         return problems
 
     def problem(self) -> str | None:
-        """Return the result of `check_names` as an error for the status; None if DNS works."""
+        """Return an error message for the status that names the hosts whose DNS lookups are slow or fail, or None if
+        there are none.
+        """
         examples = [f"{host} ({problem})" for host, problem in sorted(self.check_names().items())]
         if not examples:
             return None
@@ -270,7 +279,8 @@ os.register_at_fork(after_in_child=_shared.reset_after_fork)
 
 
 def shared_resolver() -> Resolver:
-    """Return this process's resolver for the names that operators configure. Never pass it a tenant's name.
+    """Return this process's resolver for the host names that operators configure. Never pass it a host name that a
+    tenant has supplied.
 
     It is shared so that an address that one component has learnt serves all others, and new clients too.
     """

@@ -13,7 +13,8 @@ SPARE_EVERY_S = 0.2
 async def open_socket(address: str, port: int) -> socket.socket:
     """Return a non-blocking socket that is connected to an IP address. Raises OSError; the caller sets a timeout.
 
-    The first attempt is never abandoned, since the path may only be long. A spare attempt beside it is renewed often.
+    The first attempt keeps running, since the round trip may simply be long. In parallel, a second attempt is restarted
+    every `SPARE_EVERY_S`.
     """
     attempts = [asyncio.create_task(_connect(address, port))]
     try:

@@ -199,8 +199,8 @@ class _FreeSpace:
         free = shutil.disk_usage(self._directory).free
         if free < size + self._reserve:
             raise NoRoom(
-                f"{self._directory} has {free} bytes free; a backup takes about {size}, and {self._reserve} are kept "
-                "free (limits.disk_reserve_bytes): free some space, or choose another disk"
+                f"{self._directory} has {free} bytes free; the backup needs about {size} more, and {self._reserve} "
+                "are kept free (limits.disk_reserve_bytes): free some space, or choose another disk"
             )
 
     def follow(self, written: int) -> None:
@@ -228,7 +228,7 @@ class _Watch:
 
     def check_wanted(self) -> None:
         if not self._go_on():
-            raise InterruptedError("the peer that wanted this backup has ended")
+            raise InterruptedError("the backup was aborted, because the peer that started it has stopped")
 
 
 def _label(name: str, store: Store, now_us: int) -> Label:

@@ -279,7 +279,7 @@ class Backup:
         except UnknownLevel as unknown:
             raise BackupError(f"{self._path} was made by another release: {unknown}") from None
         except DamagedHead as damage:
-            raise self._damaged(f"the head of its state: {damage}") from None
+            raise self._damaged(f"the row with its state's counters and digest cannot be read: {damage}") from None
 
     def log(self) -> Iterator[LogEntry]:
         """Yield the log entries that follow the backup's applied index, in order."""
@@ -291,7 +291,7 @@ class Backup:
                     raise self._damaged("an entry of its log is missing")
                 yield entry
         if expected != self.label.log_last:
-            raise self._damaged(f"its log ends at {expected}, not at {self.label.log_last}")
+            raise self._damaged(f"its log ends at index {expected}, but its label states {self.label.log_last}")
         self._progress(self._file.tell(), self._end)
 
     def archived(self) -> Iterator[tuple[str, bytes]]:

@@ -129,7 +129,8 @@ class BackupKeeper:
                 line = await process.stdout.readline()
         except TimeoutError:
             raise TimeoutError(
-                f"the backup process reported nothing for {timeout_s} s; does {self._job.directory} hang?"
+                f"the backup process reported nothing for {timeout_s} s; check whether the disk of "
+                f"{self._job.directory} hangs"
             ) from None
         event: dict[str, Any] | None = json.loads(line) if line else None
         return event
@@ -160,7 +161,7 @@ class BackupKeeper:
         return wait_s
 
     def _fail(self, reason: str, message: str) -> None:
-        logger.error("no backup was made: %s", message)
+        logger.error("the scheduled backup failed: %s", message)
         self._trouble = message
         self._failures += 1
         self._failed(reason)

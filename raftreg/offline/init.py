@@ -222,8 +222,8 @@ def check_plan(plan: Plan) -> None:
         raise InitError("a cluster needs at least one peer")
     if len(names) % 2 == 0:
         raise InitError(
-            f"with {len(names)} peers, as with {len(names) - 1}, "
-            f"the cluster tolerates {(len(names) - 1) // 2} failures; use an odd number"
+            f"with {len(names)} peers the cluster tolerates {(len(names) - 1) // 2} failures, "
+            f"no more than with {len(names) - 1}; use an odd number"
         )
     if reserved := _RESERVED.intersection(names + observers):
         raise InitError(f"a peer cannot be called {min(reserved)}: that is a directory for certificates")

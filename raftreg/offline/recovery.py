@@ -389,7 +389,9 @@ def _install(store: Store, backup: Backup) -> None:
             waiting = 0
     applied = machine.applied_index(store.installing_view())
     if applied != backup.last[1]:
-        raise InitError(f"the backup's state has applied index {applied}, its log ends at {backup.last[1]}")
+        raise InitError(
+            f"the backup is inconsistent: its state has applied index {applied}, but its header states {backup.last[1]}"
+        )
     store.flip_generation()
     for command, index, term in (backup.previous, backup.last, *backup.log()):
         store.put_log(index, term, command)

@@ -120,7 +120,8 @@ def _newest(settings: PeerConfig, answers: dict[str, Status | errors.RegistryErr
     clusters = sorted({str(status["cluster_id"]) for status in received})
     if len(clusters) > 1:
         raise InitError(
-            f"peers of several clusters respond ({', '.join(clusters)}): correct api.peers in {settings.name}"
+            f"peers of several clusters respond ({', '.join(clusters)}): correct api.peers in the configuration of "
+            f"{settings.name}"
         )
     # A partitioned voter may not know the latest changes of the voters.
     return max(received, key=lambda status: (status["epoch"], status["voters"]["generation"], status["commit"]))
@@ -169,4 +170,4 @@ def _move_aside(settings: PeerConfig) -> Path:
         name = f"{path.name}.replaced-{number}"
         if not path.with_name(name).exists() and not (path / name).exists():
             return move_aside(path / DATA, name)
-    raise InitError(f"{path.parent} holds {_MOVED_ASIDE_MAX} replaced stores: delete some")
+    raise InitError(f"{path.parent} holds too many replaced stores ({path.name}.replaced-*): delete some")

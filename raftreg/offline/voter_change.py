@@ -199,7 +199,8 @@ def _check(change: Change) -> None:
         names = ", ".join(peer.identity.peer for peer in change.copies)
         raise InitError(
             f"{change.directory} has {names} as `raftreg init` made them: they were never started here. Run the "
-            "command first on the machine of a peer, with its own directory: it prints the command for this machine"
+            "command first on a machine where a peer has run, with that peer's directory: it prints the command for "
+            "this machine"
         )
     if not change.given and not change.stored:
         raise InitError(
@@ -222,8 +223,8 @@ def _check(change: Change) -> None:
     for configured in change.empty:
         if configured.settings.name in change.kept or complete:
             raise InitError(
-                f"{configured.settings.data_dir} has lost its store: finish the change without it, "
-                "then `raftreg rejoin` it"
+                f"{configured.settings.data_dir} has lost its store: run `raftreg peer rewrite` on the other peers' "
+                "directories only, start them, and then run `raftreg rejoin` on this one"
             )
 
 
@@ -263,8 +264,10 @@ def _check_stored(change: Change, peer: StoredPeer) -> None:
             )
         if not peer.settled:
             raise InitError(
-                f"{identity.peer} has not finished the change to generation {identity.membership_generation}: finish "
-                f"it on a majority of {', '.join(identity.previous_peers)} and start them, then change again"
+                f"{identity.peer} has not finished the previous change of voters (generation "
+                f"{identity.membership_generation}). Run that earlier `raftreg peer rewrite` on a majority of "
+                f"{', '.join(identity.previous_peers)}, and start the peers. Once they have connected, stop them and "
+                "repeat this command"
             )
     elif identity.peers != change.names or _origin_before(identity) != origin:
         raise InitError(

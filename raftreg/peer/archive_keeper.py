@@ -98,7 +98,11 @@ class ArchiveKeeper:
             await self._in_thread(self._directory.sync)
         except OSError as error:
             if isinstance(error, Damaged) or error.errno in (errno.EIO, errno.EACCES):
-                logger.error("archive file %s is corrupt, and will be fetched from another peer: %s", file.name, error)
+                logger.error(
+                    "archive file %s is corrupt or unreadable, and will be fetched from another peer: %s",
+                    file.name,
+                    error,
+                )
                 with suppress(OSError):
                     await self._in_thread(self._directory.mark_corrupt, file.name)
                     self._damaged += 1

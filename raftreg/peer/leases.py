@@ -239,4 +239,4 @@ class LeaseKeeper:
         # A refusal means that the zone has changed meanwhile; the next heartbeat or check decides again.
         for row, result in zip(rows, results, strict=True):
             if "error" in result:
-                logger.info("zone %s: lease transition refused: %s", row["zone"], result["error"]["message"])
+                logger.info("zone %s: the update of its lease was refused: %s", row["zone"], result["error"]["message"])

@@ -89,7 +89,9 @@ class Levels:
         members = self._members(self._leases.levels())
         target = wanted if wanted is not None else max(_highest(members), head.format)
         if target < head.format:
-            raise errors.BadRequest(f"feature level {head.format} was begun or is in force; levels never go back")
+            raise errors.BadRequest(
+                f"feature level {head.format} is in force or being migrated to; levels never go back"
+            )
         lacking = [member for member in members if (member["level"] or 0) < target]
         # Once a migration has begun, processes that support less are refused anyway.
         if target > head.format and lacking:

@@ -290,7 +290,8 @@ class VoterChanges:
                 refusal = await done
         except TimeoutError:
             raise errors.OutcomeUnknown(
-                f"the change is not committed yet; `{self._program.name} peer list` shows the voters"
+                "the membership change was not committed in time, but may still be; "
+                f"`{self._program.name} peer list` shows the voters"
             ) from None
         finally:
             del self._waiting[done]

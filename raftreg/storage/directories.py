@@ -102,7 +102,7 @@ def move_aside(file: Path, name: str) -> Path:
     aside = directory / name
     aside.mkdir(mode=0o700, exist_ok=True)
     if (aside / file.name).exists():
-        raise FileExistsError(errno.EEXIST, "it exists already; move it away", str(aside))
+        raise FileExistsError(errno.EEXIST, "the directory for the old data exists already; move it away", str(aside))
     file.rename(aside / file.name)
     for changed in (aside, directory):
         sync_directory(changed)

@@ -96,7 +96,7 @@ def copy_to_spool(
         if time.monotonic() > deadline:
             raise TimeoutError(f"copying a snapshot took more than {reader_max_s} s; see snapshot_reader_max_s")
         if not go_on():
-            raise InterruptedError("the peer that wanted this snapshot has ended")
+            raise InterruptedError("the peer that started this snapshot copy has stopped")
 
     with path.open("wb") as file:
         write_snapshot(reader, index, ChunkWriter(file, chunk_bytes), in_time, checked_rows)
@@ -313,7 +313,7 @@ def _open(chunk: Chunk) -> tuple[Any, ...]:
     check(chunk)
     parts = _unpacked(lambda: msgpack.unpackb(chunk.body, use_list=False))
     if type(parts) is not tuple or not parts:
-        raise Malformed("a chunk has unknown content")
+        raise Malformed("a snapshot chunk has unknown content")
     return parts
 
 

@@ -237,7 +237,9 @@ def test_a_backup_that_fails_leaves_no_file(peer: PeerConfig, tmp_path: Path) ->
 
 def test_too_little_room_is_refused_with_numbers_before_anything_is_written(peer: PeerConfig, tmp_path: Path) -> None:
     reserve = 1 << 60
-    with pytest.raises(backup.NoRoom, match=rf"has \d+ bytes free; a backup takes about \d+, and {reserve} are kept"):
+    with pytest.raises(
+        backup.NoRoom, match=rf"has \d+ bytes free; the backup needs about \d+ more, and {reserve} are kept"
+    ):
         backup.create(limited(peer, disk_reserve_bytes=reserve), tmp_path / "registry.backup")
     assert left_in(tmp_path) == []
 

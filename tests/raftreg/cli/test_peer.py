@@ -238,7 +238,7 @@ def test_a_second_change_waits_until_the_first_one_is_finished(directory: Path) 
     create_used(directory, "abcde")
     raftreg("peer", "rewrite", directory, *arguments_of(directory, "abc"))
     said = raftreg("peer", "rewrite", directory, *arguments_of(directory, "abf"), status=1)
-    assert "has not finished the change to generation 2" in said
+    assert "has not finished the previous change of voters (generation 2)" in said
 
 
 @pytest.mark.slow

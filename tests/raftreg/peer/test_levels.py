@@ -387,7 +387,7 @@ async def test_an_interrupted_migration_continues_also_while_peers_are_away(tmp_
             status = await client.status()
             assert (status["level"]["in_force"], status["level"]["raising"]) == (1, True)
             assert any("migration to feature level 2 is not complete" in error for error in status["errors"])
-            with pytest.raises(errors.BadRequest, match="feature level 2 was begun"):
+            with pytest.raises(errors.BadRequest, match="feature level 2 is in force or being migrated to"):
                 await client.raise_level(1)
             assert await client.raise_level() == LEVEL
             assert marks(leader.store.view()) == [0] * IMAGES

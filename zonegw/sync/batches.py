@@ -12,7 +12,7 @@ from zonegw.database.subsystem import Database
 from zonegw.database.write_queue import PendingWrite, Session
 from zonegw.records import Command, ImageReference, PendingWriteRow
 
-# How far one recovery of the registry may raise its epoch: it begins an extra epoch for its uncertain log entries.
+# A recovery of the registry raises its epoch by at least this much: its uncertain log entries get an epoch too.
 _EPOCH_STEP = 2
 # The total metadata size of the images that all batches in flight change. The registry writes each image twice and
 # returns it, however small the change.

@@ -1,1 +1,1 @@
-"""Copies of images in this zone's stores: by rule, by prefetch, by `copy-image`, for repair and for conversion."""
+"""Makes, checks and repairs this zone's copies of image data, including replicated and prefetched copies."""

@@ -57,9 +57,10 @@ def target_of(image: Image, config: Config, *, holds_public: bool, level: int) -
 
 
 class Build(NamedTuple):
-    """The summary of one image that a prefetch scan keeps.
+    """The summary of one image, as recorded by prefetch's scan of the catalogue.
 
-    `lack` is the reason why this zone doesn't hold the data, or None. `is_due` means that they are still to be fetched.
+    `lack` is the reason why this zone can't serve the image's data, or None. `is_due` means that the data are still to
+    be fetched.
     """
 
     uuid: str
@@ -84,7 +85,8 @@ def kind_of(image: Image) -> tuple[str | None, ...]:
 
 
 def ranked(builds: Iterable[Build]) -> list[Build]:
-    """Sort builds into fetch order: each operating system's newest, then its next, and superseded builds last.
+    """Sort builds (versions of public images) into fetch order: the newest of each operating system, then the second
+    newest, and so on. Superseded builds come last.
 
     A new zone has not seen any name move from one build to the next. So a build is also marked as superseded if a newer
     build of the same owner and architecture has its name without the date suffix.

@@ -37,9 +37,10 @@ class CacheManagement:
         return image, image["size"]
 
     def fetch(self, uuid: str) -> None:
-        """Queue the image's data for a background fetch, which has lower priority than clients' downloads.
+        """Queue a background fetch of the image's data, unless they are already cached or prefetched in this zone.
 
-        Raises NotFound, Conflict, or Unavailable if too many images are queued.
+        The fetch has lower priority than clients' downloads. Raises NotFound, Conflict, or Unavailable if too many
+        images are queued.
         """
         image, size = self.cacheable_image(uuid)
         if not (self._cache.has(image["locations"]) or prefetched.in_zone(image, self._images.zone)):
@@ -54,8 +55,10 @@ class CacheManagement:
         return [(image, image.key) for image in self._cached.all() if image.key is not None]
 
     def evict(self, uuid: str) -> int:
-        """Remove the data from the cache and return their size. A client or the prefetch policy can fetch them again.
-        Raises Conflict if they are pinned, NotFound."""
+        """Remove the image's data from the cache, and return their size in bytes. They can be fetched again.
+
+        Raises Conflict if they are pinned, or NotFound if they are not cached.
+        """
         known = self._cached.get(uuid)
         if known is not None and known.pinned is not None:
             raise Conflict(f"image {uuid} is pinned: run `zonegw cache unpin {uuid}` first")
@@ -65,7 +68,7 @@ class CacheManagement:
         return known.size
 
     def evict_all(self) -> None:
-        """Remove all data that are not pinned."""
+        """Remove all data that are not pinned from the cache."""
         for image, key in self.cached():
             if image.pinned is None:
                 self._cache.evict(key)

@@ -60,7 +60,7 @@ class Conversion:
         self.progress: Progress | None = None
 
     def begin(self, store: str) -> Progress:
-        """Start converting `store` unless that is already under way, and return the progress.
+        """Start converting `store` to match its `deduplicate` setting, unless under way, and return the progress.
 
         Raises BadRequest, Conflict or Degraded.
         """

@@ -1,7 +1,8 @@
 """Copies an image's data into a data store of this zone, for `copy-image`, prefetch, replication rules and repair.
 
-The image gets the new location only after all bytes are in the store and match its digests. Callers in one process that
-want the same copy share a task. In a group, the leader lets one gateway make the copy, and the others wait for it.
+The image gets the new location only after all bytes are in the store and verified, by the image's digests or by its
+list of chunks. Callers in one process that want the same copy share a task. In a group, the leader lets one gateway
+make the copy, and the others wait for it.
 """
 
 import asyncio
@@ -73,7 +74,7 @@ class _Copy:
 
 
 class RunningCopies:
-    """The running copies of this process, and their shared resources. They outlive changes of leadership."""
+    """The copy operations that run in this process, and their shared resources. They outlive changes of leadership."""
 
     def __init__(self, link: Link, journals: Journals) -> None:
         self.link = link
@@ -163,7 +164,7 @@ class Copier:
                 await self._ingest.ask(MakePermanent(uuid, request))
 
     async def interrupt(self, uuid: str) -> bool:
-        """Cancel the image's running copies that no client waits for, and return whether there were any."""
+        """Cancel the image's running copy operations that no client has requested. Return whether there were any."""
         tasks = [copy.task for copy in self._copying.running.values() if copy.uuid == uuid and not copy.is_urgent]
         cancelled = [task for task in tasks if task.cancel()]
         if cancelled:
@@ -208,7 +209,10 @@ class Copier:
         return False
 
     async def delete_stale_journals(self) -> None:
-        """Periodically delete the journals of partial downloads that no copy will resume. Runs until cancelled."""
+        """Periodically delete journals (saved partial downloads) that are unneeded, too old, or take too much space.
+
+        Runs until cancelled.
+        """
         while True:
             await asyncio.sleep(_JOURNAL_CLEANUP_S)
             await self._copying.journals.sweep(self._is_wanted)

@@ -65,7 +65,10 @@ def _servers(txn: Txn, prefix: bytes, after: bytes = b"") -> list[bytes]:
 
 
 def _row(txn: Txn, server: bytes) -> Row | None:
-    """Return the server's stored finding, or None if it is missing or corrupt. The next backup run replaces it."""
+    """Return the result of the server's latest backup attempt, or None if its row is missing or corrupt.
+
+    The server's next backup attempt replaces a corrupt row.
+    """
     try:
         return msgspec.msgpack.decode(txn.get("meta", _ROWS + server) or b"", type=Row)
     except (msgspec.DecodeError, UnicodeError):
@@ -73,9 +76,10 @@ def _row(txn: Txn, server: bytes) -> Row | None:
 
 
 class Findings:
-    """Stores the outcome of each server's latest backup attempt, and sends it to the registry.
+    """Stores the result of each server's latest backup attempt (a *finding*), and sends it to the registry.
 
-    Each finding is sent once per registry epoch, so that a restart doesn't undo `raftreg server forget`.
+    A delivered finding is sent again only after the registry was restored (a new epoch), so that a gateway's restart
+    doesn't undo `raftreg server forget`.
     """
 
     def __init__(self, db: Database, link: Uplink) -> None:
@@ -91,14 +95,17 @@ class Findings:
         self._wake.set()
 
     def page(self, after: str) -> tuple[list[Row], str | None]:
-        """Return findings in the order of their servers' IDs, and the next `after`, or None at the end."""
+        """Return one page of backup results for the server IDs that follow `after`.
+
+        The second result is the next page's `after`, or None at the end.
+        """
         read = self._store.committed()
         servers = _servers(read, _ROWS, after.encode())
         rows = [row for server in servers if (row := _row(read, server))]
         return rows, servers[-1].decode() if len(servers) == FINDINGS_MAX else None
 
     async def record(self, rows: list[Row], run: RunEvent | None) -> None:
-        """Store the findings durably in one transaction, and note that a backup run began or ended.
+        """Store backup results durably in one transaction. `run` reports that a backup run began or ended.
 
         Raises StorageFull.
         """
@@ -122,7 +129,7 @@ class Findings:
         await self._store.durable()
 
     async def run(self) -> None:
-        """Send new findings to the registry, and prune expired ones daily. Runs until cancelled."""
+        """Send new backup results to the registry, and delete expired results daily. Runs until cancelled."""
         prune_at = self._db.clock()
         while True:
             await self._wake.wait()
@@ -140,7 +147,10 @@ class Findings:
                 await asyncio.sleep(self._store.limits.retry_delay_max_s)
 
     async def _review(self, epoch: int) -> None:
-        """Mark all findings as unsent if the registry's epoch is new; otherwise prune those of long-deleted servers."""
+        """Mark all backup results as unsent if the registry's epoch is new; otherwise delete the expired results.
+
+        A result expires if it is corrupt, or after 30 days if its server is deleted or unknown. Unsent results stay.
+        """
         is_new = self._store.read().row("meta", _EPOCH) != epoch
         after = b""
         while servers := _servers(self._store.read(), _ROWS, after):
@@ -163,7 +173,7 @@ class Findings:
         return row is None or (row.result in ("deleted", "unknown") and row.time < self._db.now_us() - _PRUNED_AFTER_US)
 
     async def _send(self) -> None:
-        """Send one batch of unsent findings to the registry. The last batch also carries the time of the backup run."""
+        """Send one batch of unsent backup results to the registry. The last batch also carries the run's time."""
         read = self._store.committed()
         rows = {server: _row(read, server) for server in _servers(read, _UNSENT)}
         run_us = read.row("meta", _RUN)

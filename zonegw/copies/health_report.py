@@ -35,11 +35,11 @@ class _Report(NamedTuple):
 
 
 class HealthReporter:
-    """The leader's background task that keeps the zone's health report up to date in the registry.
+    """The leader's background task that reports to the registry why this zone's copies may be unusable.
 
-    It sends nothing until the spot checks and the check of the owners have results, so the report of an earlier leader
-    or process stays until then. `has_compared(epoch)` returns whether the zone has compared its copies with the
-    registry of that epoch.
+    It sends nothing until `SpotChecks` and `CopyOwners` have results, so the report of an earlier leader or process
+    stays until then. `has_compared(epoch)` returns whether the zone has compared its copies with the registry of that
+    epoch.
     """
 
     def __init__(

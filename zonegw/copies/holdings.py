@@ -53,7 +53,7 @@ class HeldImages:
         ]
 
     def _rollouts(self) -> list[Rollout]:
-        """Return the rollouts of new builds whose data have not arrived in this zone.
+        """Return the unfinished rollouts: names of public images that still wait for a new build or its data.
 
         Rollouts that still need the previous build come first, and then those whose new build is known.
         """
@@ -82,7 +82,11 @@ class HeldImages:
         return f"no space for {len(errors)} public images: {errors[0]}. Add space, or hide or delete old builds"
 
     def details(self) -> dict[str, Any]:
-        """Return the operators' report on public images: missing data, duplicate names, stand-ins and withdrawals."""
+        """Return the operators' report on public images.
+
+        It lists missing data, duplicate names, earlier builds that may be served in place of new builds, and images
+        that an operator has deactivated for this zone.
+        """
         replaced = self._replaced()
         names = Counter(build.name for build in self._base_images() if build.name)
         lacking = [
@@ -104,9 +108,10 @@ class HeldImages:
         }
 
     def _decisions(self) -> list[dict[str, Any]]:
-        """Describe, for the previous build of each unfinished rollout, whether it stands in for the new build and why.
+        """Describe, whether each replaced build of a public image is served in place of its successor, and why.
 
-        Each build appears once, although a deleted build has also lost its dated name, which no client waits for.
+        Each image appears once, even if it has lost two names: first its usual name, and then its dated name by
+        deletion.
         """
         by_uuid: dict[str, Rollout] = {}
         for rollout in self._rollouts():
@@ -114,7 +119,7 @@ class HeldImages:
         return list(map(_describe_rollout, by_uuid.values()))
 
     def _withdrawn(self) -> list[dict[str, Any]]:
-        """Return UUID and name of the available images that an operator has deactivated for this zone only."""
+        """Return UUID and name of the live or retained images that an operator has deactivated in this zone only."""
         read = self._db.store.committed()
         images = (
             self._db.catalogue.get(read, uuid) or former_names.retained(read, uuid) for uuid in withdrawals.uuids(read)

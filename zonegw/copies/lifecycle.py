@@ -28,7 +28,10 @@ logger = logging.getLogger(__name__)
 
 
 class DataLifecycle:
-    """Applies metadata changes to the data of this zone, to its data cache, and to what it put into other zones."""
+    """Keeps image data consistent with metadata changes.
+
+    That covers this zone's stores, its cache, and its uploads to other zones.
+    """
 
     def __init__(self, db: Database, blobs: Blobs, activity: Activity, uplink: Uplink) -> None:
         self._zone = db.config.zone
@@ -51,13 +54,13 @@ class DataLifecycle:
         self._on_replicated: list[Callable[[Image], None]] = []
 
     def on_replicated(self, listener: Callable[[Image], None]) -> None:
-        """Call `listener(image)` for each version of an image under a replication rule that the registry sends."""
+        """Register `listener` to be called with each version of a replicated image that the registry sends."""
         self._on_replicated.append(listener)
 
     # This zone's own writes.
 
     def delete_acknowledged(self, txn: Txn, uuid: str) -> None:
-        """Discard the staged data and cancel the import of an image whose deletion this zone has acknowledged.
+        """Discard the staged data and cancel the import of an image that is gone or whose deletion is queued.
 
         The image's stored data stay, because the registry may still refuse the deletion.
         """
@@ -99,14 +102,17 @@ class DataLifecycle:
     def withdrawn(self, txn: Txn, image: Image) -> None:
         """Release the data of an image that was deleted before any of its writes was sent to the registry.
 
-        The registry may still know of data that belonged to another image before.
+        The data can be removed without asking the registry, unless they belonged to another image before.
         """
         keys = [location["key"] for location in image["locations"]]
         self._garbage.note_withdrawn([key for key in keys if not owners.had_another(txn, key)])
         self.own_delete_done(txn, image)
 
     def write_refused(self, txn: Txn, locations: list[Location]) -> None:
-        """Discard the data at new `locations`, because the write that adds them was refused and dropped."""
+        """Discard the data at new `locations`, because the write that adds them was refused and dropped.
+
+        A prefetched copy that the write would have made permanent stays.
+        """
         for location in locations:
             own = (
                 prefetched.location(txn, owners.owner(txn, location["key"]) or "")
@@ -119,9 +125,10 @@ class DataLifecycle:
                 self._garbage.discard(txn, [location])
 
     def copy_refused(self, txn: Txn, uuid: str, locations: list[Location]) -> bool:
-        """Handle a new copy whose locations the registry refused because it doesn't have the image.
+        """Handle new copies that the registry refused because the image is missing or its home zone unreachable.
 
-        Returns whether the ledger accounts for the data without the refused write, because they are retained or gone.
+        Return whether the refused write can be dropped, because the ledger still tracks the data, or the image no
+        longer owns them.
         """
         if any(location["zone"] != self._zone for location in locations):
             return False
@@ -140,7 +147,7 @@ class DataLifecycle:
     # Changes from the registry.
 
     def image_arriving(self, txn: Txn, image: Image, *, in_new_epoch: bool = False) -> Image:
-        """Prepare an image from the registry for the catalogue, by adding this zone's unregistered copies."""
+        """Prepare an image from the registry for the catalogue: add the local copies that the registry lacks."""
         self._recheck_if_unseen(txn, image)
         if self._deletes_keys:
             key_users.record(txn, image)
@@ -186,7 +193,7 @@ class DataLifecycle:
     def import_undone(self, txn: Txn, image: Image) -> None:
         """Update the ledger and the cache after an image's import from Glance was undone, which leaves no tombstone.
 
-        Data that were borrowed from Glance belong to Glance alone again. Other data stay as orphans.
+        Data that were used in place in Glance's stores belong to Glance alone again. Other data stay, without an image.
         """
         here = [location for location in image["locations"] if location["zone"] == self._zone]
         for location in here:
@@ -215,7 +222,7 @@ class DataLifecycle:
                 txn.after_commit(partial(listener, image))
 
     def image_changed(self, txn: Txn, image: Image) -> None:
-        """Notify prefetch and the tracker of last copies of a new version of the image from the changefeed."""
+        """Pass a new version of the image from the changefeed to prefetch and to `LastCopies`."""
         txn.after_commit(partial(self.prefetch.image_changed, image))
         self._last_copies.backup_changed(txn, image)
 

@@ -83,7 +83,10 @@ class LostData:
 
     @property
     def count(self) -> int:
-        """The number of copies whose data are missing in this zone, as of the last checks."""
+        """The number of missing or corrupt copies that the last checks found and have not repaired.
+
+        Copies that the replicator will restore are not counted.
+        """
         return sum(self._lost.values())
 
     @property
@@ -119,10 +122,10 @@ class LostData:
             await self._pause(FILES, limits.lost_data_check_s if is_healthy else backoff.next_s(), has_news)
 
     def _needs_early_check(self, rechecks: int, unmounted: str | None) -> bool:
-        """Return whether to check the files early: on request, after a mount change, or once the feed is current.
+        """Return whether the file system stores should be checked for lost data before the next periodic check.
 
-        The last case applies once after the start. The registry may list data as missing that are here, because another
-        process used this gateway's name or a wrong directory.
+        That is so on request, after a mount change, and when the changefeed is current for the first time. The registry
+        may list data as missing that are here, because another process used this gateway's name or a wrong directory.
         """
         is_first_contact = self._feed.is_current and not self._was_current
         return is_first_contact or (rechecks, unmounted) != (self._own.rechecks, self._mounts.unmounted)
@@ -157,9 +160,10 @@ class LostData:
             await asyncio.sleep(self._limits.retry_delay_max_s)
 
     async def _pause(self, kind: str, seconds: float, has_news: Callable[[], bool]) -> None:
-        """Wait up to `seconds` for the next check.
+        """Wait up to `seconds` for the next check for lost data.
 
-        Return early if `has_news()`, or when a suspect store's grace period ends.
+        Return early if `has_news()`, or when the grace period of an unmounted, unconfigured or seemingly empty store
+        ends.
         """
         clock = asyncio.get_running_loop().time
         ends = (since + self._grace_s for since in self._in_doubt[kind].values())
@@ -172,7 +176,11 @@ class LostData:
                 return
 
     async def check(self) -> None:
-        """Compare the catalogue with the file system stores, then report and repair missing or corrupt copies."""
+        """Compare the catalogue with the file system stores, then report and repair missing or corrupt copies.
+
+        This is skipped while the registry lists several endpoints for this zone, because another gateway may have the
+        files.
+        """
         async with self._checking:
             self._unresponsive = await self._mounts.identify()
             if len(self._zones.endpoints(self._own.zone)) > 1:
@@ -181,7 +189,7 @@ class LostData:
             await self._report_and_repair(FILES, lost + self._corrupt_copies(), found)
 
     def _corrupt_copies(self) -> list[Copy]:
-        """Return the copies that are marked corrupt but are still in their stores."""
+        """Return the copies that the ledger marks as corrupt, and that their registered images still list."""
         read = self._images.store.read()
         uuids_by_key = {key: owners.owner(read, key) for key in owners.damaged(read)}
         corrupt: list[Copy] = []
@@ -196,7 +204,7 @@ class LostData:
         await self._report_and_repair(REMOTE, *await self._scan_remote())
 
     async def _report_and_repair(self, kind: str, lost: list[Copy], found: list[Copy]) -> None:
-        """Report the `lost` copies and those `found` again to the registry, and try to restore the lost ones."""
+        """Report the `lost` and the reappeared (`found`) copies to the registry, and try to restore lost copies."""
         before = self._lost[kind]
         self._lost[kind] = len(lost)
         if lost and len(lost) != before:
@@ -224,9 +232,10 @@ class LostData:
         return own.zone in replicas.of(image) or own.has(lost["store"])
 
     def _apply_grace_period(self, kind: str, lost: list[Copy], in_doubt: set[str]) -> list[Copy]:
-        """Record which stores are suspect as a whole (`in_doubt`), and return the `lost` copies that count as missing.
+        """Return the `lost` copies that count as missing, and record since when each store has been `in_doubt`.
 
-        In a suspect store only copies of replicated images count, and only after a grace period.
+        Those stores are unmounted, unconfigured or seemingly empty, so their data may still exist. In them only copies
+        of replicated images count as missing, and only after a grace period.
         """
         now = self._checked_at[kind] = asyncio.get_running_loop().time()
         since = self._in_doubt[kind] = {name: self._in_doubt[kind].get(name, now) for name in sorted(in_doubt)}
@@ -238,7 +247,7 @@ class LostData:
         ]
 
     def _is_replicated(self, uuid: str) -> bool:
-        """Return whether this zone holds a replica of the image, or a replicated original with a copy elsewhere."""
+        """Return whether the image is replicated to this zone, or is replicated and has a copy in another zone."""
         image = self._images.catalogue.registered(self._images.store.read(), uuid)
         zone = self._own.zone
         if image is None or not (zones := replicas.of(image)):

@@ -1,4 +1,7 @@
-"""Keeps this gateway's data cache consistent with the catalogue, without dropping the only data of a pinned image."""
+"""Keeps this gateway's data cache consistent with the catalogue, without dropping the only data of a pinned image.
+
+*Pinned* data are protected from eviction, by an operator or by the prefetch settings.
+"""
 
 import asyncio
 import logging
@@ -38,10 +41,10 @@ class Pins:
         self._stored_at: dict[str, float | None] = {}
 
     def is_due(self, image: Image) -> bool:
-        """Return whether prefetch has work for this image's cache entry.
+        """Return whether prefetch must fetch this image's data into the cache, or copy its cached data into a store.
 
-        It has if an operator requested the data, if pinned data are missing, or if cached data have lost their
-        location.
+        That is so if an operator requested the data, if pinned data are missing, or if the image no longer has the
+        location from which the data were cached.
         """
         known = self._cached.get(image["uuid"])
         zones = [location["zone"] for location in image["locations"]]
@@ -57,10 +60,11 @@ class Pins:
         return known.key is not None and not self._cached.has_data(known.uuid, known.key)
 
     def reconcile(self, target_of: Callable[[Image], Target | Why], predecessors: Collection[str]) -> list[str]:
-        """Reconcile the cache with the catalogue, and return the UUIDs of the images that are to be fetched or rescued.
+        """Reconcile the cache with the catalogue, and return the UUIDs of the images for which prefetch has work.
 
-        This drops the data of deleted images, and the pins that the prefetch policy no longer wants. The data of an
-        image that is merely missing stay, because a resync may restore it.
+        This drops the pins that the prefetch settings no longer want, and the data of deleted images, except earlier
+        builds of public images that are still retained. The data of an image that is merely missing stay, because a
+        resync may restore it.
         """
         due = []
         self._stored_at = {uuid: time for uuid, time in self._stored_at.items() if self._cached.is_pinned(uuid)}
@@ -119,7 +123,7 @@ class Pins:
             loop.call_later(_OVERLAP_S + 0.1, self._cache.scan_due.set)
 
     async def rescue(self, copier: Copier, image: Image) -> bool:
-        """Copy the image's pinned data into a store if they have lost their location, as when their zone was retired.
+        """Copy the image's pinned data into a store if their source location is gone, as with a retired zone.
 
         Returns whether the image had such data. Raises GatewayError.
         """

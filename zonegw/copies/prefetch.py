@@ -1,8 +1,8 @@
 """Prefetch: fetches image data of other zones before a client requests them.
 
-It fetches pinned images, and those for which the settings have a target (`builds`). It finds them by scanning the
-catalogue at start, after changes and every `prefetch_scan_s`, so that a crash loses nothing. Each gateway fills its own
-cache; only the leader fills stores.
+It fetches the images that an operator has pinned or queued, and those that the settings select (see `builds`). It finds
+them by scanning the catalogue at start, after changes and every `prefetch_scan_s`, so that a crash loses nothing. Each
+gateway fills its own cache; only the leader fills stores.
 """
 
 import asyncio
@@ -96,14 +96,14 @@ class Prefetch:
 
     @property
     def refused(self) -> int:
-        """The number of images whose last prefetch failed for lack of free space."""
+        """The number of images whose last prefetch failed because a data store or the cache had no space for them."""
         return sum(attempt.why == "no_space" for attempt in self._attempts.values())
 
     def is_running(self, uuid: str) -> bool:
         return uuid in self._running
 
     def missing_reason(self, build: Build) -> tuple[Why, str] | None:
-        """Return why this zone lacks the build's data, with the last error message; None if it has the data."""
+        """Return why this zone can't serve the build's data, with the last fetch error if any; None if it can."""
         if build.lack is None:
             return None
         if build.is_superseded:
@@ -191,7 +191,10 @@ class Prefetch:
         return target if self._zone not in zones and (known is None or not known.prefetched or is_again) else None
 
     def _wants_copy(self, image: Image) -> bool:
-        """Return whether the settings want the image's prefetched copy, and its store has no permanent copy."""
+        """Return whether to keep the image's prefetched copy.
+
+        That is so if the settings still select the image, and the same store has no permanent copy of it.
+        """
         target = self.target(image)
         own = prefetched.in_zone(image, self._zone)
         here = (
@@ -406,7 +409,8 @@ class Prefetch:
     def _admit_to_cache(self, uuid: str, size: int, target: Target) -> bool:
         """Check that the data cache has space for the image, and pin the image if `target` requires it.
 
-        Returns False if the pin must wait until the previous build releases its own. Raises StorageFull.
+        Returns False if the image can't be pinned until the earlier build that it replaces is unpinned. Raises
+        StorageFull.
         """
         known = self._cached.get(uuid)
         if target.place is Place.CACHE:

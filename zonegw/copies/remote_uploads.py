@@ -71,9 +71,9 @@ class FinishDeposit(Step[None]):
 class RemoteUploads:
     """Accepts image data from other zones, and tracks them until an image owns them or the sender withdraws them.
 
-    The table `deposits` has a row for each key: {"uuid", "from": zone, "store", "since_us", "size"}. For an image that
-    is not in this zone's catalogue, the row also has the image's "number", and "gone_us", the time at which the
-    registry first reported its deletion.
+    The table `deposits` has a row for each key: {"uuid", "from": zone, "store", "since_us", "size"}. Once the registry
+    has reported an image that owns the data, the row also has its "number". "gone_us" is the time at which the registry
+    first reported that this image or its location was deleted.
     """
 
     def __init__(self, db: Database, blobs: Blobs, registry: Uplink) -> None:
@@ -104,7 +104,8 @@ class RemoteUploads:
     ) -> StoredLocation:
         """Store an upload from `zone` durably under `key`, in `store` or the default store, and return its location.
 
-        A failure leaves nothing behind. Raises StorageFull if that zone has too much data here that no image owns.
+        Incomplete or refused data become garbage. Raises StorageFull if that zone has too much data here that no image
+        owns.
         """
         if not _is_uuid(uuid):
             raise BadRequest("the request does not name the image that the data belong to")
@@ -173,7 +174,7 @@ class RemoteUploads:
         self._recounted_at = time.monotonic()
 
     def _remaining_bytes(self, zone: str) -> int:
-        """Return how many more bytes `zone` may upload here before it must register some of them."""
+        """Return how many more bytes `zone` may upload here before it reaches the limit for data that no image owns."""
         return self._limits.remote_uploads_max_bytes - self._unowned[zone]
 
     async def _bounded(
@@ -257,7 +258,7 @@ class RemoteUploads:
         self._garbage.note_withdrawn([key])  # the sender has already checked with the registry
 
     async def durable(self) -> None:
-        """Wait until the disk has what was written so far."""
+        """Wait until the writes to the zone's database so far, such as a withdrawal, are durable."""
         await self._store.durable()
 
     def _missing_upload_error(self, txn: Txn, key: str) -> GatewayError:

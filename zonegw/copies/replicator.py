@@ -1,8 +1,9 @@
 """Works through the backlog of copies that replication rules require in this zone (`database.replicas`).
 
-It runs at the zone's leader. A *series* is the backups of one server. They are copied in order, so that each reuses the
-chunks of the previous one. A *source* is the set of zones that have the data. Sources are served round-robin, and an
-unreachable source costs only an occasional attempt. A failing image doesn't block other images.
+It runs at the zone's leader. A *series* is the backups of one server, or one project's images that name no server. A
+series is copied oldest first, so that each image can reuse the chunks of the previous one. A *source* is the set of
+zones that have the data. Sources are served round-robin, and an unreachable source costs only an occasional attempt. A
+failing image doesn't block other images.
 """
 
 import asyncio
@@ -42,8 +43,9 @@ _SEARCHED = b"replicas.searched"
 class _Source:
     """The scheduling state of the pending copies that come from the same source zones.
 
-    A *round* visits each series (the backups of one server) in this part of the backlog. `round_at` is when the next
-    round is due, and `visited` is the last series of the current round. `fresh` holds series with new images.
+    A *round* visits each series of images, such as one server's backups, in this part of the backlog. `round_at` is
+    when the next round is due, and `visited` is the series that the current round has reached. `fresh` holds series
+    that may have new images.
     """
 
     prefix: bytes
@@ -55,7 +57,10 @@ class _Source:
     is_down: bool = False
 
     def next_series(self, read: Txn) -> bytes | None:
-        """Return the backlog prefix of the next server's backups to copy, or None if no copy can start now."""
+        """Return the backlog key prefix of the next series of images to copy, such as one server's backups.
+
+        Return None if no copy from this source can start now.
+        """
         is_due = self.round_at <= time.monotonic()
         is_paused = self.is_down and (self.running or not (is_due or self.round_at == inf))
         if is_paused or len(self.running) >= _PER_SOURCE_MAX:

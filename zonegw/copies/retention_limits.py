@@ -17,9 +17,9 @@ from zonegw.records import Image
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.sync.uplink import Uplink
 
-# The limit for a project without a quota, in a store that doesn't report its size.
+# The limit for one project's retained copies, unless `kept_max_bytes` is set or its quota gives a lower limit.
 BYTES_MAX = 100 << 40
-# The number of retained images per project. Each has a row in the zone's database.
+# The maximum number of retained images per project. Each has a row in the zone's database.
 IMAGES_MAX = 1_000_000
 # A project may take 80 % of the space that other data leave, which is four times the space that then stays free.
 _FREE_SPACE_FACTOR = 4

@@ -43,9 +43,9 @@ class Rollouts:
         self._probes: dict[str, tuple[bool, float]] = {}
 
     async def run(self) -> None:
-        """Update the records of names that public images have lost, and remove them once the new build has taken over.
+        """Track the names that pass from earlier builds of public images to new builds. Runs until cancelled.
 
-        Records also expire. Runs until cancelled.
+        The record of such a name is removed when the new build has the name and its data are here, or when it expires.
         """
         while True:
             await asyncio.sleep(POLL_S)
@@ -75,7 +75,7 @@ class Rollouts:
     async def _is_awaited(self, successor: Image) -> bool:
         """Return whether tenants should keep getting the previous build until the data of `successor` arrive.
 
-        They shouldn't if prefetch won't fetch the data and a download can reach a zone that has them.
+        They shouldn't if prefetch won't fetch the data, while the registry and a zone that has the data are reachable.
         """
         if not self._link.up or self._is_coming(successor["uuid"]):
             return True
@@ -94,7 +94,7 @@ class Rollouts:
     def _follow(self, rollout: Rollout, former: Former, age_s: float, is_awaited: bool | None) -> None:
         """Update the record of a name that an earlier build has lost, or remove the record if it is no longer needed.
 
-        `age_s` is how long the record and the rollout's verdict have been unchanged.
+        `age_s` is the time since the record, or the decision whether to serve the earlier build, last changed.
         """
         row = former.row
         image = former.image

@@ -30,8 +30,9 @@ class Seeding:
     async def seed(self, uuid: str, size: int | None, body: AsyncIterator[bytes]) -> bool:
         """Verify `body` against the image's hash, and pin it in the data cache.
 
-        Return False if a store already has the data. Prefetch or repair later move the data from the cache into a
-        store. Raises NotFound, Conflict, StorageFull, or BadRequest if the data don't match the image.
+        Return False if a store already has the data. Prefetch or repair may later move the data into a store. If the
+        image has no location left, they go directly to the default store. Raises NotFound, Conflict, StorageFull, or
+        BadRequest if the data don't match the image.
         """
         if (image := self._cached.find(uuid)) is None:
             raise NotFound(f"no image has the UUID {uuid} in this zone: publish it first, and wait until it is listed")

@@ -31,14 +31,14 @@ from zonegw.sync.uplink import Uplink
 
 logger = logging.getLogger(__name__)
 
-# A copy of a superseded build is registered only while the image has fewer copies than this. Otherwise every freed slot
-# in its list of locations would be taken again.
+# A copy of a superseded build is registered only while other zones have fewer copies than this, or if a replication
+# rule wants it. Otherwise every freed slot in the image's list of locations would be taken again.
 _COPIES_MIN = 3
 _FREEING_S = 2.0
 
 
 class GiveWay(Step[bool]):
-    """The step that requests evicting prefetched copies, because writing `key` lacks `size` bytes in `stores`.
+    """The step that asks the leader to evict prefetched copies, because the write of `key` needs `size` more bytes.
 
     Its result is whether space is being freed.
     """
@@ -137,7 +137,10 @@ class SpareCopies:
             del self._coming[uuid]
 
     def _excess(self, name: str, replaced: int = 0) -> int:
-        """Return by how many bytes the finished and running prefetched copies exceed their limit in a store."""
+        """Return how many bytes must be evicted so that a store's finished and running prefetched copies fit.
+
+        The result is 0 or negative if they fit. `replaced` is the size of a previous build that can be evicted soon.
+        """
         coming = sum(size for store, size, _ in self._coming.values() if store == name)
         held = coming + sum(copy.stored_bytes for copy in self._copies(stores=[name]))
         store = self._own.get(name)
@@ -215,7 +218,7 @@ class SpareCopies:
         return zone == self._own.zone or await self._blobs.machine.link.client.reaches(zone)
 
     def _originals(self, image: Image) -> set[str]:
-        """Return the zones whose permanent copies allow evicting this zone's prefetched copy; none if it must stay."""
+        """Return the zones with a permanent copy of the image; an empty set if its prefetched copy here must stay."""
         zone = self._own.zone
         cached = self._blobs.machine.cached.get(image["uuid"])
         if (cached and cached.pinned == OPERATOR) or self._catalogue.has_pending(self._store.read(), image["uuid"]):

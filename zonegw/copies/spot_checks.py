@@ -1,7 +1,7 @@
 """Spot checks: every few seconds the leader probes a few copies in each data store, and last copies in the trash.
 
 A missing copy starts the search for lost data, which can take hours. That copy is probed again until it reappears or
-the registry knows of its loss. Meanwhile its store counts as unreadable.
+the registry knows of its loss. If it is a copy of another zone's image, its store is reported as unreadable meanwhile.
 """
 
 import asyncio
@@ -88,7 +88,7 @@ class SpotChecks:
         ]
 
     async def run_stores(self) -> None:
-        """Probe sample copies in each data store periodically, and update `stores`. Runs until cancelled."""
+        """Probe sample copies in each data store periodically until cancelled, and record failures in `stores`."""
         while self._catalogue.position(self._store.committed()) is None:  # noqa: ASYNC110
             await asyncio.sleep(self._store.limits.retry_delay_max_s)
         await self._collect_all()
@@ -97,7 +97,7 @@ class SpotChecks:
             self._collect()
 
     async def run_last_copies(self) -> None:
-        """Probe the last copies in the trash periodically, and update `kept`. Runs until cancelled."""
+        """Probe the last copies in the trash periodically until cancelled, and record failures in `kept`."""
         async for found in self._repeated_failures(self._check_last_copies):
             self.kept = found
 

@@ -87,7 +87,7 @@ def in_store(image: Image, zone: str, store: str) -> list[Location]:
 
 
 def has_copy(image: Image, zone: str, store: str) -> bool:
-    """Return whether the image has an active location in this store of `zone`, so one that is not marked lost."""
+    """Return whether the image has an active (not lost) location in this store of `zone`."""
     return any(location["status"] == "active" for location in in_store(image, zone, store))
 
 

@@ -17,10 +17,11 @@ from zonegw.records import Image, Location, Signature, signature_in
 
 
 class Adopt(Step[Signature | None]):
-    """Activates a queued image with an object that is already in a data store.
+    """The step that activates a queued image with an object that is already in a data store.
 
-    With `verifies_signature`, an image with a signature other than `verified` is not changed. The result is then that
-    signature: the caller verifies it, and repeats the step."""
+    With `verifies_signature`, a signed image is activated only if its signature equals the field `verified`. Otherwise
+    the result is the signature: the caller verifies it, and repeats the step.
+    """
 
     changes_image: ClassVar[bool] = True
 

@@ -31,7 +31,7 @@ _LENT_US = 24 * 3600 * 1_000_000
 
 
 def is_made_in(image: Image, zone: str) -> bool:
-    """Return whether the image is a backup of a server that was made in `zone`."""
+    """Return whether the image is a server's backup, and was made in `zone`."""
     is_backup = recovery_points.names_server(image) and recovery_points.server_of(image) is not None
     return is_backup and recovery_points.zone_of(image) == zone
 

@@ -26,7 +26,10 @@ _SEND_SIZE = "with the file's size in the header X-OpenStack-Image-Size, as `gla
 
 
 class MaybeARest(Conflict):
-    """An upload may be a truncated retry of a failed one. The status is 409, because clients don't retry that."""
+    """An upload is refused because it may be a retry that lacks the beginning of the client's file.
+
+    The status is 409, because clients don't retry that.
+    """
 
     def __init__(self) -> None:
         super().__init__(
@@ -122,7 +125,7 @@ async def record_head(
     """Fingerprint the start of a first upload attempt, pass the result to `note`, and return the complete body.
 
     Retries are compared with the fingerprint, so it is recorded even if reading the body fails. A start that repeats
-    itself, such as zeros, gives no fingerprint.
+    itself, such as zeros, gives no fingerprint. For a body shorter than `HEAD_BYTES`, its size is recorded instead.
     """
     pieces = aiter(body)
     head = _Head()

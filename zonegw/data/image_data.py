@@ -157,7 +157,10 @@ class ImageData:
         *,
         within_write: bool = False,
     ) -> None:
-        """Adopt the RBD image that Nova has made of a server's disk. Raises BadRequest, Forbidden, Unavailable."""
+        """Activate the image with the RBD image at `url`, which Nova has made of a server's disk, without copying it.
+
+        Raises BadRequest, Forbidden, Unavailable, and the errors of `adopt`.
+        """
         store, name = await self._resolve_rbd_url(url)
         if not request.who.is_service:
             raise Forbidden("only a service adds a location in Ceph: set send_service_user_token in nova.conf")
@@ -224,7 +227,7 @@ class ImageData:
             return False
 
     async def remove_copy(self, request: Request, uuid: str, store: str, *, by_operator: bool = False) -> None:
-        """Remove the image's copy from `store`. The data are deleted after the registry has removed the location.
+        """Remove the image's copy from `store`. A permanent copy's data stay until the registry has confirmed.
 
         Raises Forbidden for the only usable or only permanent copy. A copy that a replication rule protects can be
         removed only with `by_operator`.
@@ -268,7 +271,7 @@ class ImageData:
     def location_urls(self, image: Image) -> list[dict[str, Any]]:
         """Return the image's locations as URLs, for services that read the stores directly.
 
-        This zone's locations come first, starting with Ceph. Those that are marked corrupt are left out.
+        This zone's locations come first, starting with Ceph. Copies that this zone has marked corrupt are left out.
         """
         here = sorted(self._intact_locations(image), key=lambda location: location["store"] not in self._ceph_stores)
         return self._references(
@@ -291,7 +294,7 @@ class ImageData:
     def _intact_locations(self, image: Image) -> list[Location]:
         """Return the image's locations in this zone that aren't marked corrupt.
 
-        Nova and Cinder clone without a hash check.
+        Corrupt copies must not be offered, because Nova and Cinder clone them without a hash check.
         """
         read = self._images.store.committed()
         return [

@@ -1,16 +1,17 @@
-"""Inspection of image data during uploads: their real format, the size of the virtual disk, and whether they would make
-a hypervisor open other files.
+"""Inspects image data during uploads and imports: their real format, the size of the virtual disk, and whether they
+would make a hypervisor open other files.
 
-It uses the inspectors of oslo.utils, as Glance, Nova and Cinder do. With container format `bare`, the data must have
-the declared `disk_format`. Formats without a structure, like `raw`, match any data: a guest can write an ISO or a qcow2
-to the start of its disk, and a backup of that disk must be accepted. With other container formats nothing must match.
-Data of a format that an inspector knows must always be safe. The backup of a volume must also be raw for Cinder.
+It uses the inspectors of oslo.utils, as Glance, Nova and Cinder do. These rules apply unless `[inspection]` relaxes
+them. With container format `bare`, the data must have the declared `disk_format`; with other container formats they
+need not. Formats without a structure, like `raw`, match any data: a guest can write an ISO or a qcow2 to the start of
+its disk, and a backup of that disk must be accepted. Data in a recognized format must pass its safety check, whatever
+was declared (but see `UNCHECKED`). The backup of a volume must also look raw to Cinder.
 
-Most formats are known, and refused, after the first 64 KiB. Formats with a footer are inspected to their end.
+For most formats the first 64 KiB decide. Formats with a footer are inspected to their end.
 
-An inspector that fails counts as unsafe. It may raise ImageFormatError only, for data of other formats. Two things that
-QEMU opens are looked for here, because the inspectors miss them: headers in files shorter than a sector, which QEMU
-fills with zeros, and VMDKs that name other files in ways of their own (`_vmdk_problem`).
+An inspector raises ImageFormatError for data of other formats. After any other exception the data count as unsafe. This
+module also checks two cases that the inspectors miss: headers in files shorter than a sector, which QEMU fills with
+zeros, and further ways in which a VMDK can refer to other files (`_vmdk_problem`).
 """
 
 import asyncio

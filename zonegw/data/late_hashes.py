@@ -108,9 +108,9 @@ class LateHashes:
                 failed.clear()
 
     async def _attempt(self, key: str, *, is_backlog: bool) -> bool:
-        """Hash the data with this key if needed, or move them to the slower backlog.
+        """Compute and record the missing hashes of the data with this key. Return False if a retry is needed.
 
-        Return False if a retry is needed.
+        Unless `is_backlog`, old data and data borrowed from Glance are only moved to the backlog, which is read slowly.
         """
         try:
             with skip_bad_record(f"the hashes of data {key}"):
@@ -128,7 +128,7 @@ class LateHashes:
         return True
 
     def _find_unhashed(self, txn: Txn, key: str) -> tuple[Image, Location] | None:
-        """Return the image and the location of the data with this key if either lacks a hash, and otherwise None."""
+        """Return the image and the location of the data with this key if they still need hashing, else None."""
         uuid = owners.owner(txn, key)
         image = self._images.catalogue.get(txn, uuid) if uuid else None
         if image is None or image["status"] not in ("active", "deactivated"):

@@ -62,7 +62,8 @@ class StoreNames:
     def choose(self, name: str | None) -> str:
         """Return the API name of the store that a client chose, or of the default store.
 
-        Raises BadRequest if it is unknown.
+        Raises BadRequest if the name matches neither a store of this zone nor another zone. Whether another zone has
+        the named store is not checked.
         """
         if name:
             name = self.without_alias(name)

@@ -42,9 +42,9 @@ class Undelete:
     async def undelete(self, uuid: str) -> Image:
         """Create a new image from the deleted image `uuid` in the trash, and return it.
 
-        Raises NotFound, or Conflict if the data are gone, corrupt or owned by an existing image. Raises Degraded until
-        the gateway has caught up with the registry, because this database may be an older copy that lacks an earlier
-        undelete.
+        Raises NotFound, or Conflict if the data are gone, corrupt or owned by an existing image. If the registry may
+        know of the data, raises Degraded until the gateway has caught up with it, because this database may be an older
+        copy that lacks an earlier undelete.
         """
         locations = self._trashed(self._images.store.read(), uuid)["locations"]
         if not (

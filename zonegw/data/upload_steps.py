@@ -65,10 +65,11 @@ class Upload(msgspec.Struct):
 
     @property
     def may_be_empty(self) -> bool:
-        """Whether an empty body is the client's whole file, and no truncated retry.
+        """Whether an empty body would mean that the client's file is empty, rather than used up by an earlier attempt.
 
         glanceclient and openstacksdk send an exhausted file as a chunked body, never with `Content-Length: 0`. A proxy
-        may convert one into the other, so that header does not count for Nova and Cinder, or after a failed attempt."""
+        may convert one into the other, so that header is not trusted from Nova and Cinder, or after a failed attempt.
+        """
         return self.is_measured or (self.size == 0 and not self.is_repeated and not self.request.who.is_service)
 
 
@@ -295,7 +296,7 @@ class UploadSteps:
 
 
 def _signature(image: Image, upload: Upload) -> Signature | None:
-    """Return the signature that the image will have after the upload. Staged data are verified by their import."""
+    """Return the signature that the uploaded data must match, if any. Staged data are verified by their import."""
     if upload.is_staged:
         return None
     if upload.new is not None:
@@ -308,7 +309,7 @@ def _signature(image: Image, upload: Upload) -> Signature | None:
 def _note_begin(txn: Txn, step: BeginUpload) -> Attempt | None:
     """Record the start of an upload attempt, and return the earlier failed attempt that it may be a retry of.
 
-    The recorded requirements for later attempts only ever get stricter.
+    The recorded size, which a retry must reach to count as complete, never decreases.
     """
     uuid = step.upload.uuid
     size = step.upload.size

@@ -1,7 +1,7 @@
 """Matches request paths against the access rules of Keystone's application credentials.
 
-Any user can write such rules, and a backtracking regular expression could take days. So all ways to match are followed
-at once, as the bits of an integer, and the time is linear in the length of the path.
+Any user can write such rules, and a backtracking regular expression could take days. So this simulates a
+nondeterministic automaton, whose states are the bits of an integer. The time is linear in the length of the path.
 """
 
 from __future__ import annotations

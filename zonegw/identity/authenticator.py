@@ -75,7 +75,7 @@ class Authenticator:
         return None if self._tokens is None else self._tokens.problem()
 
     def known(self, token: str | None) -> Client | None:
-        """Return the client for a token that needs no request to Keystone. After None, the caller must use `identify`.
+        """Return the client for a static or recently validated token. If None, the caller must use `identify`.
 
         This fast path is only for requests without a service token.
         """

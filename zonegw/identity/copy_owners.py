@@ -38,8 +38,8 @@ AGAIN_S = 60.0
 class CopyOwners:
     """Checks that the projects whose copies this zone holds exist in this zone's Keystone.
 
-    `doubted` holds the projects that Keystone lacks or has not confirmed, and is None before the first check. `problem`
-    names them for the status.
+    `doubted` holds the projects that Keystone lacks or has disabled, and those that are neither checked nor in
+    `[auth.projects]`. It is None while the first check is pending. `problem` describes them for the status.
     """
 
     def __init__(self, db: Database, keystone: Keystone | None) -> None:
@@ -98,8 +98,8 @@ class CopyOwners:
     def _projects_of(self, image: Image) -> set[str]:
         """Return the projects that must be able to log in here to use this zone's copy of the image.
 
-        They are the image's owner and, for an administrator's backup, the server's project. There are none for this
-        zone's own images, or for images that everyone may see.
+        They are the image's owner and, for an administrator's backup, the server's project. There are none for public
+        and community images, or for this zone's own images unless a replication rule targets this zone.
         """
         is_own = image["home_zone"] == self._zone and self._zone not in replicas.of(image)
         if is_own or image["visibility"] in ("public", "community"):

@@ -38,7 +38,7 @@ _LIMITS_MAX_BYTES = 32 << 20
 # any user can write thousands.
 _RULES_MAX = 64
 _RULES_MAX_CHARS = 4096
-# The timeout of requests other than token validations. It is long, because no client waits for its end.
+# The timeout for reading projects, limits and the service catalogue. It is long, because no client waits for its end.
 _SYSTEM_WAIT_S = 60
 _LOGIN_RETRY_MAX_S = 30
 T = TypeVar("T")

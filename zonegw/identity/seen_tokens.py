@@ -1,7 +1,7 @@
 """Stores the tokens that Keystone has validated, so that they keep working while Keystone is unreachable.
 
-tokens      SHA-256 of the token          -> SeenToken
-tokens_due  end in microseconds, SHA-256  -> nothing
+The table `tokens` maps a token's SHA-256 hash to its `SeenToken`. The table `tokens_due` is an index by expiry: its
+keys are the expiry in microseconds, followed by the hash.
 """
 
 from typing import Protocol

@@ -66,7 +66,7 @@ class TokenFile:
         self._reload(first=True)
 
     def problem(self) -> str | None:
-        """Return a status message if the token file is unusable. The status needs no token, so it quotes no content."""
+        """Return a status message if the token file is unusable. It quotes no content, because the status is public."""
         self._reload()
         if self._is_usable:
             return None
@@ -78,7 +78,7 @@ class TokenFile:
         return grant.identity if grant is not None and time.time() < grant.ends_s else None
 
     def reload(self) -> None:
-        """Read the file again, also if it seems unchanged."""
+        """Read the token file again, even if it seems unchanged."""
         self._stamp = None
         self._reload()
 

@@ -154,8 +154,8 @@ class UnifiedLimits:
 def _of_region(limits: list[_Limit], region: str) -> Limits:
     """Return the limits that apply in `region`, by project and name.
 
-    A limit for the region overrides a limit without a region. If `region` is empty, the lowest limit of all regions
-    does.
+    A limit for the region overrides a limit without a region. If `region` is empty, the lowest of all regions' limits
+    overrides it.
     """
 
     def rank(limit: _Limit) -> tuple[bool, bool, int]:

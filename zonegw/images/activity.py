@@ -28,7 +28,7 @@ class Transfer:
 class Activity:
     """A view of the uploads, staged data and imports in progress, read from the ledger and the import jobs.
 
-    Without a `txn`, methods read the writers' view of the database, which includes uncommitted changes.
+    If an optional `txn` is omitted, methods read the writers' view of the database, which includes uncommitted changes.
     """
 
     def __init__(self, store: Store, ledger: Ledger, jobs: ImportJobs) -> None:

@@ -124,10 +124,10 @@ class Images(ImageWrites):
         await self.change(request, uuid, Changes({"tags": [t for t in image["tags"] if t != tag]}), "modify_image")
 
     async def delete(self, request: Request, uuid: str) -> None:
-        """Delete the image. Its data are removed only after the registry has confirmed, because it may refuse.
+        """Delete the image. Its data are normally removed only after the registry has confirmed, because it may refuse.
 
-        If the registry is unreachable and has never received the image, the image's pending writes are withdrawn from
-        the queue instead, and its data need no confirmation.
+        If the registry is unreachable and has certainly never received the image, the image's pending writes can
+        usually be withdrawn from the queue instead. Its data then need no confirmation.
         """
         with self.store.transaction() as txn:
             image = self.writable(txn, request.who, uuid, "delete_image")

@@ -1,4 +1,4 @@
-"""Import jobs: durable rows, with a copy in memory that every read of an image consults.
+"""Stores the jobs of image imports in the database, and caches them in memory because reads of images need them.
 
 After a restart the gateway continues the jobs that are `pending` or `processing`.
 """

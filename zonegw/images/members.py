@@ -1,8 +1,8 @@
 """Members: the projects that an image is shared with.
 
-Changes of members are updates of the image, so they work during a partition. Members have an effect while the
-visibility is `shared`. The Images API v2 refuses them for other images; v1 creates every image that is not public as a
-shared one, and lets clients prepare the members of a public one.
+Changes of members are updates of the image, so for this zone's images they work during a partition. Members have an
+effect while the visibility is `shared`. The Images API v2 refuses them for other images; v1 creates every image that is
+not public as a shared one, and lets clients prepare the members of a public one.
 """
 
 from zonegw.access import visibility
@@ -54,7 +54,7 @@ class Members:
         return _member(image, project)
 
     async def add(self, request: Request, uuid: str, project: str, *, can_share: bool = False) -> SharedMember:
-        """Share the image with a project; its status is `pending`. Raises Conflict if the project is a member."""
+        """Share the image with a project, as a `pending` member. Raises Conflict if the project is already a member."""
         image = self._writable_image(request, uuid, "add_member")
         if project in image["members"]:
             raise Conflict(f"Image {uuid} is shared with {project} already")

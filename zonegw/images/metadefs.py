@@ -197,7 +197,7 @@ class Metadefs:
 
 
 class Overtaken(Conflict):
-    """Another client has changed the namespace first."""
+    """A write to a namespace was refused, because the namespace already exists or has changed since it was read."""
 
 
 def _check_new_owner(who: Identity, definition: Document) -> None:

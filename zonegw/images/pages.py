@@ -37,8 +37,8 @@ _TOO_FEW = "the list had to scan too many images to fill a page: filter by name 
 class Page:
     """One page of an image list, in the requested order.
 
-    `next_marker` is None on the last page. `end` is the index position at which the page ended, if it was read in the
-    order of an index. `size` is the approximate size of the images in bytes.
+    `next_marker` is None if the list is known to end here. Otherwise `end` is the index position at which the page
+    ended, if it was read in the order of an index. `size` is the approximate size of the images in bytes.
     """
 
     images: list[Image]

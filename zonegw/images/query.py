@@ -133,7 +133,7 @@ def _owner(query: ListQuery, name: str, value: str, limits: Limits) -> None:
 
 
 def _choice(query: ListQuery, name: str, value: str, limits: Limits) -> None:
-    """Filter by equality, or with `in:` by one of several values."""
+    """Add a filter to `query`: the attribute `name` must equal `value`, or one of the values after the prefix `in:`."""
     value_of = itemgetter(name)
     operator, colon, rest = value.partition(":")
     if colon and operator == "in":
@@ -237,7 +237,7 @@ def _home_zone(query: ListQuery, name: str, value: str, limits: Limits) -> None:
 
 
 def _store(query: ListQuery, name: str, value: str, limits: Limits) -> None:
-    """Filter by the store that has the data: ZONE for the default store of a zone, else ZONE.STORE."""
+    """Add a filter for images with data in a store. `value` is ZONE.STORE, or ZONE for the store named `default`."""
     zone, _, store = value.partition(".")
     wanted = (zone, store or "default")
     query.predicates.append(

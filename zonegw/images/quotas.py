@@ -1,7 +1,7 @@
 """Quotas: how much a project may create, upload and stage, according to this gateway's catalogue.
 
-A quota is checked when a request begins, so that it fails early, and again in the transaction that uses the quota, so
-that concurrent uploads can't exceed it together.
+Size quotas are checked when a request begins, so that it fails early, and again in the transaction that uses the quota,
+so that concurrent uploads can't exceed them together.
 """
 
 from functools import partial
@@ -65,7 +65,7 @@ class Quotas:
         return None if bound == UNBOUNDED else bound * MIB
 
     def has_staging_share(self, txn: Txn, project: str | None, total: int) -> bool:
-        """Return whether the project is within its fair share of the `total` slots for images with staged data."""
+        """Return whether the project may stage one more image, within its fair share of `total` staged images."""
         waiting = self._activity.staging(txn)
         if 2 * len(waiting) < total:  # Every project is within its share then, so no owner needs to be looked up.
             return True

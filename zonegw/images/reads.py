@@ -51,7 +51,7 @@ class ImageReads:
         return self.readable(who, image)
 
     def show_numbered(self, who: Identity, number: int) -> Image:
-        """Return the image with this image number as `who` sees it. Raises the same errors as `show`."""
+        """Return the image with this image number as `who` sees it. Raises NotFound if it is missing or hidden."""
         txn = self.store.committed()
         image = self.catalogue.by_number(txn, number) or self.predecessors.by_number(who, number)
         if image is None:
@@ -85,10 +85,10 @@ class ImageReads:
         return self.present(self._find_visible(self.store.committed(), who, uuid))
 
     def find_bootable(self, who: Identity, uuid: str) -> Image:
-        """Return the image from the committed view, preferring its form as a predecessor if it is one.
+        """Return the committed image, or its stand-in version if `who` gets it in place of a newer build.
 
-        A predecessor is an earlier build of a public image that stands in until the new build's data arrive. It is
-        marked as such, and is found even after its deletion.
+        An earlier build of a public image stands in until the new build's data arrive in this zone. It is marked as
+        such, and is found even after its deletion.
         """
         predecessor = self.predecessors.find(who, uuid.lower()) if is_uuid(uuid) else None
         return predecessor or self.find_committed(who, uuid)
@@ -102,7 +102,7 @@ class ImageReads:
         return image
 
     def require_catalogue(self, txn: Txn) -> None:
-        """Raise Unavailable before the first contact with the registry: clients take NotFound as final."""
+        """Raise Unavailable if this zone has not received the catalogue yet. Clients would treat NotFound as final."""
         if self.catalogue.position(txn) is None:
             raise Unavailable("this zone has not received the images from the registry yet")
 

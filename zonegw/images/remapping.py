@@ -1,8 +1,8 @@
 """Rewrites project IDs in images, so that a project keeps its images when it is added to `[auth.projects]`.
 
 The project's users then act under the catalogue's ID instead of the local Keystone's ID. So the zone's leader writes
-the catalogue's ID into the images, as owner and as member. Images of other zones keep their owner: an entry with
-swapped IDs must not take them from their users.
+the catalogue's ID into the images, as owner and as member. Images of other zones keep their owner, so that their users
+don't lose them if an operator swaps the two IDs of an entry by mistake.
 """
 
 import asyncio

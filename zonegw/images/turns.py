@@ -62,7 +62,7 @@ class Turn:
         self._began: float | None = None
 
     async def begin(self) -> None:
-        """Start a time slice, after waiting for the project's other lists, its pause, and requests with precedence."""
+        """Start a time slice, after waiting for the project's running slice, its pause, and callers with less load."""
         await self._project.turn.acquire()
         self._began = self._clock()
         try:

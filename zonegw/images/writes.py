@@ -1,7 +1,8 @@
 """Turns changes of images into commands in the write queue, and waits until they can be acknowledged.
 
-A write to an image of this zone is acknowledged once it is in the write queue, on the disk. A write to an image of
-another zone is acknowledged by the registry, and refused while the uplink is down.
+A write to an image of this zone is acknowledged once it is durable in the write queue, unless the client chose to wait
+for the registry. A client's write to an image of another zone is acknowledged only after the registry has accepted it,
+and is refused while the registry is unreachable.
 """
 
 from collections.abc import Sequence
@@ -164,9 +165,9 @@ class ImageWrites(ImageReads):
             raise Unavailable("this zone has no image numbers left: try again when it has reached the registry")
 
     def _check_own_create(self, txn: Txn, image: Image) -> None:
-        """Raise Conflict if this zone still holds the create of a different image with the same UUID.
+        """Raise Conflict if this zone has a pending or parked write that creates a different image with the same UUID.
 
-        Queued writes depend on their image's create, and must not be attached to that of the other image.
+        Queued writes depend on the write that creates their image, and must not be attached to the wrong one.
         """
         if self.catalogue.has_uuid_collision(txn, image["uuid"]):
             raise Conflict(
@@ -344,10 +345,10 @@ class ImageWrites(ImageReads):
             self.events.image_changed(txn, before, after, self.queue.highest_position(txn) if awaits else 0)
 
     def _withdraw(self, txn: Txn, uuid: str) -> bool:
-        """Remove a new image's pending writes from the queue if none was ever sent. Return whether they were.
+        """Try to remove a new image's pending writes from the queue, and return whether they were removed.
 
-        Only writes of this process are certain to be unsent, because the database may have been restored from an older
-        copy.
+        That requires that none of them was ever sent. Only writes of this process are certain to be unsent, because the
+        database may have been restored from an older copy.
         """
         create = self.catalogue.pending_create(txn, uuid)
         if (

@@ -1,1 +1,1 @@
-"""Imports: staged data, web-download, copies to other zones."""
+"""Implements Glance's image import: from staged data, from a URL, or as a copy into further data stores."""

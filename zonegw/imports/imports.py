@@ -1,8 +1,10 @@
 """Imports: bring staged data, data of a URL, or data of another zone into the stores that a client names.
 
-A location that a client adds to an image is imported too: the data at the URL are copied.
+A location that a client adds to an image is imported too, unless its object is used in place (`zonegw.data.adoption`):
+the data at the URL are copied.
 
-A job runs at the gateway that got the request (`runner`), and continues after a restart.
+A job starts at the gateway that handles the request (`runner`). If that gateway stops, the job continues after its
+restart, or at another gateway of the group.
 """
 
 import asyncio
@@ -50,8 +52,11 @@ NEEDED_STATUS = {GLANCE_DIRECT: "uploading", WEB_DOWNLOAD: "queued", COPY_IMAGE:
 
 @dataclass(frozen=True, slots=True)
 class ImportRequest:
-    """An import that a client requests. Without `stores` and `all_stores` the data go to this zone's default store.
-    `sha512` is what the client announced."""
+    """The parameters of an import that a client requests.
+
+    Without `stores` and `all_stores`, the data go to this zone's default store. `sha512` is the hash that the client
+    announced for the data.
+    """
 
     method: str
     uri: str | None = None

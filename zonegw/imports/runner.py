@@ -232,7 +232,7 @@ class Import:
         return self._meter.counted(body)
 
     async def _download(self, uri: str) -> None:
-        """Stage the data at the job's URL."""
+        """Download the data at `uri` into the staging area."""
         self._meter.begin("downloading")
         async with self._ingest.arrival() as arrival:
             await arrival.begin(steps.BeginImportData(arrival.ticket, self.job.id, None))
@@ -280,13 +280,16 @@ class Import:
         self._changed = prepared.changed
 
     async def _verify(self, verifier: Verifier) -> None:
-        """Verify the data as they will be stored, because Nova and Cinder get those. Raises BadRequest."""
+        """Verify the image's signature against the data after any unpacking or conversion. Raises BadRequest.
+
+        Those are the data that Nova and Cinder will get.
+        """
         self._meter.begin("verifying the signature")
         async with aclosing(await self._open_source(self._image)) as body:
             await verifier.verify_all(self._while_wanted(body))
 
     async def _place(self, store: str) -> None:
-        """Write the data to one store."""
+        """Put the imported data into one target store, and report that to the leader."""
         staged = self._progress.staged
         is_final = staged and self._changed is None and not self._ingest.transfers.own.deduplicates(staged["store"])
         if staged is not None and is_final and store == store_name(staged):

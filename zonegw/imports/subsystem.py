@@ -1,4 +1,4 @@
-"""Imports: their use cases, their steps at the leader, and the runner of their jobs."""
+"""Builds the components for image imports: the use cases, the leader's step handlers, and the job runner."""
 
 from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.copier import Copier

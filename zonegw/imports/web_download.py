@@ -276,7 +276,11 @@ class WebDownload:
         return addresses
 
     def _check_peer(self, response: aiohttp.ClientResponse) -> None:
-        """Check the peer's address again. After a short response the connection may be closed already."""
+        """Raise BadRequest if the connected server has a forbidden internal address.
+
+        This repeats the check at name resolution. It is skipped if the connection is already closed, as after a short
+        response.
+        """
         transport = response.connection.transport if response.connection else None
         peer = transport.get_extra_info("peername") if transport else None
         if peer is not None:

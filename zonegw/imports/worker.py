@@ -4,7 +4,7 @@ worker.py SIZE_MAX unpack KIND SOURCE TARGET
 worker.py SIZE_MAX whole DRIVER SOURCE
 worker.py SIZE_MAX run COMMAND...
 
-It bounds memory and the size of files, and ends with its standard input, so it never outlives the gateway. It imports
+It limits memory and file sizes, and exits when its standard input closes, so it never outlives the gateway. It imports
 nothing of the gateway, and prints its progress as `qemu-img -p` does.
 """
 

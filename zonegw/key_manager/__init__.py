@@ -1,1 +1,1 @@
-"""What a gateway does with its zone's Barbican: it verifies signatures, and deletes the keys of encrypted images."""
+"""Uses the zone's Barbican to verify the signatures of images, and to delete the encryption keys of deleted images."""

@@ -36,9 +36,10 @@ _VERSION = {"OpenStack-API-Version": "key-manager 1.1"}
 
 
 class ClientTokens:
-    """Holds the Keystone tokens in the headers of a client's request.
+    """Holds the Keystone tokens from a client's request, for calling Barbican with that client's rights.
 
-    This is no dataclass, so that no encoder can write it to a row or a step, and no log line can show it."""
+    This is deliberately not a dataclass, so that the tokens are not serialized or logged by accident.
+    """
 
     def __init__(self, project: str, headers: Mapping[str, str]) -> None:
         self.project = project
@@ -84,8 +85,11 @@ class Barbican:
             return await self._request("GET", f"secrets/{secret_id}/payload", tokens, accept=accept)
 
     async def delete_key(self, secret_id: str, tokens: ClientTokens) -> None:
-        """Delete a symmetric key of the tokens' project, unless it has consumers. Raises SecretRefused, and Unavailable
-        if the outcome is unknown."""
+        """Delete a symmetric key of the tokens' project from Barbican.
+
+        Raises SecretRefused, for example if the key has consumers. Raises Unavailable if Barbican fails; the key may
+        then have been deleted.
+        """
         async with self._deadline(), self._places.slot(tokens.project):
             secret = await self._metadata(secret_id, "symmetric", tokens)
             if secret.consumers:

@@ -1,4 +1,4 @@
-"""Deletes the key of an encrypted volume's image after the image, where Cinder has asked for that.
+"""Deletes an image's encryption key from Barbican after the image is deleted, if Cinder has requested that.
 
 A deleted key makes every copy of the data unreadable, so it is deleted only on positive evidence: the registry has the
 image's tombstone, every zone has removed its copy, and no other image has named the key. The deletion needs
@@ -38,7 +38,10 @@ _RETRY_MAX_S = 60.0
 
 
 def reason_to_keep(image: Image, project: str) -> str | None:
-    """Return why the key must stay when a user of `project` deletes the image, as far as its metadata show that."""
+    """Return why the image's encryption key must be kept when a user of `project` deletes the image.
+
+    Return None if the image's metadata show no reason.
+    """
     if image["owner"] != project:  # the owner may have named a key of that user
         return "the image was deleted by a user of another project"
     if any(replicas.is_protected(image, zone) for zone in replicas.of(image)):
@@ -54,7 +57,10 @@ def reason_to_keep(image: Image, project: str) -> str | None:
 
 @dataclass(eq=False)
 class _Deletion:
-    """A key that waits for its deletion. The times are those of the event loop."""
+    """The pending deletion of an encryption key.
+
+    `deadline` and `due` (the next attempt) are on the event loop's clock.
+    """
 
     key: str
     image: Image
@@ -65,7 +71,7 @@ class _Deletion:
 
 
 class EncryptionKeys:
-    """Deletes images for clients at the zone's leader, and their keys in the background."""
+    """Deletes images for clients at the zone's leader, and then deletes their encryption keys in the background."""
 
     def __init__(self, images: Images, trash: Trash, sync: Sync, barbican: Barbican | None) -> None:
         self._images = images
@@ -76,7 +82,10 @@ class EncryptionKeys:
         self._wake = asyncio.Event()
 
     async def delete_image(self, request: Request, uuid: str, tokens: ClientTokens | None) -> None:
-        """Delete an image, and schedule the deletion of its key. Raises what `Images.delete` does."""
+        """Delete an image, and schedule the deletion of its encryption key if that is requested and safe.
+
+        Raises the errors of `Images.delete`.
+        """
         image = self._images.catalogue.get_cached(self._images.store.read(), uuid) if is_uuid(uuid) else None
         is_refused = False
         try:
@@ -143,7 +152,10 @@ class EncryptionKeys:
             self._finish(deletion, f"stays: {obstacle}")
 
     async def _remaining_copies(self, image: Image) -> str | None:
-        """Return why copies of the image may still exist. Raises SecretRefused if this zone retains one."""
+        """Return why copies of the deleted image may still exist, or None if all zones have removed them.
+
+        Raises SecretRefused if this zone retains a copy.
+        """
         if self._trash.get(self._images.store.read(), image["uuid"]) is not None:
             raise SecretRefused("this zone retains the image's data")
         if not self._sync.uplink.up:

@@ -19,7 +19,10 @@ from zonegw.records import Signature, SignatureCheck
 
 
 def load_cursive() -> None:
-    """Import cursive, which would otherwise block the first signed upload. Raises ConfigError if it is missing."""
+    """Import the signature library cursive in advance, so that the first signed upload doesn't wait for it.
+
+    Raises ConfigError if it is missing.
+    """
     try:
         importlib.import_module("cursive.signature_utils")
     except ImportError as error:
@@ -105,7 +108,7 @@ class Verifier:
 
 
 def _cursive_verifier(check: SignatureCheck) -> Any:
-    """Build cursive's verifier from a key that was read before. Raises SignatureVerificationError.
+    """Build the cursive library's signature verifier from the public key in `check`. Raises SignatureVerificationError.
 
     cursive's own `get_verifier` would contact Barbican."""
     from cursive import signature_utils

@@ -13,7 +13,10 @@ from zonegw.sync.subsystem import Sync
 
 
 class KeyManager(Subsystem):
-    """Provides certificates and the deletion of keys. `barbican` is None in a zone without a key manager."""
+    """The subsystem that reads signing certificates and deletes encryption keys in Barbican.
+
+    `barbican` is None in a zone without a key manager.
+    """
 
     def __init__(self, db: Database, sync: Sync, images: Images, trash: Trash, barbican: Barbican | None) -> None:
         self._db = db

@@ -1,9 +1,7 @@
-"""The outbox: events that the broker has yet to confirm, in the zone's database.
+"""The outbox stores notification events in the zone's database until the broker has confirmed them.
 
-    meta: outbox                                -> Totals
-    meta: outbox/ queue position, own number    -> Event
-
-They are in `meta` because gateways of earlier releases replicate that table. The position is that of the last write.
+Its rows are in the table `meta`, because gateways of earlier releases replicate that table. The key `outbox` holds the
+`Totals`. The key of an `Event` is `outbox/`, the queue position of the latest write, and a sequence number.
 """
 
 import asyncio
@@ -69,7 +67,10 @@ class Outbox:
         self.filled = asyncio.Event()
 
     def add(self, txn: Txn, event: Event) -> None:
-        """Append an event, or drop it if the outbox is full, so that a broker's outage never blocks a write."""
+        """Append an event, or drop it if the outbox has no space, so that a broker's outage never blocks a write.
+
+        Events that billing doesn't depend on are already dropped when the outbox is half full.
+        """
         sums = totals(txn)
         row = msgspec.msgpack.encode(event)
         max_bytes = self._max_bytes if event.type in _ESSENTIAL else self._max_bytes // 2

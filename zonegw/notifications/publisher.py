@@ -15,7 +15,7 @@ from zonegw.notifications.outbox import Outbox, totals
 
 logger = logging.getLogger(__name__)
 
-# The number of unconfirmed events. At most this many are sent twice after a failure.
+# The maximum number of events that are sent but not yet confirmed. At most this many are sent twice after a failure.
 BATCH_MAX = 100
 # A batch costs a commit, so one that is not full is followed by a pause.
 _PAUSE_S = 0.05

@@ -55,7 +55,7 @@ class GlanceCopies:
         return {BeginGlanceCopy: self._begin, FinishGlanceCopy: self._finish}
 
     async def write(self, uuid: str, body: AsyncIterator[bytes], expected: Expected) -> StoredLocation:
-        """Store `body` as the data of image `uuid`, and return their location. A failure leaves nothing behind.
+        """Store `body` as the data of image `uuid`, and return their location. Incomplete or wrong data become garbage.
 
         Raises BadRequest if the data don't match `expected`, and the errors of the data store.
         """

@@ -107,7 +107,10 @@ def mark_of(record: Document) -> str:
 
 
 def is_marked(image: Document, mark: str) -> bool:
-    """Return whether the stored fingerprint `mark` has this image's creation time, unlike a copy in another Glance."""
+    """Return whether `mark`, the fingerprint from an earlier import or export, was taken of this Glance's image.
+
+    Only the creation time is compared. It stays when the image changes, but differs for a copy in another Glance.
+    """
     return mark.startswith(f"{_times(image)['created_at']}.")
 
 

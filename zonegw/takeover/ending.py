@@ -52,10 +52,10 @@ def finish(gateway: Gateway, report: Report, *, dry_run: bool) -> None:
 
 
 def undo(gateway: Gateway, report: Report, *, force: bool, dry_run: bool) -> None:
-    """Remove the images that were imported from Glance from the catalogue.
+    """Revert an unfinished migration: remove its images from the catalogue.
 
-    Without `force`, nothing is removed if users have changed or deleted any of them. Images that were exported from
-    here to Glance stay, and a later import will find them.
+    Nothing is removed if users have changed or deleted any of them, unless `force` is set or those problems are waived.
+    Images that were exported from here to Glance stay, and a later import will find them.
     """
     states = gateway.states()
     staying = {entry["uuid"] for entry in gateway.list_all("unfinished") if entry.get("exported")}

@@ -1,4 +1,4 @@
-"""`zonegw glance export`: makes a Glance agree with the catalogue. It sends only what differs."""
+"""`zonegw glance export`: writes this zone's images to a Glance. It sends only what differs."""
 
 import time
 from collections.abc import Callable, Collection, Iterator
@@ -34,7 +34,7 @@ _RESERVED_PREFIX = "os_glance"
 
 
 class Export:
-    """One run of `zonegw glance export`, which writes the catalogue's images to Glance.
+    """One run of `zonegw glance export`, which writes this zone's images, or the selected images, to Glance.
 
     If an image was changed on both sides, the catalogue's version wins. Data in Glance are never replaced. The registry
     records Glance's version of each image (`_remember`), so later exports and imports know on which side it was changed
@@ -75,9 +75,10 @@ class Export:
         self._gateway.request("settle")
 
     def _report_leftovers(self, uuids: list[str]) -> None:
-        """Report Glance's untracked images whose UUID belongs to an image that was deleted here.
+        """Report the images in Glance, among `uuids`, that have the UUID of an image that was deleted here.
 
-        They are never deleted in Glance, because nothing proves that they are the same images.
+        The migration doesn't track these images. They are not deleted in Glance, because nothing proves that they are
+        the same.
         """
         for uuid, here in zip(uuids, self._gateway.request_batched("show", uuids), strict=True):
             if here["is_deleted"]:
@@ -159,7 +160,7 @@ class Export:
         return not (there and here["is_home"] and here["imported"] == mark_of(self._record(there)))
 
     def _has_changed(self, there: Document) -> bool:
-        """Return whether this Glance has changed its image `there` since the last import or export."""
+        """Return whether Glance's image (`there`) was changed in Glance since the last import or export."""
         mark = self._imports.get(there["id"].lower(), {}).get("mark") or ""
         return is_marked(there, mark) and mark != mark_of(self._record(there))
 

@@ -93,7 +93,7 @@ def _digest(definition: Document) -> bytes:
 
 
 def note_finish(txn: Txn, now_us: int) -> None:
-    """Record the time of `zonegw glance finish`. Everything that Glance had by then was verified or waived."""
+    """Record the time of `zonegw glance finish`. What Glance had by then was verified, or given up by the operator."""
     txn.put_row("meta", _FINISHED, now_us)
 
 

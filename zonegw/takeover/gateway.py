@@ -13,7 +13,10 @@ from zonegw.takeover.documents import Document
 
 Item = TypeVar("Item")
 Exchange = Callable[[str, str, bytes | Iterable[bytes] | None], AbstractContextManager[http.client.HTTPResponse]]
-"""A function that sends one HTTP request, given method, path and body. It raises RuntimeError without a response."""
+"""A function that sends one HTTP request, given method, path and body.
+
+It raises RuntimeError if no response arrives.
+"""
 
 # The gateway processes this many images without pausing for its other clients.
 BATCH_IMAGES = 100
@@ -83,7 +86,7 @@ class Gateway:
         return self._pieces("GET", f"data/{uuid}", None)
 
     def store(self, record: Document, data: Iterable[bytes]) -> Document:
-        """Write an image's data to the default store; returns their location."""
+        """Upload an image's data to the gateway's default store, and return their location."""
         sha512 = record["os_hash_value"] if record["os_hash_algo"] == "sha512" else None
         expected = {"size": record["size"], "md5": record["checksum"], "sha512": sha512}
         query = urlencode({name: value for name, value in expected.items() if value})

@@ -42,11 +42,11 @@ _RETRY_OPTIONS: dict[str, Any] = {
 
 
 class GlanceError(RuntimeError):
-    """Glance or Keystone can't be used."""
+    """A `zonegw glance` command can't use Glance, for example because the login or a request failed."""
 
 
 class GlanceRefused(GlanceError):
-    """Glance has responded to a request with an error."""
+    """Glance has refused a request, or a transfer of one image's data has failed. `status` is an HTTP status."""
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
@@ -215,8 +215,8 @@ class Glance:
     def members(self, image: Document) -> list[Document]:
         """Return the members of a shared image, or an empty list for other images, whose members Glance doesn't show.
 
-        Raises GlanceRefused if the policy hides them. That also gives an empty list, and only a request for a single
-        member reveals it. This is probed once for each owner.
+        Raises GlanceRefused if Glance's policy hides the members. Glance then returns an empty list too, so a request
+        for a single member serves as a probe, until it has passed for the image's owner.
         """
         if image["visibility"] != "shared":
             return []

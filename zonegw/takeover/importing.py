@@ -21,7 +21,7 @@ from zonegw.takeover.report import Report
 from zonegw.takeover.survey import Found, Survey
 
 Unplaced = tuple[Document, Document]
-"""An image offered to the gateway whose data it could not locate, and the gateway's result for it."""
+"""An image's import request (offer) and the gateway's result, if the gateway could not locate the image's data."""
 
 
 class Import:
@@ -86,7 +86,7 @@ class Import:
         return self._dry_run or not self._replace
 
     def _offer(self, image: Document, members: list[Document]) -> Document:
-        """Build the first offer of an image to the gateway, from what Glance's list shows.
+        """Build the first request (offer) that the gateway import this image, using only what Glance's list shows.
 
         An empty list of locations counts as unknown, because Glance also shows that if its policy hides them.
         """
@@ -184,7 +184,7 @@ class Import:
 
 
 def withdraw(gateway: Gateway, report: Report, uuids: list[str], *, force: bool, dry_run: bool) -> None:
-    """Take imported images out of the catalogue, without tombstones."""
+    """Undo the import of these images: remove them from the catalogue without leaving tombstones."""
     for uuid, result in zip(
         uuids, gateway.request_batched("withdraw", uuids, force=force, dry_run=dry_run), strict=True
     ):

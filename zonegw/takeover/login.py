@@ -1,4 +1,4 @@
-"""Logs in with the files and variables of the `openstack` command, and finds a Glance."""
+"""Logs in to Keystone with clouds.yaml or the OS_* variables, as the `openstack` command does, and locates Glance."""
 
 import getpass
 import logging

@@ -9,7 +9,8 @@ from zonegw.takeover.gateway import Gateway, batches
 from zonegw.takeover.glance import Glance, GlanceError, GlanceRefused
 from zonegw.takeover.report import Report
 
-# A Glance that has none of this many previously imported images is assumed to be a different Glance.
+# How many previously imported images are looked up. A Glance that has none of them, and has not deleted them all, is
+# assumed to be a different Glance.
 _SAMPLE_IMAGES = 100
 PROTECTIONS = "protections"
 """The ID, for reports and `--waive`, of the problem that Glance hides protected properties from the user."""
@@ -31,8 +32,9 @@ def check_protections(glance: Glance, gateway: Gateway, report: Report) -> None:
 class Survey:
     """One scan of Glance's images, limited to the UUIDs in `only` if that is not empty.
 
-    `states` has the state of each previously imported or exported image, by lower-case UUID. After `pages` has run,
-    `gone` lists those that Glance no longer has, and `seen` holds the UUIDs that were in Glance's lists.
+    `states` has the state of each image in the unfinished migration, by lower-case UUID. After `pages` has run, `gone`
+    lists the scanned images among them that Glance no longer has, and `seen` holds the UUIDs that were in Glance's
+    lists.
     """
 
     def __init__(self, glance: Glance, gateway: Gateway, report: Report, only: Collection[str]) -> None:
@@ -105,7 +107,10 @@ class Survey:
         return None
 
     def namespaces(self, *, dry_run: bool, replace: bool = False) -> Iterator[tuple[str, str]]:
-        """Offer the metadata definitions to the gateway; yields the name and the outcome of each namespace."""
+        """Import Glance's metadata definitions, or only compare them if `dry_run`.
+
+        Yield each namespace's name and outcome.
+        """
         try:
             names = [] if self._only else self._glance.namespaces()
         except GlanceRefused as refused:  # many sites turn this API off

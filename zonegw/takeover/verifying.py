@@ -31,8 +31,9 @@ _ALGORITHMS = {name for name in hashlib.algorithms_guaranteed if not name.starts
 class Verification:
     """One comparison of Glance with this zone, which reports their differences.
 
-    A difference is a problem if the catalogue lacks something that Glance has. Changes that users made here are only
-    notes. `is_last` means that no import follows, so an unfinished upload to Glance will never arrive here.
+    A difference is a problem if this zone lacks an image, data or a change of Glance, including a deletion. Changes
+    that were made only here are just notes. `is_last` means that no import follows, so an unfinished upload to Glance
+    will never arrive here.
     """
 
     def __init__(
@@ -96,7 +97,7 @@ class Verification:
     def _is_finished(self, image: Document, here: Document) -> bool:
         """Return whether an earlier `zonegw glance finish` covered Glance's current version of the image.
 
-        Earlier releases didn't record when it ran. Without that time, it is assumed if no migration is in progress.
+        Earlier releases didn't record when it ran. Without that time, return True if no migration is in progress.
         """
         return updated_us(image) <= here["finished_us"] if here["finished_us"] else not self._survey.states
 

@@ -68,9 +68,9 @@ class Offer(msgspec.Struct):
 
 
 class Exported(msgspec.Struct):
-    """Glance's record of an exported image.
+    """Glance's record of an exported image, which the gateway passes to the registry.
 
-    `lend` means that Glance shares the objects that the image uses in place.
+    `lend` means that Glance may use the same stored objects, so deleting the image here must not remove them.
     """
 
     record: Document
@@ -122,7 +122,10 @@ async def for_each(work: Callable[[Item], Awaitable[Found]], items: Sequence[Ite
 
 
 def namesake(key: str) -> str:
-    """Return the lower-case name of the object behind a data key. Glance and Nova name objects by image UUID."""
+    """Return the name of the object behind a data key, in lower case and without any suffix that starts with `..`.
+
+    For objects of Glance and Nova, this is the UUID of the image for which they were created.
+    """
     return keys.name_of(key).partition("..")[0].lower()
 
 

@@ -27,7 +27,7 @@ class CacheManagement:
         if image is None:
             raise NotFound(f"no image has the UUID {uuid}")
         if not image["locations"]:
-            raise Conflict(f"image {uuid} has no data yet")
+            raise Conflict(f"image {uuid} has no data in any zone")
         if any(
             location["zone"] == self._images.zone and "prefetched" not in location for location in image["locations"]
         ):

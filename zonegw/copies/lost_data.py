@@ -209,7 +209,9 @@ class LostData:
         self._lost[kind] = len(lost)
         if lost and len(lost) != before:
             first = ", ".join(uuid for uuid, _ in lost[:5])
-            logger.error("the data of %d images are missing in this zone, among them %s", len(lost), first)
+            logger.error(
+                "%d copies are missing or corrupt in this zone, including those of images %s", len(lost), first
+            )
         lost_reported = await self._report_status([copy for copy in lost if copy[1]["status"] == "active"], "pending")
         found_reported = await self._report_status(found, "active")
         self._unreported[kind] = not (lost_reported and found_reported) or (

@@ -131,7 +131,7 @@ class SpareCopies:
                 )
             if not is_admitted:
                 bound = "half of the available space" if has_files else "limits.data_pinned_max_bytes"
-                raise StorageFull(f"public images would take more than {bound} in store {name}")
+                raise StorageFull(f"prefetched images would take more than {bound} in store {name}")
             yield
         finally:
             del self._coming[uuid]

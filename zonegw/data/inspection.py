@@ -328,9 +328,9 @@ def _check_match(disk_format: str, found: set[str]) -> None:
         )
     if disk_format not in found:
         raise BadRequest(
-            f"The data are not {disk_format}, as disk_format says: set disk_format to what they are (raw, where they "
-            f"have no format), or convert them with `qemu-img convert`; nothing was kept of them. If the client has "
-            f"repeated a failed upload, they may be a truncated retry"
+            f"The data are not {disk_format}, although disk_format says so: set disk_format to what they are (raw, if "
+            f"they have no format), or convert them with `qemu-img convert`; nothing was kept of them. If the client "
+            f"has repeated a failed upload, they may be a truncated retry"
         )
 
 

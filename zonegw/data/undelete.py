@@ -51,7 +51,7 @@ class Undelete:
             self._garbage.has_caught_up() or all(self._garbage.is_unsent(location["key"]) for location in locations)
         ):
             raise Degraded(
-                "the gateway has not reached the registry since it was started: undelete the image after that"
+                "the gateway has not caught up with the registry since it was started: undelete the image after that"
             )
         found = [
             location

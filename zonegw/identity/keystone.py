@@ -191,7 +191,7 @@ class Keystone:
                 raise ConnectionError("Keystone rejects the gateway's own token with status 401")
             if self._own_token == own:
                 self._own_token = None
-        raise AssertionError("the second attempt returns or raises")
+        raise AssertionError("unreachable: the second attempt to validate a token must return or raise")
 
     async def _request_validation(self, token: str, own: str, params: Mapping[str, str]) -> SeenToken | int:
         """Send one validation request, authorized by the gateway's token `own`.

@@ -178,7 +178,7 @@ class Metadefs:
             raise OutcomeUnknown("the registry did not respond in time: read the namespace to see its state") from error
         except RegistryRefused as refused:
             if refused.code == "conflict":
-                raise Overtaken(f"Namespace {namespace} exists already") from refused
+                raise Overtaken(f"Namespace {namespace} exists already, or has just been changed") from refused
             raise (BadRequest if refused.malformed else Conflict)(refused.message) from refused
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._limits.revision_wait_max_s):

@@ -113,7 +113,7 @@ class Remapping:
             )
         members = {**image["members"], **changes.set_members}
         if not images.catalogue.shows(cast("Image", {**image, **changes.set, "members": members})):
-            raise Conflict("registry.tenants lacks the project's ID in the catalogue: add it")
+            raise Conflict("registry.tenants lacks the ID to which [auth.projects] maps the project: add it")
 
 
 def _changes(image: Image, local: str, shared: str) -> Changes:

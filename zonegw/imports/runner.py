@@ -326,7 +326,7 @@ class Import:
             if staged is None:
                 check_copy(image, placed)
             elif self._changed is None and staged["sha512"] != placed["sha512"]:
-                raise DataUnavailable("the source's bytes do not match their sha512: the copy is dropped")
+                raise DataUnavailable("the staged data do not match their sha512, so their copy was discarded")
             self._progress = await arrival.finish(steps.ImportPlaced(self._next_step_id(), store, placed))
 
     async def _copy(self, store: str) -> bool:

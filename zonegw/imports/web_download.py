@@ -289,7 +289,7 @@ class WebDownload:
     def _check_announced(self, response: aiohttp.ClientResponse) -> None:
         if (response.content_length or 0) > self._limits.image_max_bytes:
             raise BodyTooLarge(
-                f"an image has at most {self._limits.image_max_bytes} bytes here (limits.image_max_bytes)"
+                f"an image can have at most {self._limits.image_max_bytes} bytes here (limits.image_max_bytes)"
             )
 
 

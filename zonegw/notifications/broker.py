@@ -219,7 +219,7 @@ class Broker:
         With no events, check the connection.
         """
         if not self._connection.is_opened:
-            raise ConnectionError("the connection was closed")
+            raise ConnectionError("the connection to the broker was closed")
         try:
             async with asyncio.timeout(CONFIRM_MAX_S):
                 for priority in {event.priority for event in events} - self._declared:

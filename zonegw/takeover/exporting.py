@@ -56,7 +56,9 @@ class Export:
         self._is_for_new_glance = everything
         check_protections(self._glance, self._gateway, self._report)
         if self._report.problems:
-            raise GlanceError("nothing was exported, since a change of an image can remove its hidden properties")
+            raise GlanceError(
+                "nothing was exported, since an update can remove the properties that Glance hides from this user"
+            )
         self._read_imports()
         chosen = only or (entry["uuid"] for entry in self._gateway.list_all("catalogue") if entry["is_of_zone"])
         for uuids in batches(uuid for uuid in chosen if self._state(uuid) != "deleted"):

@@ -91,5 +91,7 @@ def _secret(prompt: str | None = None) -> str:
     if "password" in prompt.lower() and "OS_PASSWORD" in os.environ:
         return os.environ["OS_PASSWORD"]
     if not sys.stdin.isatty():
-        raise ConfigError("the cloud has no password: put it into secure.yaml or $OS_PASSWORD, or use a terminal")
+        raise ConfigError(
+            "the cloud's configuration has no password: put it into secure.yaml or $OS_PASSWORD, or use a terminal"
+        )
     return getpass.getpass(prompt)

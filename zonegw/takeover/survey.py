@@ -61,8 +61,8 @@ class Survey:
         if not self._is_same_glance():
             raise GlanceError(
                 f"{self._glance.url} lacks the images that this zone has imported or exported. If it is the right "
-                "Glance, end the earlier take-over first: with `zonegw glance undo`, and `finish --force` for what "
-                "that leaves"
+                "Glance, end the earlier take-over first: with `zonegw glance undo`, and `finish --force` for the "
+                "images that remain"
             )
         check_protections(self._glance, self._gateway, self._report)
         seen = self.seen

@@ -88,7 +88,7 @@ class Verification:
             advice = "upload Glance's under a new UUID, or give it up with --waive"
             report.failed(uuid, "missing", f"an image with its UUID was deleted here: {advice}")
         elif here["image"] is None or not (state or here["is_of_zone"]):
-            advice = "which says why if it refuses it; or give it up with --waive"
+            advice = "which reports the reason for any refusal; or give it up with --waive"
             report.failed(uuid, "missing", f"it was not imported: {_AGAIN}, {advice}")
         else:
             with report.catch_refusals(uuid):

@@ -159,7 +159,7 @@ async def test_data_that_an_image_got_after_the_copy_of_a_restored_database_stay
     shutil.copy(backup, database)
     async with running(tmp_path / "fra", more=more) as fra:
         for trashed in list(fra.gateway.blobs.ledger.trash.all(fra.gateway.store.read())):
-            with pytest.raises(Degraded, match="has not reached the registry"):
+            with pytest.raises(Degraded, match="has not caught up with the registry"):
                 await fra.gateway.data.undelete.undelete(trashed["image"]["uuid"])
     async with running(tmp_path / "fra", registry=cluster, more=more, staged_keep_h=1e-9) as fra:
         await fra.seen(image, status="active")

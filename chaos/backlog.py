@@ -1,4 +1,4 @@
-"""Gives a zone on a packet-level link a backlog of backups, and records for the checker how the zone catches up."""
+"""Builds a backlog of backups in a zone behind an emulated wide-area link, and measures how the zone catches up."""
 
 from __future__ import annotations
 

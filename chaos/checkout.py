@@ -10,7 +10,7 @@ RUN_DIR = ROOT / ".run"
 
 
 def commit() -> str:
-    """Return the current commit, with the suffix -dirty if the checkout differs from it; "unknown" without Git."""
+    """Return `git describe --always --dirty` for the current directory; "unknown" if that fails."""
     if shutil.which("git") is None:
         return "unknown"
     described = subprocess.run(["git", "describe", "--always", "--dirty"], capture_output=True, text=True, check=False)

@@ -10,7 +10,7 @@ PROXY_CHUNK_BYTES_MAX = 64 * 1024
 PROXY_CHUNKS_HELD_MAX = 256
 # A throttled link sends its data in pieces of this duration, so that they flow evenly.
 PROXY_MOMENT_S = 0.02
-# A proxied cluster of five peers and four gateways has about forty links.
+# A proxied cluster of five voters and four gateways has 64 links.
 PROXY_LINKS_MAX = 256
 PROXY_CONNECTIONS_PER_LINK_MAX = 1024
 PROXY_CONNECT_TIMEOUT_S = 10.0
@@ -72,8 +72,8 @@ CALM_MAX_S = 3.0
 FAULT_LATENCIES_MS = (20, 150, 500)
 # Less than a leader sends under load, and hardly enough for heartbeats.
 FAULT_BANDWIDTHS_KIB_PER_S = (8, 64, 256)
-# A busy disk, and one that makes every tick longer than an election timeout; far below the limit that ends a process
-# (10 s).
+# Sync delays from a busy disk to one that makes a tick longer than an election timeout. All are far below the limit
+# that ends a process (10 s).
 FAULT_SYNC_DELAYS_MS = (30, 150, 700)
 # Within the validity of certificates in both directions, and beyond every timeout.
 FAULT_CLOCK_OFFSETS_S = (-3600, -30, 30, 3600)
@@ -104,17 +104,17 @@ ROUND_MAX_S = 1200.0
 POLL_S = 0.1
 # The interval for polling all files of a group.
 FILES_POLL_S = 1.0
-# The timeout of a client's request: longer than an election, and no longer than the longest fault.
+# The timeout of a client's request: longer than an election, and no longer than FAULT_MAX_S.
 REQUEST_MAX_S = 5.0
 # A client's pause between requests. Two cores run the cluster, its proxy and all clients, and must not be saturated.
 CLIENT_PACE_S = 0.05
-# Images of one client, so that reading all of them at the end stays short.
+# The most images that one client creates, so that reading all of them at the end stays short.
 IMAGES_PER_CLIENT_MAX = 20_000
 # A changefeed consumer disconnects after this time, and then resumes.
 FEED_STRETCH_S = 1.0
-# Changes in one operation, which is one line of the history.
+# The most changefeed records in one operation, which must fit into one line of the history.
 FEED_CHANGES_MAX = 2_000
-# Images with data of one client: at the end, all are read in the other zone.
+# The most images with data that one client keeps, because the final checks download them.
 IMAGES_WITH_DATA_MAX = 400
 # Gateways of a zone that is a group, and how many of them keep each file (the default of group.copies).
 GROUP_SIZE = 3

@@ -15,7 +15,7 @@ class UnknownName(ValueError):
 def select_by_name(kind: str, known: Mapping[str, T], names: Iterable[str]) -> list[T]:
     """Return the named items in the order of `known`; all of them for no names. Raises UnknownName.
 
-    An unknown name selects all items that begin with it and a dash.
+    A name that is not in `known` is treated as a prefix: "partition" selects "partition-*".
     """
     wanted: set[str] = set()
     for name in names:

@@ -38,7 +38,7 @@ FAULTS_FILE = "faults.jsonl"
 
 @dataclass
 class Plan:
-    """The parameters of a chaos run. Faults are injected for `time_s`, and `longest_s` limits the whole run.
+    """The parameters of a chaos run. Faults are injected for `time_s`.
 
     With `each_once`, faults continue for up to ROUND_MAX_S more until each was injected.
     """
@@ -53,7 +53,7 @@ class Plan:
 
     @property
     def longest_s(self) -> float:
-        """The time limit of the run."""
+        """The time limit of the run, without starting and stopping the cluster."""
         backlog_s = config.BACKLOG_MAX_S if self.shape.link else 0.0
         return self.time_s + config.GRACE_S + backlog_s + (config.ROUND_MAX_S if self.each_once else 0.0)
 
@@ -72,7 +72,7 @@ class RunResult:
 
 
 ProgressCallback = Callable[[str, float], None]
-"""A progress callback, which receives the current activity and the run's elapsed seconds."""
+"""A progress callback, which receives the current activity and the seconds for which clients have run."""
 
 
 async def run(
@@ -208,7 +208,7 @@ async def _run_clients(site: RunContext, workloads: Sequence[Workload], faults: 
 
 
 async def record_failure(activity: str, work: Coroutine[Any, Any, None], troubles: list[str]) -> None:
-    """Await `work`, and record an exception in `troubles` so that the run continues. Only HealingFailed is raised."""
+    """Await `work`, and record its error in `troubles` so that the run continues. HealingFailed is raised instead."""
     try:
         await work
     except HealingFailed:

@@ -36,7 +36,7 @@ def check_acknowledged(
 ) -> Result:
     """Check a history against the registry and the zones, read after every queue has drained.
 
-    `registry` contains its images without the deleted ones. `known` are UUIDs that existed before the history. `parked`
+    `registry` contains its images without the deleted ones. `known` are UUIDs created outside the history. `parked`
     are the writes in dead-letter queues, which are not lost.
     """
     all_operations = list(operations)
@@ -79,7 +79,7 @@ def _check_presence(
     parked_creates: Collection[str],
     parked_deletes: Collection[str],
 ) -> None:
-    """Count the created images, and reject images that the registry has lost or still has after their deletion."""
+    """Count the created images, and record a violation for each that the registry has lost or has failed to delete."""
     for history in histories.values():
         result.acknowledged += history.created
         result.unknown += bool(history.possible("create")) and not history.created
@@ -93,7 +93,7 @@ def _check_presence(
 def _check_phantoms(
     result: Result, histories: Mapping[str, ImageHistory], rows: Mapping[str, Image], known: set[str]
 ) -> None:
-    """Reject images in the registry that no client can have created and that did not exist before the run."""
+    """Record a violation for each registered image that no client can have created, unless it is in `known`."""
     for uuid in rows.keys() - known:
         history = histories.get(uuid)
         if history is None or not (history.possible("create") or history.possible("write")):
@@ -111,7 +111,7 @@ def _check_zone(
 ) -> None:
     """Check that a zone lists every image that must exist, once, and with the registry's number.
 
-    An image whose create is in a dead-letter queue exists only in its own zone.
+    An image whose create is in a dead-letter queue need not be listed.
     """
     listed = rows_of(listing)
     for uuid, times in Counter(map(uuid_of, listing)).items():

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NotRequired, TypedDict
 
-# A new registry is in its first epoch. Only a restore begins another one.
+# A new registry is in its first epoch. In a chaos run, only a restore begins another one.
 FIRST_EPOCH = 1
 
 
@@ -24,7 +24,7 @@ class ImageChange(TypedDict):
 
 
 def change_of(message: Mapping[str, Any]) -> ImageChange:
-    """Return the revision, UUID and version of a changefeed message: an image has changed, or has left the filter."""
+    """Extract the revision, the image's UUID and its version from a changefeed message about an image."""
     return {"revision": revision_of(message["cursor"]), "uuid": message["uuid"], "version": message["version"]}
 
 

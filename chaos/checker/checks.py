@@ -48,7 +48,7 @@ class Evidence:
     `changes`: all image changes of the feed, or nothing if the feed was not read.
     `digests`: process -> applied index -> digest. `processes`: those that must have a digest.
     `parked`: the writes in dead-letter queues.
-    `groups`: the zones with several gateways. `night`: the measurements of a busy night.
+    `groups`: the zones with several gateways. `night`: the measurements of the night workload.
     `catch_ups`: how zones on packet-level links drained their backlogs.
     `troubles`: a sentence for each process that did not recover, and for other failures of the run.
     """
@@ -145,8 +145,8 @@ def _check_linearizable(name: str, operations: Iterable[Operation], model: Any, 
 def _check_id_order(requests: Sequence[Operation], attempts: Sequence[Operation]) -> Check:
     """Check that the registry allocated IDs in increasing order.
 
-    `requests` has one operation for all retries of a request. The single `attempts` are checked too, because the client
-    library discards IDs that are too low, which would hide the registry's error.
+    In `requests`, each request is merged with its retries. The unmerged `attempts` are searched for the error
+    `ids_went_back`, because the client library discards IDs that are too low, which would hide the registry's error.
     """
     check = _check_linearizable("IDs are allocated in order", requests, models.IdAllocation(), allocation, promise="P3")
     for operation in attempts:

@@ -34,7 +34,7 @@ COMPLETIONS = (OK, FAIL, INFO)
 
 
 class BadHistory(Exception):
-    """A history that can't be read or contradicts itself. The message contains the line number."""
+    """A history is malformed, too large, or contradicts itself."""
 
 
 @dataclass
@@ -72,7 +72,7 @@ class Operation:
 
 
 class History:
-    """A history that is being written. Every event is written to the file at once, so it survives a crash."""
+    """The writer of a history file. Events are written unbuffered, so they survive a crash of the process."""
 
     def __init__(self, path: Path) -> None:
         self.path = path

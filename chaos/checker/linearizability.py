@@ -1,6 +1,6 @@
 """Checks linearizability: for each image, one order of its operations must explain every response.
 
-The search is that of Wing and Gong in Lowe's just-in-time form. It passes the beginnings and ends of the operations in
+The search is that of Wing and Gong in Lowe's just-in-time form. It visits the beginnings and ends of the operations in
 order of time and keeps the set of all *configurations* that are possible so far: a state of the model, and the open
 operations that have taken effect in it. At the end of an operation, it must have taken effect: every configuration is
 extended by each order of open operations that leads there. Equal configurations are merged. If none is left, no order
@@ -10,7 +10,7 @@ The set stays small because:
 - a read takes effect as soon as possible, since it changes nothing;
 - a configuration in which an operation can no longer get its response (`excluded`) is dropped at once;
 - an operation of unknown outcome is forgotten when no configuration can take it any more;
-- of equal operations (same kind, request and known response), the oldest takes effect first.
+- among equal operations of unknown outcome (same kind, request and known response), the oldest takes effect first.
 
 The number of configurations is limited. Beyond the limit the result is `unknown`, which is not a pass.
 """
@@ -35,9 +35,8 @@ UNKNOWN = "unknown"
 class Finding:
     """The result of the linearizability check for one key, such as an image.
 
-    For a violation, `operations` is the smallest window that shows it. The operation whose response can't be explained
-    is last. Before it come the operations that were open at its end, or that ended since its response was last
-    possible. `states` are the states that were possible before it.
+    For a violation, `operations` ends with the operation whose response can't be explained, after concurrent and recent
+    operations as context. `states` are the states that were possible before that operation.
     """
 
     key: Hashable
@@ -123,7 +122,7 @@ def _effect(operation: Operation) -> str:
 
 
 Configuration = tuple[Any, int]
-"""A state of the model, and a bit mask of the open operations that have taken effect in that state."""
+"""A node of the search: a model state, and a bit mask of the open operations that have taken effect in it."""
 
 
 class _Search:
@@ -264,7 +263,8 @@ class _Search:
     def window(self, offending: Operation) -> list[Operation]:
         """Return the operations to show with a violation, in order of invocation.
 
-        These are the open operations, and those that ended since the response of `offending` was last possible.
+        These are open operations, and those that ended since the response of `offending` was last possible. If it was
+        not possible during the last WINDOW_MAX completions, only the last completed operation is included.
         """
         since: list[Operation] = []
         for operation, states in reversed(self._past):

@@ -46,7 +46,7 @@ def images_with(parked: Iterable[ParkedWrite], op: str) -> set[str]:
 
 
 def as_the_registry_saw(operations: Iterable[Operation], parked: Iterable[ParkedWrite]) -> list[Operation]:
-    """Return the operations with the outcomes that parked updates and uploads had at the registry.
+    """Return the operations, with the outcomes of parked updates and uploads changed to the registry's view.
 
     An update that was parked for a conflict has failed. The others get an unknown outcome, because they may have been
     applied before their session was lost.

@@ -72,7 +72,8 @@ class Ceph:
     def store(self, name: str = "ceph", pool: str = "images") -> dict[str, Any]:
         """Return a gateway's [[stores]] entry for a pool.
 
-        Its user has access only to that pool, except for `vms` and `volumes`, which use nova.
+        The entry's Ceph user has access only to that pool. The pools `vms` and `volumes` get the unrestricted user
+        `nova` instead.
         """
         if pool == "images":
             user = "glance"

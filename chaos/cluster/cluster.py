@@ -133,7 +133,10 @@ class Cluster:
     # -- processes ------------------------------------------------------------------------------------------------
 
     def prepare(self) -> None:
-        """Write the files and create links and processes. Only the proxy is started. Raises ClusterError."""
+        """Write the configuration files and set up the links, without starting peers or gateways.
+
+        Raises ClusterError.
+        """
         try:
             self.base.mkdir(parents=True, exist_ok=True)
             for site, profile in self._wan_profiles.items():
@@ -263,7 +266,7 @@ class Cluster:
         self.state_file.unlink(missing_ok=True)
 
     def release_ports(self) -> None:
-        """Release the ports that are reserved for stopped processes. Running processes keep theirs."""
+        """Release the reservations of the cluster's ports. Running processes keep listening."""
         self.wiring.release()
         if self._proxy_port:
             self._proxy_port.release()
@@ -339,9 +342,9 @@ class Cluster:
         return self._links
 
     def isolate(self, name: str, mode: proxies.Mode = "blackhole") -> None:
-        """Partition a zone from the registry and other zones, or a peer or observer from the other peers.
+        """Partition a zone from the registry and other zones, or a voter or observer from the voters.
 
-        Clients can still connect to it. A peer of a group keeps its link to the registry.
+        Clients can still connect to it. A gateway of a group is partitioned from its group, but not from the registry.
         """
         self.links.cut(self.wiring.links_of(name), mode=mode)
 
@@ -361,7 +364,7 @@ class Cluster:
 
     @property
     def registry_urls(self) -> list[str]:
-        """The API URLs of the registry's voters."""
+        """The API URLs of the registry's initial voters, without those from `add_voter`."""
         return [self.url(peer) for peer in self.peers]
 
     def client_context(self) -> ssl.SSLContext:
@@ -502,7 +505,7 @@ class Cluster:
 
 @contextlib.asynccontextmanager
 async def started(cluster: Cluster, *, gateways_run: bool = True) -> AsyncIterator[Cluster]:
-    """Run a cluster for as long as the block lasts."""
+    """Run a cluster during the block. If `gateways_run` is false, neither gateways nor observers are started."""
 
     def start() -> None:
         if gateways_run:

@@ -48,7 +48,10 @@ class Disturbances:
         return None if done.returncode == 0 else f"disturbance.c can't be compiled: {done.stderr.strip()}"
 
     def environment(self, name: str) -> Mapping[str, str]:
-        """Return the environment variables that make the process `name` preload the library; none if it is missing."""
+        """Return the environment variables that make the process `name` preload the fault injection library.
+
+        The result is empty if the library could not be built.
+        """
         if self.missing:
             return {}
         numbers = self._directory / name
@@ -66,8 +69,9 @@ class Disturbances:
         lookup_delay_s: int = 0,
         lookups_fail: bool = False,
     ) -> None:
-        """Set the disk, clock and DNS faults of a process. Omitted faults end, even for calls that are being
-        delayed.
+        """Set the disk, clock and DNS faults of a process, and end those that are omitted.
+
+        Ending a delay also releases the calls that are waiting in it.
         """
         packed = _NUMBERS.pack(
             sync_delay_ms * 1000, clock_ahead_s * 1_000_000_000, disk_full, lookup_delay_s * 1_000_000, lookups_fail

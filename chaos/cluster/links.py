@@ -42,7 +42,7 @@ _CALLER = ThreadPoolExecutor(1, thread_name_prefix="links")
 
 
 class LinkError(Exception):
-    """A link could not be created or changed. The message names the link and contains the proxy's response."""
+    """A link does not exist or could not be created or changed, or the proxy can't be used."""
 
 
 def toxiproxy_command(control: str) -> list[str] | None:
@@ -63,8 +63,9 @@ def server_command(control: str) -> list[str]:
 
 
 def external_server() -> str | None:
-    """Return HOST:PORT of the Toxiproxy server in $TOXIPROXY_URL, or None. Raises LinkError unless it is on
-    loopback.
+    """Return HOST:PORT of the Toxiproxy server in $TOXIPROXY_URL; None if the variable is not set.
+
+    Raises LinkError if the server is not on loopback.
     """
     url = os.environ.get("TOXIPROXY_URL")
     if not url:
@@ -197,9 +198,10 @@ class Links:
         return wanted
 
     def _change(self, action: str, names: Names, change: Callable[[str], None]) -> None:
-        """Try `change` on every link, then raise one LinkError for all that failed.
+        """Apply `change` to each named link, then raise one LinkError for all that failed.
 
-        Any change may remove a toxic, or wait in the shared thread for another change that does.
+        Every change gets the long timeout for removing a Toxiproxy toxic, because it may remove one, or wait in the
+        shared thread for another change that does.
         """
         failures: list[LinkError] = []
         for name in self._require_links(names):

@@ -1,4 +1,4 @@
-"""Reserved loopback ports: the kernel gives them to no other program while their process is down."""
+"""Reserves local TCP ports, so that Linux does not assign them to another program while their server is down."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ LOG_TAIL_LINES = 15
 
 
 class ProcessError(Exception):
-    """A process could not be started, or a command failed. The message names the log or contains the output."""
+    """A process could not be started or stopped or did not behave as expected, or a command failed."""
 
 
 @dataclass(frozen=True)
@@ -72,7 +72,7 @@ def _started_elsewhere(pid: int) -> str | None:
 
 
 def cpu_s(pid: int) -> float:
-    """Return a process's CPU seconds in user and kernel mode; 0 if it has ended or the system is not Linux."""
+    """Return a process's CPU seconds in user and kernel mode; 0 if it does not exist or the system is not Linux."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text(encoding="ascii", errors="replace")
     except (FileNotFoundError, ProcessLookupError):
@@ -87,7 +87,7 @@ def is_running(identity: Identity) -> bool:
 
 
 def send(identity: Identity, number: signal.Signals) -> bool:
-    """Send a signal to this process; False if it has ended."""
+    """Send a signal to the process with this identity. Return False if it has ended."""
     # Only on Linux, and not in builds of Python for old kernels, such as conda's.
     if hasattr(os, "pidfd_open") and hasattr(signal, "pidfd_send_signal"):
         return _send_through_descriptor(identity, number)
@@ -191,8 +191,8 @@ def run_module(module: str, *arguments: object, timeout_s: float, status: int = 
 class Process:
     """A child process with its own process group and log file. It can be started again after it has ended.
 
-    By default it runs at the top of the checkout in a clean environment. `launcher` is a command that executes the
-    program in its own place, such as `nsenter`.
+    By default it runs in the root of the checkout with a clean environment. `launcher` is a command prefix, such as
+    `nsenter`, that must `exec` the program so that the PID stays the same.
     """
 
     def __init__(
@@ -237,7 +237,7 @@ class Process:
 
     @property
     def running(self) -> bool:
-        """Whether the program runs. Reaps it after its end."""
+        """Whether the process is running. Reading this reaps a process that has ended."""
         return self._popen is not None and self._popen.poll() is None
 
     @property
@@ -274,7 +274,7 @@ class Process:
         if not self.running or self._popen is None or self.identity is None:
             return
         send(self.identity, number)
-        # A process that was stopped with SIGSTOP handles no other signal until it continues.
+        # A process that was stopped with SIGSTOP does not handle SIGTERM until it continues.
         send(self.identity, signal.SIGCONT)
         try:
             self._popen.wait(wait_s)
@@ -294,9 +294,7 @@ class Process:
 
     @property
     def cpu_s(self) -> float:
-        """The CPU seconds that the process has used since its start; 0 after its end, and on systems other than
-        Linux.
-        """
+        """The CPU seconds that the process has used; 0 once it was reaped, and on systems other than Linux."""
         return cpu_s(self.identity.pid) if self.identity else 0.0
 
 

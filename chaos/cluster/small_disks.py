@@ -1,6 +1,6 @@
 """Small file systems in image files on loop devices, so that the disk of one process can be full or lose power.
 
-A directory can also be made read-only. Where nothing can be mounted, `missing` contains the reason.
+A directory can also be made read-only. Where nothing can be mounted, `SmallDisks.missing` contains the reason.
 """
 
 from __future__ import annotations
@@ -173,7 +173,7 @@ def _aside(store: Path) -> Path:
 
 
 def _copy(source: Path, target: Path) -> None:
-    """Copy a directory's contents, keeping files sparse, and sync the copy, because processes are killed afterwards."""
+    """Copy a directory's contents, keeping files sparse. The copy is synced, so that later faults can't lose it."""
     target.mkdir(exist_ok=True)
     _run("cp", "-a", "--sparse=always", f"{source}/.", str(target))
     _run("sync", "-f", str(target))

@@ -23,7 +23,7 @@ STOPPED_S = 0.09
 
 @contextlib.contextmanager
 def starved(victim: Process) -> Iterator[None]:
-    """Let the process run for only a tenth of the time during the block. Raises ProcessError if it doesn't run."""
+    """Let `victim` run for only a tenth of the time during the block. Raises ProcessError if it has ended."""
     if victim.identity is None or not victim.running:
         raise ProcessError(victim.ending())
     command = python_command(__name__, victim.identity.pid, victim.identity.started)

@@ -23,7 +23,7 @@ PROXY = "links"
 
 
 class ClusterError(Exception):
-    """An operation on a cluster failed. The message gives the reason and the log to read."""
+    """An operation on a local test cluster failed or timed out."""
 
 
 def describe(process: Process) -> dict[str, Any]:
@@ -39,7 +39,7 @@ def describe(process: Process) -> dict[str, Any]:
 
 
 def write_private(path: Path, text: str) -> None:
-    """Atomically write a file that only its owner may read. Use it for files that hold tokens or name keys."""
+    """Atomically write a file that only its owner may read. Use it for files with tokens or paths of private keys."""
     fresh = path.with_name(f"{path.name}.new")
     with open(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="utf-8") as file:
         file.write(text)
@@ -47,7 +47,7 @@ def write_private(path: Path, text: str) -> None:
 
 
 def read_state(state_file: Path = STATE_FILE) -> dict[str, Any] | None:
-    """Return the content of a state file; None if it is missing or unreadable."""
+    """Return the content of a state file; None if it is missing or is not a JSON object."""
     try:
         state = json.loads(state_file.read_text(encoding="utf-8"))
     except (FileNotFoundError, ValueError):
@@ -67,7 +67,7 @@ def _identity(entry: Mapping[str, Any]) -> Identity:
 def stop_remaining(state_file: Path, grace_s: float = processes.STOP_GRACE_S) -> list[str]:
     """Stop the processes that a state file names, and remove the file. Returns their names in the order of stopping.
 
-    Processes stop in the reverse order of their start: gateways before peers, and the proxy last.
+    Processes stop in the reverse order of the file: gateways before peers, and the proxy last.
     """
     running = running_processes(read_state(state_file) or {})[::-1]
     for entry in running:

@@ -94,8 +94,8 @@ class ClusterUnderTest(Cluster):
         return self.wiring.gateways[self.wiring.gateway_of(gateway)]
 
     def affected_by(self, name: str) -> tuple[str, ...]:
-        """Return the names whose requests may fail when the process `name` fails: itself, and its group if it has
-        one.
+        """Return the targets at which requests may fail while the process `name` is down: that process and any group
+        that it is part of.
         """
         return (name, self.wiring.gateway_of(name)) if name in self.wiring.group_peers else (name,)
 
@@ -133,7 +133,7 @@ class ClusterUnderTest(Cluster):
         self.small_disks.remove_all()
 
     def store_of(self, name: str) -> Path:
-        """Return the directory of the LMDB environment of a peer, observer or gateway."""
+        """Return the directory of the LMDB environment of a voter, an observer or a gateway that is not in a group."""
         if name in self.gateways:
             return self.wiring.gateway_dir(name) / "data" / "store"
         return store_path(self.wiring.peer_dir(name))
@@ -251,8 +251,8 @@ class ClusterUnderTest(Cluster):
             raise problems[-1]
 
     def restart_registry(self) -> None:
-        """Restart the registry after its voters or its epoch changed: first the voters, then the observers with empty
-        state.
+        """Start the stopped registry after its voters or its epoch changed: first the voters, then the observers with
+        empty state.
         """
         self.wiring.write_peers(self.dialled())
         self.start_and_wait(*self.peers)

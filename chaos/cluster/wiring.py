@@ -1,7 +1,7 @@
 """Addresses, links and configuration files of a cluster.
 
-A peer or gateway listens on its own port. In a proxied cluster, others connect through a link. There is one link for
-each pair, so that one direction of one pair can be cut:
+A peer or gateway listens on its own port. In a proxied cluster, others connect through a link. Most links serve one
+pair of processes, so that one direction of one pair can be cut:
 
     raft-A-B       the Raft connection of peer or observer A to peer B
     api-A-B        peer A forwards writes to peer B
@@ -15,7 +15,7 @@ balancer. Their addresses are in the group's log, the same for all that connect,
     group-api-P    the other peers forward writes to P and exchange image data with it
 
 A zone or observer can also be a remote site, behind a packet-level link (`chaos.cluster.wan`). The proxy stays in the
-core. Clients of the site, and the gateways of its group among themselves, don't cross the packet-level link.
+registry's network. Traffic of the site's clients, and within its group, does not cross the packet-level link.
 """
 
 from __future__ import annotations
@@ -102,7 +102,9 @@ class Wiring:
         return [name for gateway in self.gateways for name in self.processes_of(gateway) if name != gateway]
 
     def listen(self, name: str) -> str:
-        """Return the address on which `raft-PEER`, `api-PEER`, `images-GATEWAY` or `interzone-GATEWAY` listens."""
+        """Return the address of a listener such as `raft-PEER` or `images-GATEWAY`. The first call reserves its
+        port.
+        """
         if name not in self._ports:
             self._ports[name] = self._reserve(name)
         return self._ports[name].address
@@ -148,7 +150,7 @@ class Wiring:
         return _tls(self.registry / "clients" / OPERATOR / "tls")
 
     def write(self, links: Links | None) -> None:
-        """Create the registry's files once, and write the configurations with the present addresses every time."""
+        """Initialise the registry if it is new, create the proxy's links, and write all configuration files."""
         if any(not 1 <= size <= GROUP_SIZE_MAX for size in self.groups.values()):
             raise WiringError(f"a group must have 1 to {GROUP_SIZE_MAX} gateways, not {dict(self.groups)}")
         if any((self.gateway_dir(peer) / "group").exists() for peer in self.group_peers):
@@ -177,8 +179,8 @@ class Wiring:
         return (self.gateway_dir(self.gateway_of(gateway)) / "admin-token").read_text(encoding="utf-8")
 
     def status_token(self, gateway: str) -> str:
-        """Return a token that may read the gateway's status. With packet-level links, only an administrator's token
-        may.
+        """Return a token for reading the gateway's status: the administrator's if the cluster has packet-level links,
+        and otherwise the demo user's.
         """
         return self.admin_token(gateway) if self.wan else self.token(gateway)
 
@@ -246,7 +248,7 @@ class Wiring:
         return self.links_of_observer(name) if name in self.observers else self.links_of_zone(name)
 
     def links_of_peer(self, peer: str) -> list[str]:
-        """Return the links between a peer and the other peers, in both directions."""
+        """Return the links between a voter and the other voters, in both directions."""
         others = [other for other in self.peers if other != peer]
         pairs = [(peer, other) for other in others] + [(other, peer) for other in others]
         return [f"{kind}-{source}-{target}" for kind in ("raft", "api") for source, target in pairs]

@@ -29,7 +29,8 @@ _BANDWIDTH_BYTES_PER_S = 512 << 10
 class DedupCluster(ClusterUnderTest):
     """A cluster with deduplicating data stores: files in one zone, and S3 in the other.
 
-    Each gateway has a disk of its own, if one can be mounted. Data caches are too small to hide a store's missing data.
+    Each gateway has its own loop-mounted disk, if one can be mounted. Data caches are limited to one byte, so that they
+    can't hide data that a data store has lost.
     """
 
     def __init__(self, base: Path, shape: Shape, *, gateway_limits: dict[str, Any], **options: Any) -> None:

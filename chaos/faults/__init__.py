@@ -1,6 +1,6 @@
 """Ways to break a running cluster. `known` lists them by name.
 
-fault             the interface: `available`, `aim`, `inject`, `observe`, `heal`
+fault             the interface: `why_unavailable`, `aim`, `inject`, `observe`, `heal`
 sequence          injects the faults of one run, in the order of `schedule`
 kill              SIGKILL, also under a measured load
 pause             SIGSTOP

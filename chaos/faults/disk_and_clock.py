@@ -23,7 +23,7 @@ class Disturbance(Fault):
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
         self._victim = chance.choice(cluster.servers)
         description, self._parameters = self._choose(chance)
-        # A slow disk costs a gateway its leadership, and with it the requests under way.
+        # A slow disk can cost a gateway its leadership, and with it the requests under way.
         down = cluster.affected_by(self._victim) if self._victim in cluster.wiring.group_peers else ()
         return Aim(f"{self._victim}: {description}", down=down)
 
@@ -61,7 +61,7 @@ class ClockOffset(Disturbance):
 
 
 class ClockAhead(Disturbance):
-    """A fault that sets the leader's wall clock days ahead until healing.
+    """A fault that sets the registry leader's wall clock days ahead until healing.
 
     Stored timestamps must not follow the jump, and no idempotency key may expire.
     """

@@ -23,10 +23,8 @@ class Aim:
 class Fault(ABC):
     """The base class of faults: `aim` chooses a target, `inject` breaks it, and `heal` repairs it.
 
-    An object is used for one injection.
-
-    All methods but `observe` block and run in a thread. `heal` undoes exactly what `inject` did, also after a failed
-    `inject`. It may return before started processes are ready.
+    An object is used for one injection. These three methods block, and run in a thread. `heal` is also called after a
+    failed `inject`, and may return before restarted processes are ready.
     """
 
     name: ClassVar[str]
@@ -65,7 +63,9 @@ class Fault(ABC):
 
 
 class OfOneProcess(Fault):
-    """A fault of one process: in half of the cases the leader, otherwise any peer, observer or gateway."""
+    """The base class of faults in one process: in half of the cases the registry's leader, otherwise a random voter,
+    observer or gateway.
+    """
 
     _victim = ""
 

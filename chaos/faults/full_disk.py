@@ -13,8 +13,9 @@ from chaos.faults.fault import Aim, Fault
 class FullDisk(Fault):
     """A fault that fills the disk under the LMDB environment of one peer or single gateway.
 
-    It leaves either half of the process's reserve, so that the process must refuse growth (507), or nothing, so that it
-    may exit. No data may be lost. A gateway refuses writes meanwhile, so the checker treats it as down.
+    The remaining free space is either half of `limits.disk_reserve_bytes`, so that the process must refuse growth
+    (507), or zero, so that it may exit. No data may be lost. A gateway refuses writes meanwhile, so the checker treats
+    it as down.
     """
 
     name = "full-disk"

@@ -23,7 +23,7 @@ _STUCK_S = config.REQUEST_MAX_S
 
 
 class OfGroup(Fault):
-    """The base class of faults within one group. They need no link to the registry, so they fit a partitioned zone."""
+    """The base class of faults within one group of gateways. They can be injected while the zone is partitioned."""
 
     within_zone = True
     _group: Group
@@ -53,7 +53,7 @@ class OfOneGateway(OfGroup):
         return Aim(self._victim, down=cluster.affected_by(self._victim))
 
     def _wait_replaced(self) -> None:
-        """Wait until the balancer finds exactly the other gateways healthy, and one of them leads."""
+        """Wait until the balancer uses all gateways except the failed one, and one of those is the leader."""
         group = self._group
         others = [peer for peer in self._group.peers if peer != self._victim]
 
@@ -103,7 +103,7 @@ class PauseFollower(PauseLeader):
 
 
 class IsolateLeader(OfOneGateway):
-    """A fault that cuts the Raft links of a group's leader.
+    """A fault that cuts the Raft and API links from the other gateways to a group's leader.
 
     The balancer still reaches the gateway, and the gateway still reaches the registry and the other gateways' APIs.
     """

@@ -52,7 +52,7 @@ class Outage:
 
 
 async def kill_under_load(cluster: Cluster, load: RegistryLoad, victims: Sequence[str]) -> float:
-    """Kill peers and wait for the next acknowledged write; returns the seconds between. A majority must be left."""
+    """Kill a minority of the voters, and return the seconds until the next acknowledged write."""
     killed = time.monotonic()
     await asyncio.to_thread(cluster.kill, *victims)
     return await load.next_after(killed + LAST_ANSWERS_S) - killed
@@ -61,9 +61,10 @@ async def kill_under_load(cluster: Cluster, load: RegistryLoad, victims: Sequenc
 async def kill_and_restart(
     cluster: Cluster, load: RegistryLoad, victims: Sequence[str], *, writes: int = 30, delay_s: float = 0.0
 ) -> Outage:
-    """Kill peers `delay_s` after `writes` more writes, start them again, and wait until they are ready.
+    """Kill and restart peers under load, wait until all voters are ready, and return the length of the outage.
 
-    If a majority is left, as many writes must be acknowledged before the restart; in any case, after it.
+    The kill comes `delay_s` after `writes` more writes were acknowledged. That many writes are awaited again after the
+    restart, and also before it if a majority survives.
     """
     await load.progress(writes)
     await asyncio.sleep(delay_s)

@@ -49,7 +49,7 @@ class Restore(Fault):
 class VoterChange(Fault):
     """A fault that adds two voters to the running registry and removes them again, one of them while it is the leader.
 
-    Nothing stops, so clients must notice nothing. The new voters aren't behind proxies.
+    The original voters keep running, so clients must notice nothing. The new voters aren't behind proxies.
     """
 
     name = "voter-change"

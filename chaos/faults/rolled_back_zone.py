@@ -77,7 +77,7 @@ def _hidden_from_clients(cluster: ClusterUnderTest, gateway: str) -> Iterator[st
 
 
 def _catch_up(cluster: ClusterUnderTest, gateway: str, address: str) -> None:
-    """Run the gateway until the registry has all its writes, and it has all changes that existed at its start."""
+    """Start the gateway, wait until it has drained and reached the registry's present revision, and then kill it."""
     head = cluster.head()
     cluster.restart(gateway)
 

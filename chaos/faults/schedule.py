@@ -22,7 +22,8 @@ class Step:
 def steps(seed: int, together: Sequence[str], alone: Sequence[str] = ()) -> Iterator[Step]:
     """Yield an endless schedule of faults, in shuffled rounds that have one step for each fault.
 
-    A third of the steps of the faults in `together` get a second such fault. The faults in `alone` are never combined.
+    With a probability of 1/3, a fault in `together` is combined with another from that list. The faults in `alone` are
+    never combined.
     """
     chance = random.Random(f"{seed}.schedule")
     number = 0

@@ -144,7 +144,9 @@ class FaultSequence:
         open_operations.callback(history.ok, operation)
 
     async def _heal(self, faults: Sequence[Fault]) -> None:
-        """Try to heal every fault. Raises HealingFailed with the reasons, and the troubles that came before."""
+        """Heal every fault, even if one fails. Raises HealingFailed with the failures and the run's earlier
+        problems.
+        """
         self._progress("healing")
         history = self._site.history
         healing = history.invoke(PROCESS, "healing", names=[fault.name for fault in faults])
@@ -171,7 +173,7 @@ class FaultSequence:
             await asyncio.to_thread(self._report_unrecovered, step)
 
     def _report_unrecovered(self, step: Step) -> None:
-        """Report what has not recovered, and start ended processes, so that the run can continue."""
+        """Record which processes have not recovered, and heal all links and processes so that the run can continue."""
         cluster = self._site.cluster
         not_ready = cluster.not_ready()
         after = f"{config.RECOVERY_MAX_S:.0f} s after {', '.join(step.faults)}"

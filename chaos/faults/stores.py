@@ -51,7 +51,7 @@ class WipedDisk(StoreFault):
 class RolledBackDisk(StoreFault):
     """A fault that rolls a voter's LMDB environment back to a copy from the beginning of the fault.
 
-    The other voters remember that it had reached a later log position.
+    The other voters must detect the rollback, because they remember that it had reached a later log position.
     """
 
     name = "rolled-back-disk"

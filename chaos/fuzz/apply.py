@@ -1,14 +1,16 @@
 """Fuzzes the registry's state machine with long random sequences of commands, called histories.
 
 Most commands fit the state: they name images, sessions and blocks that exist. The others have extreme or wrong values,
-or hold commands where none belong. One peer applies one command per entry. Another one gets them in larger entries,
-deep in the stack and during a scrub. After every command:
+or hold commands where none belong. One replica applies one command per entry. A second gets them in larger entries,
+during a scrub, and sometimes deep in the stack. The checks are:
 
-- no exception was needed to refuse it, and the state is valid;
-- a refusal changed nothing, unless it is stored for a key or ended a session.
+- no command raises an unexpected exception;
+- the state is valid, at the intervals in HISTORIES;
+- a refusal changes nothing, unless it is stored for an idempotency key or ends a session;
+- after every entry of the second replica, both have the same results and the same digest.
 
-After every entry of the other peer, both have the same results and the same digest. What `fuzz` returns depends on the
-seed alone, so it also compares two processes with different orders of sets.
+The result of `fuzz` depends on the seed alone, so tests can compare it between processes whose sets have different
+orders.
 """
 
 from __future__ import annotations
@@ -88,7 +90,7 @@ class Fuzzer:
     def some(self, *counts: int) -> int:
         """Choose one of the counts at random.
 
-        The last is at or beyond a limit, and is chosen rarely, because large rows make everything slow.
+        The last is meant for an extreme value. It is chosen rarely, because large rows make everything slow.
         """
         return counts[-1] if self.maybe(0.02) else self.random.choice(counts[:-1])
 
@@ -462,7 +464,7 @@ class Fuzzer:
         return {"op": "atomic", "operations": operations * (count // 6) if count > 6 else operations}
 
     def command(self) -> Document:
-        """Generate a command of a random type, regardless of the types that this history favours."""
+        """Generate a command of a random type, without the bias that `step` has towards a few types."""
         command: Document = getattr(self, self.random.choice(_MAKERS))()
         return command
 
@@ -584,8 +586,9 @@ def history(random: Random, count: int, validated_every: int, reached: Counter[s
 
 
 def fuzz(random: Random, count: int) -> tuple[str, Counter[str]]:
-    """Apply `count` random commands in several histories. Return a hash of their digests, and the count of each
-    outcome.
+    """Fuzz the state machine with `count` commands, split into sequences that each start from an empty state.
+
+    Returns a hash of the final state digests, and the count of each outcome by type of command.
     """
     reached: Counter[str] = Counter()
     chain = ""

@@ -87,8 +87,10 @@ class _Sender:
         self._links: dict[str, FrameProtocol] = {}
 
     def frame(self, target: RaftNode) -> bytes:
-        """Return a frame with a mutated Raft message. Appends, their acknowledgements and votes are made malformed,
-        because Raft must trust well-formed ones.
+        """Return a frame with a mutated Raft message.
+
+        Appends, their acknowledgements and votes are always made malformed, because Raft does not tolerate well-formed
+        forgeries of them.
         """
         valid = messages(target.term, target.journal[-1], target.store.identity.store_id)
         message = self._values.mutate_repeatedly(self._values.chance.choice(valid))

@@ -22,7 +22,7 @@ PARTS: Mapping[str, Callable[[Random, int, Findings], None]] = {
 
 
 def check(part: str, seed: int, count: int) -> Findings:
-    """Fuzz one part of the product with `count` inputs that depend only on the seed. An exception becomes a finding."""
+    """Fuzz one part of the product with `count` inputs drawn from `seed`. An exception becomes a finding."""
     logging.disable(logging.ERROR)  # refused inputs are logged
     findings = Findings()
     try:

@@ -1,5 +1,6 @@
-"""Fuzzes a gateway's session with mutated commands, whose valid sequence numbers and hashes let them reach the
-state.
+"""Fuzzes the registry with mutated commands in a gateway's session.
+
+The operations have valid sequence numbers and hashes, so that the state machine goes on to process their payloads.
 """
 
 from __future__ import annotations

@@ -25,7 +25,10 @@ _SHOWN_BYTES_MAX = 1500
 
 
 def check(chance: Random, count: int, findings: Findings) -> None:
-    """Send `count` snapshots, most of them mutated, to a voter. It must install the intact ones and no others."""
+    """Send `count` snapshots, most of them mutated, to a lagging voter.
+
+    The voter must not crash, and must either keep its state or reach the leader's. It must install an intact snapshot.
+    """
     for left in range(count, 0, -_INPUTS_MAX):
         with (
             TemporaryDirectory() as directory,

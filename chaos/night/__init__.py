@@ -1,4 +1,4 @@
-"""`make chaos WORKLOAD=night`: hundreds of transfers at once at a group of gateways, none of which may fail.
+"""`make chaos WORKLOAD=night`: hundreds of transfers at once at a group of gateways, whose leader fails.
 
 scenario   the phases of this "busy night", with their faults
 clients    uploads and downloads that are never retried

@@ -12,7 +12,7 @@ from chaos.workloads.images_api import OCTETS, ApiResponse
 from chaos.workloads.recording import ZoneClient
 from chaos.workloads.workload import RunContext, new_uuid
 
-# Requests may queue under load, so a client waits as long as HAProxy does.
+# Requests may queue under load, so a client waits for minutes.
 REQUEST_MAX_S = 330.0
 # A slow upload sends for a minute unless it is signalled to finish. That is longer than all faults together.
 _PIECES = 240
@@ -58,7 +58,10 @@ class Upload:
         self.is_created = bool(created)
 
     async def send(self, *, after: asyncio.Event | None = None, slow_until: asyncio.Event | None = None) -> None:
-        """Upload the data in chunks and without a length, as Nova does."""
+        """Upload the data in chunks and without a length, as Nova does.
+
+        The upload starts shortly after the event `after`, and is slow until shortly after the event `slow_until`.
+        """
         if after is not None:
             await after.wait()
             await asyncio.sleep(self._delay_s)

@@ -142,8 +142,8 @@ class _Night:
     async def _uploads_under_faults(self) -> list[Upload]:
         """Run the phase of uploads during which the faults are injected, and return its clients.
 
-        Some uploads are fast, some end during each fault, and some outlast all faults. A tenth more begin during each
-        fault.
+        Some uploads are fast, some end during each fault, and some outlast all faults. Each fault also starts further
+        uploads, a tenth of the configured number.
         """
         self._show("uploads under faults")
         faults = self._plan.faults
@@ -165,9 +165,10 @@ class _Night:
         return uploads
 
     async def _inject_and_heal(self, fault: Fault, begin: asyncio.Event) -> None:
-        """Set `begin`, inject one fault, heal it, and wait until the group is healthy.
+        """Inject one fault, heal it, and wait until the group is healthy.
 
-        Raises ClusterError if the fault caused no election.
+        `begin` is set just before the injection, to wake the waiting uploads. Raises ClusterError if the fault caused
+        no election.
         """
         cluster = self._cluster
         recorder = self._site.history

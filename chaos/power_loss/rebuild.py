@@ -27,7 +27,7 @@ class BadRecord(Exception):
 
 
 class Kept(enum.StrEnum):
-    """The part of the writes after the last sync that the disk has stored."""
+    """The ways to choose which unsynced writes survive a power failure."""
 
     NOTHING = "nothing"
     EVERYTHING = "everything"
@@ -193,7 +193,7 @@ def _extend(file: bytearray, length: int) -> None:
 
 
 def disk_of(record: Path, base: bytes = b"") -> Disk:
-    """Replay a record on a file with the initial content `base`, and return the resulting model."""
+    """Replay the recorded writes and syncs on a model of a file with the initial content `base`, and return it."""
     disk = Disk(base)
     for note in notes(record):
         disk.take(note)

@@ -1,6 +1,6 @@
 """Charts of a report as inline SVG, with a common time axis and the faults shaded in the background.
 
-The size depends on buckets, clients and faults, never on the number of operations. The page defines the colours.
+The charts of a whole run draw time buckets, so they don't grow with the operations. The page defines the colours.
 """
 
 from __future__ import annotations

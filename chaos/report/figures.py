@@ -1,6 +1,6 @@
 """Aggregates a history for the report: requests by time bucket, and the pauses that each fault caused.
 
-What the report shows of them does not grow with the history.
+The numbers of buckets, clients and faults are limited, so that the report of a long run stays small.
 """
 
 from __future__ import annotations

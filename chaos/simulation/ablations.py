@@ -1,7 +1,7 @@
 """Disables single safety rules of the product, to prove that the simulation detects their absence.
 
-A random test that passes without a rule does not test it. Directed schedules in `tests/raftreg/raft` test the rules of
-the consensus that random ones find too rarely; docs/testing.md names them.
+If random runs pass with a rule disabled, they don't test that rule. Scripted tests in `tests/raftreg/raft` cover the
+consensus rules that random runs exercise too rarely; docs/testing.md names them.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def _apply_again(ctx: Any, command: Any, session: Any) -> Any:
 
 
 def _continue_numbers(epoch: int, _id_floor: int | None, now_us: int, _age_us: int = 0) -> bytes:
-    """Build an unsafe `begin_epoch` entry, which continues image numbers just above those that the state knows."""
+    """Build an unsafe `begin_epoch` entry whose image numbers stay in the old epoch's range, and may be reused."""
     return begin_epoch_entry(epoch, 1, now_us)
 
 
@@ -79,7 +79,7 @@ def _durable_at_once(_store: ReplicatedStore) -> asyncio.Future[None]:
 def _leaders_begin_at_once() -> Patches:
     """Return patches that let a group's new leader accept writes before it has applied its log.
 
-    The check of an entry's base commit is disabled too, because it would skip such a leader's entries.
+    They also disable the check that an entry builds on the previous commit, which would skip such a leader's entries.
     """
     take = state._take
 

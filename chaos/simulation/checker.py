@@ -1,8 +1,8 @@
 """Checks a simulated registry after every event, at every response, and at the end of a schedule.
 
-The log orders all writes, and every response contains its revision, so linearizability needs no search. A response is
-correct if its revision is not below any that was returned before the request, and if its content is that of the
-revision (`chaos.simulation.model`). A repeated request must get its first response.
+The log orders all writes, and every response contains its revision, so linearizability needs no search. The revision of
+a write or linearizable read must not be below that of any such response before its request. A read's content must be
+that of its revision (`chaos.simulation.model`). A repeated write must get its first result.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _REFUSED = {"update": ("image_deleted", "image_not_found"), "delete": ("image_de
 
 
 class Violation(Exception):
-    """The simulated product has violated a guarantee. The message names the process and the facts."""
+    """The simulated product has violated a guarantee."""
 
 
 @dataclass
@@ -136,9 +136,10 @@ class Checker:
             raise Violation(f"two leaders in term {term}: {self._leaders[term]} and {name}")
 
     def back_up(self) -> None:
-        """Remember the current timeline for a backup that was just made, replacing that of the previous backup.
+        """Save the checker's record of the log when a backup is made, so that a restore can rewind to it.
 
-        The backup's peer must have applied nothing newer than the timeline.
+        This replaces the record of the previous backup. The backup's peer must have applied nothing that the record
+        lacks.
         """
         self._backup = self.timeline.copy()
 
@@ -197,7 +198,7 @@ class Checker:
             raise Violation(f"{operation.client} repeated its {operation.kind} and got {again}, at first {first}")
 
     def refuse(self, operation: Operation, error: dict[str, Any]) -> None:
-        """Check that the refusal of a write is legitimate: its image is gone, and the write was never acknowledged."""
+        """Check that a refused write was never acknowledged, and that its error is a missing or deleted image."""
         if operation.answered is not None:
             raise Violation(f"{operation.client} repeated its {operation.kind}, which was refused: {error['message']}")
         if error["code"] not in _REFUSED.get(operation.kind, ()):
@@ -248,7 +249,7 @@ class Checker:
             self._floor.append((self._moment, revision))
 
     def _floor_at(self, moment: int) -> int:
-        """Return the highest revision that was returned to any client before this moment."""
+        """Return the highest revision that a write or linearizable read returned before the logical time `moment`."""
         low = 0
         high = len(self._floor)
         while low < high - 1:

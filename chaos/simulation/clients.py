@@ -121,7 +121,10 @@ class ApiClient(Caller):
     # -- writes ---------------------------------------------------------------------------------------------------
 
     async def _write(self, kind: str, commands: list[Document], details: list[Document]) -> list[Document | None]:
-        """Propose the commands of one request, each with its own key; returns the result of each, or None."""
+        """Send the commands in one request, each with its own idempotency key.
+
+        Returns the result of each command, or None for a command that was not acknowledged.
+        """
         for command, detail in zip(commands, details, strict=True):
             self._count += 1
             # All clients choose the same keys.
@@ -144,7 +147,7 @@ class ApiClient(Caller):
         return [result.get("ok") for result in results]
 
     async def _repeat(self) -> None:
-        """Send an earlier request again, as a client does that has crashed meanwhile."""
+        """Repeat a recent write with the same idempotency keys, as a client does after a crash."""
         if self._sent:
             await self._propose(*self.world.random.choice(self._sent))
 

@@ -1,4 +1,4 @@
-"""Simulated disasters: all peers are lost, and an operator starts a new epoch from one survivor or from a backup.
+"""Simulated disasters: the registry goes down, and an operator starts a new epoch from one voter's disk or a backup.
 
 The new epoch may lack acknowledged writes. Their image numbers must not be issued again, and gateways send their own
 writes again. The disks are changed by the code of the product's commands.
@@ -34,7 +34,7 @@ _REGULAR = regular_entry(b"")
 
 
 def recovered(schedule: Schedule) -> bool:
-    """Kill all peers, and start a new epoch from a random survivor, which need not have the newest log.
+    """Kill all peers, and start a new epoch from the disk of a random voter, which need not have the newest log.
 
     This imitates `raftreg recover`, and `raftreg peer rewrite` for the other peers. Returns whether it was possible.
     """
@@ -87,9 +87,10 @@ def restored(schedule: Schedule) -> bool:
 
 
 def _kill_and_repeat(schedule: Schedule, directory: Path, command: Callable[..., object]) -> None:
-    """Kill a command at one of its reports of progress, and run it again.
+    """Simulate that an offline command is killed midway, and check that it can be run again.
 
-    A killed process doesn't clean up. So the command runs to its end, and the disk is put back to what it held then.
+    An exception would let the command clean up, unlike a kill. So the command runs to its end, and `directory` is then
+    reset to a copy from one of its progress callbacks.
     """
     disks: list[Path] = []
 

@@ -1,8 +1,8 @@
 """The faults of the registry simulation. Each function injects one if that is possible, and returns whether it did.
 
-Faults stay within the promises of the registry: at most a minority of the voters lacks its data at any time. A disk is
-replaced by an older copy, or by an empty one without `raftreg rejoin`, only if the other voters remember its position
-(see `raftreg.raft.positions`).
+Except in the disasters of `epochs`, at most a minority of the voters lacks its data at any time. A voter's disk is
+replaced by an older copy, or by an empty one without `raftreg rejoin`, only if the other voters remember its log
+position (see `raftreg.raft.positions`).
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""A simulated gateway, built from the product's `Role`. Of its background tasks, only uplink and drainer run.
+"""A simulated single gateway, which runs the product's code to accept writes and drain them to the registry.
 
-There is no HTTP: the client of the registry sends its requests through the simulated links.
+Its only background tasks are the heartbeats and the drainer. Requests use simulated links instead of HTTP.
 """
 
 from __future__ import annotations
@@ -48,9 +48,9 @@ LIMITS = Limits(
 
 
 class RegistryClient(Client):
-    """A registry client that sends a gateway's uplink and drainer requests to simulated peers.
+    """A registry client that sends a gateway's heartbeats and writes to simulated peers.
 
-    Methods that are not overridden fail, because a simulated event loop has no sockets.
+    Other requests fail, because a simulated event loop has no sockets.
     """
 
     # The ops that go through the API's check for delayed requests. Others reach the state machine unchecked.
@@ -221,10 +221,10 @@ class GatewayProcess(Caller):
         return self.alive and self.role.db.queue.depth(self.role.store.read()) == 0
 
     def check_final_state(self, view: View, owners: dict[int, str]) -> None:
-        """Check that the gateway's acknowledged creates and deletes are in the registry or parked, with unchanged
-        numbers.
+        """Check that the gateway's acknowledged creates and deletes are in the registry, with unchanged numbers.
 
-        An image that was deleted before it was sent never reaches the registry. A parked write exempts only itself.
+        Parked writes, and writes that a disk rollback may have lost, are exempt. So is the create of a deleted image,
+        which may never have been sent.
         """
         parked = [row["write"] for row in self.role.db.queue.parked(self.role.store.read())]
         parked_creates = {write["uuid"] for write in parked if write["command"]["op"] == "create_image"}

@@ -52,7 +52,7 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
             asyncio._set_running_loop(None)
 
     def drain(self) -> None:
-        """Run callbacks and due timers until none is left."""
+        """Run ready callbacks and due timers until none is left, or until the loop is interrupted or halted."""
         # Not `with self.running()`: this runs ten thousand times in a schedule.
         asyncio._set_running_loop(self)
         try:

@@ -1,7 +1,7 @@
 """A reference model of the registry, built from its log: each image at each revision, and the applied requests.
 
-It reads each entry once, when the first peer applies it. Names and deletions come from the commands themselves. Of the
-product's results it takes numbers, versions and revisions, which must continue those before.
+It reads each entry once, when the first peer applies it. Names and deletions come from the commands themselves.
+Numbers, versions and revisions come from the product's results, and are checked against the image's previous state.
 """
 
 from __future__ import annotations

@@ -167,10 +167,10 @@ class Connections:
 
     @property
     def has_queued_requests(self) -> bool:
-        """Whether requests seem to be waiting, which makes a busy peer delay its tick by a loop iteration.
+        """Whether the simulation pretends that requests are queued, which makes a busy peer delay its Raft tick.
 
-        The value follows a fixed cycle, and is true at most twice in a row, because the peer's clock stands still
-        meanwhile.
+        The value follows a fixed cycle. It is true at most twice in a row, because the simulated clock stands still
+        during the delay, so no timeout would end it.
         """
         return next(self._holds)
 
@@ -313,8 +313,9 @@ class Network:
             stream.target.loop.call_soon(transport.close)
 
     def reset(self, connection: Connection, side: str) -> None:
-        """Break a connection at the `dialler`, at the `listener`, or at `both`. At one end, the other one still reads
-        the bytes in transit.
+        """Break a connection at the given `side`: "dialler", "listener" or "both".
+
+        If only one end breaks, the other end still reads the bytes in transit.
         """
         for name, mine, theirs in (
             ("dialler", connection.outward, connection.homeward),

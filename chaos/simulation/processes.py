@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 CLUSTER_ID = "simulated"
 DISK_BYTES = 1 << 40
-# Ten times the defaults, with the same ratios: every step of the clock then matters to some process.
+# Slower than the defaults, to match the coarse steps of the simulated clock.
 TIMING = Timing(
     raft_min_timeout_s=1.0,
     raft_max_timeout_s=2.0,
@@ -57,9 +57,10 @@ class DiskFailure(Exception):
 
 
 class Process:
-    """A simulated process with its own event loop and clocks. `clock_ahead_s` and `wall_ahead_us` are their errors.
+    """A simulated process with its own event loop and clocks.
 
-    `slept_s` is how long its machine was suspended: the monotonic clock does not count that, the boot clock does.
+    `clock_ahead_s` and `wall_ahead_us` are the errors of its monotonic and wall clocks. `slept_s` is how long its
+    machine was suspended: the monotonic clock does not count that, the boot clock does.
     """
 
     def __init__(self, world: World, name: str, role: str) -> None:
@@ -300,7 +301,7 @@ class RegistryProcess(Process):
         return self._installs_before + (self.peer.raft.snapshots.installed if self.peer is not None else 0)
 
     def remembers(self, other: str) -> tuple[int, int]:
-        """Return the (term, index) that this voter has durably stored as the position of another one."""
+        """Return the log position (term, index) of voter `other` that this voter has stored; (-1, -1) if unknown."""
         known = self._durable_positions.get(other)
         return (-1, -1) if known is None else known[:2]
 
@@ -370,7 +371,7 @@ class RegistryProcess(Process):
         return f"{host}:{int(port) + 2}"
 
     def reset_address(self) -> None:
-        """Restore the peer's original configuration, with the address that all peers' configurations have for it."""
+        """Restore the peer's original configuration, which undoes any change of its Raft address."""
         self.config = self._first_config
 
     def listen_at(self, address: str) -> None:
@@ -426,9 +427,9 @@ def shape(
     window_bytes: int,
     observers_bytes_per_s: int,
 ) -> Shape:
-    """Return peer limits so small that a few hundred writes reach states that take a year in production.
+    """Build peer limits from the given sizes, with other limits so small that short runs reach compaction and scrubs.
 
-    An entry must be smaller than a batch: pysyncobj would split it, which peers refuse.
+    `entry_bytes` must be below `batch_bytes`: pysyncobj would split a larger entry, which peers refuse.
     """
     limits = replace(
         Limits(),

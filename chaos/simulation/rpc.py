@@ -1,6 +1,6 @@
 """Simulates requests of clients and gateways to a peer's API, over links that may lose the request or the response.
 
-HTTP is not simulated: each handler calls the same services as the HTTP handler of that name. Without a response, the
+HTTP is not simulated: each handler calls the services behind the corresponding HTTP handler. Without a response, the
 outcome is unknown to the client.
 """
 
@@ -72,8 +72,9 @@ class Call:
         return self.answered.done() or not self.client.alive
 
     def move(self) -> None:
-        """Deliver the request to the peer, or the response to the client. The call fails if the peer has crashed
-        since.
+        """Deliver the request to the peer, or the response to the client.
+
+        The call fails if the peer is down, or has restarted since the request was sent.
         """
         if not self.server.serves or self.server.loop is not self._server_loop:
             self.lose()
@@ -119,8 +120,9 @@ async def _propose(server: RegistryProcess, body: Document) -> list[Result]:
 
 
 async def _propose_in_session(server: RegistryProcess, body: Document) -> list[Result]:
-    """Propose a session's handshake or operations. Like the API, refuse a delayed request that would end the
-    session.
+    """Propose a gateway's `open_session` or session operations.
+
+    Like the real API, this refuses an outdated duplicate that would end the session if it were applied.
     """
     first = body["commands"][0]
     reads = server.running.reads

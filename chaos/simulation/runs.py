@@ -1,4 +1,4 @@
-"""Runs many schedules on all cores and adds up their results."""
+"""Runs many simulations, one for each seed, on all cores and adds up their results."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ class Totals:
 
 
 class Bench:
-    """A runner of schedules in this process, with what they share: a directory, certificates and LMDB templates."""
+    """A runner of simulations in this process. They share its directory, certificates and LMDB templates."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = Path(tempfile.mkdtemp(prefix="sim-", dir=directory))
@@ -98,7 +98,7 @@ class Bench:
         self._templates = Templates(self.directory / "templates")
 
     def run(self, job: Job) -> Outcome:
-        """Run one schedule, determined by its seed."""
+        """Run the simulation of one job, and return its outcome."""
         place = self.directory / "run"
         with ablations.without(job.without):
             schedule = self._schedule(job, place)

@@ -40,7 +40,8 @@ STALLED_WRITES = 8
 WRITES_PER_EVENT = 0.02  # an even pace
 # If the drawn kinds of faults are impossible, others are injected up to this step.
 MORE_STEPS_MAX = 4000
-# With UNDER_FAULTS_MIN missing, faults are only repaired. Then some thousand events are enough for the missing writes.
+# The step by which UNDER_FAULTS_MIN writes must be acknowledged. Faults pause while writes lag, so a few thousand
+# events are normally enough.
 STEPS_MAX = 20_000
 # The share of events in which everything in transit arrives: else most writes would wait for the repair.
 EXCHANGE_RATE = 0.02
@@ -227,7 +228,7 @@ class Schedule:
         self._check()
 
     def _is_stalled(self) -> bool:
-        """Return whether so few writes were acknowledged that repairs should replace new faults."""
+        """Return whether acknowledged writes lag so far behind the expected pace that no new fault is injected."""
         return self.world.checker.acknowledged + STALLED_WRITES < WRITES_PER_EVENT * self.world.steps
 
     def _event(self) -> None:
@@ -282,7 +283,7 @@ class Schedule:
     def block(self, links: set[tuple[str, str]], *, short: bool = False) -> None:
         """Block the traffic of these (source, target) pairs until a later repair.
 
-        `short` puts the repair first in the list from which repairs are drawn at random.
+        `short` only puts the repair first in the list of repairs. They are drawn at random, so it comes no sooner.
         """
         network = self.world.network
         new = links - network.blocked
@@ -303,9 +304,10 @@ class Schedule:
         return victim.observer or (is_voter and len(self._behind | {victim.name}) * 2 < self._fewest_voters())
 
     def may_have_wrong_clock(self, victim: RegistryProcess) -> bool:
-        """Return whether the victim's clock may go wrong: half of the voters must keep correct clocks.
+        """Return whether a fault may shift the victim's wall clock: at least half of the voters must keep correct
+        clocks.
 
-        That must hold in every membership in use, whichever machine joins it.
+        Wrong clocks of spare machines count too, because those machines may become voters.
         """
         return 2 * len(self.world.wrong_clocks() | {victim.name}) <= self._fewest_voters()
 
@@ -317,8 +319,9 @@ class Schedule:
         return 2 * len(self.world.wrong_clocks()) < self._fewest_voters()
 
     def _fewest_voters(self) -> int:
-        """Return the size of the smallest membership that any voter uses, less one while the operator may remove a
-        voter.
+        """Return the lowest number of voters in any voter's view of the membership.
+
+        While the operator is making a change, one is subtracted, because the change may be a removal.
         """
         fewest = min(len(voter.known_voters) for voter in self.world.voters if voter.known_voters)
         return fewest if self.operator.idle else fewest - 1

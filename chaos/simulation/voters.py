@@ -49,8 +49,9 @@ _VALUE = b"value:"
 
 
 def apply_value(view: View, index: int, payload: bytes | None) -> int:
-    """Apply an entry to the test state machine, a list of payloads, and return its index. Asserts that it is the
-    next.
+    """Apply a log entry to the test state machine, a list of payloads, and return the entry's index.
+
+    Asserts that entries are applied in order and without gaps.
     """
     assert index == max(applied_index(view), 1) + 1, f"entry {index} applied after {applied_index(view)}"
     view.put(_APPLIED, b"%d" % index)
@@ -172,7 +173,7 @@ class Cluster:
         self.heal(name)
 
     def wipe(self, name: str, *, recovering: bool = True) -> None:
-        """Replace the disk of a stopped voter or observer; `recovering` is what `raftreg rejoin` writes for a voter."""
+        """Give a stopped node an empty disk. With `recovering`, a voter must recover, as after `raftreg rejoin`."""
         shutil.rmtree(self.directory / name)
         self._initialise(name, recovering=recovering and name not in self.observers)
 
@@ -289,7 +290,7 @@ class Cluster:
         self.deliver(b, a)
 
     def pump(self, among: Iterable[str] | None = None, *, rounds: int = 6, step: float = 0.0) -> None:
-        """Let the named voters (default: all) run and exchange everything, `step` seconds per round."""
+        """Tick the named nodes (default: all) and deliver the frames between them, for `rounds` of `step` seconds."""
         only = set(self.nodes if among is None else among)
         for _ in range(rounds):
             for name in sorted(only & set(self.nodes)):

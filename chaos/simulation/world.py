@@ -1,6 +1,7 @@
 """The simulated world: one clock, one source of random numbers, all processes, the network and the checker.
 
-Only `run`, `deliver`, `move` and `pass_time` make progress. Each call is one event in the trace.
+Nothing happens by itself: a schedule calls methods such as `run`, `deliver`, `move` and `pass_time`, which add their
+events to the trace.
 """
 
 from __future__ import annotations
@@ -72,7 +73,7 @@ class World:
         self._patches.enter_context(replaced([*patches, (clock, "_machine_age", self._age_clock)]))
 
     def close(self) -> None:
-        """End every process and restore the engine's clock."""
+        """End every process, and restore the product's real clocks and other patched attributes."""
         for process in self.processes.values():
             if isinstance(process, RegistryProcess) and process.peer is not None:
                 process.crash()
@@ -102,8 +103,9 @@ class World:
         return (self.wall_us() if self._inside is None else self._inside.now_us()) / 1e6
 
     def _age_clock(self) -> float:
-        """Read the `AgeClock` of the simulated process that is running. Each has its own, as it remembers clock
-        steps.
+        """Read the clock with which the current simulated process measures staleness.
+
+        Each process has its own `AgeClock`, because that clock remembers jumps of the wall clock.
         """
         return 0.0 if self._inside is None else self._inside.age_clock()
 
@@ -181,9 +183,7 @@ class World:
     # -- what can happen ------------------------------------------------------------------------------------------
 
     def note(self, event: str, about: Process | None = None) -> None:
-        """Add an event to the trace, with the Raft state of the process `about`. It is formatted only for a
-        violation.
-        """
+        """Add an event to the trace, with the Raft state of the process `about`."""
         raft = None if about is None else about.raft
         raft_state = () if raft is None else (raft.is_leader, raft.recovering, raft.term, raft.journal.last_index)
         line = (self.steps, self.now, event, raft_state)
@@ -240,7 +240,7 @@ class World:
         self.note(str(call), call.server)
 
     def exchange(self) -> None:
-        """Deliver everything in transit, and run the receivers."""
+        """Deliver everything in transit that is not blocked or held back, and run the receivers."""
         reached: dict[str, Process] = {}
         for stream in self.network.deliverable():
             self.network.deliver(stream, len(stream.chunks), None)
@@ -253,7 +253,7 @@ class World:
             self.run(process)
 
     def call(self, client: Process, server: RegistryProcess, method: str, body: dict[str, Any]) -> Call:
-        """Put an API request in transit, and return the call. It arrives when the schedule passes it to `move`."""
+        """Put an API request in transit, and return the call. It arrives when the schedule delivers it."""
         call = Call(client, server, method, body)
         self.calls.append(call)
         return call

@@ -28,7 +28,7 @@ BACKUP_TIMEOUT_S = 60.0
 class BackupRequests:
     """The Images API requests of a backup job. Each is retried until it succeeds, and a write is recorded once.
 
-    They raise ImagesApiError after a refusal, or after BACKUP_TIMEOUT_S.
+    A refusal raises ImagesApiError. After BACKUP_TIMEOUT_S, writes raise ImagesApiError, and listings TimeoutError.
     """
 
     def __init__(self, api: ImagesApi, gateway: str, history: History, retried: Collection[int] = RETRIED) -> None:
@@ -112,7 +112,7 @@ class BackupJob(BackupRequests):
                 tasks.create_task(self._client(f"backup-{number}"))
 
     async def allow(self, number: int, *, last: bool = False) -> None:
-        """Let the job begin `number` backups in all; with `last`, the job ends there."""
+        """Allow the job to begin backups up to a total of `number`. With `last`, the job ends after those."""
         async with self._progressed:
             if last:
                 self.count = number

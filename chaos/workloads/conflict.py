@@ -15,7 +15,7 @@ from chaos.workloads.life import rename
 from chaos.workloads.recording import ZoneClient
 from chaos.workloads.workload import RunContext, Workload, new_uuid
 
-# An image is left after so many writes, before deletes and refused writes end the conflict.
+# Clients move on to a new image after this many writes, because a deleted image causes no more conflicts.
 WRITES_PER_IMAGE = 12
 
 

@@ -56,7 +56,7 @@ class Data(Workload):
                 stored.append(uuid)
 
     async def finish(self, site: RunContext) -> None:
-        """Read every image once more in another zone than its home."""
+        """Download every uploaded image once more, in another zone than its home if the cluster has one."""
         gateways = site.cluster.gateways
         for index, home in enumerate(gateways):
             async with ZoneClient(site.cluster, gateways[index - 1], site.history, "data-reader") as remote:

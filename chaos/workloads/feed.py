@@ -1,7 +1,7 @@
 """The feed workload: consumers read the changefeed, disconnect regularly, and resume at their cursor.
 
 Each voter and observer has a consumer that reads all image changes. One more consumer, which may switch between peers,
-reads the changes of one tenant.
+reads the changes that one tenant may see.
 """
 
 from __future__ import annotations
@@ -69,7 +69,10 @@ class Feed(Workload):
 
 
 async def read_stretch(site: RunContext, consumer: Consumer, client: Client, head: int | None) -> None:
-    """Read the changefeed for FEED_STRETCH_S or up to revision `head`, and record the changes as one operation."""
+    """Read the changefeed from the consumer's cursor, and record the changes as one operation of the history.
+
+    Stops after FEED_STRETCH_S, after FEED_CHANGES_MAX changes, or at revision `head`.
+    """
     request_values = {"consumer": consumer.name, "after": consumer.cursor, "wanted": consumer.owner}
     operation = site.history.invoke(consumer.name, "feed", **request_values)
     changes: list[ImageChange] = []

@@ -1,6 +1,6 @@
 """The group workload: creates, uploads, imports, renames and deletes images through the balancer of each group.
 
-Each request reaches another gateway than the one before, and writes are read back at once. Staged data wait for their
+The balancer spreads requests over the gateways, and many writes are read back at once. Staged data wait for their
 import over several loop iterations, so that faults hit some of them.
 """
 

@@ -103,9 +103,9 @@ class ImagesApi:
     ) -> Image:
         """Retry a request about the image `uuid` until it succeeds, and return the JSON document of the response.
 
-        An attempt without a response may have succeeded. `is_done` decides this from the image (None: no such image).
-        Without `is_done`, a conflict (409) at the next attempt counts as success. Raises ImagesApiError for a refusal,
-        and TimeoutError after `patience_s`.
+        After an attempt of unknown outcome, the image is read (None: no such image). If `is_done` accepts it, the image
+        or {} is returned. Without `is_done`, a conflict (409) at a later attempt counts as success. Raises
+        ImagesApiError for a refusal, and TimeoutError after `patience_s`.
         """
         may_have_applied = False
         async with asyncio.timeout(patience_s):
@@ -144,7 +144,7 @@ class ImagesApi:
         return document
 
     async def images(self) -> list[Image]:
-        """Return all images that the tenant can see in this zone. Raises ImagesApiError."""
+        """Return the images on all pages of the tenant's default listing in this zone. Raises ImagesApiError."""
         images: list[Image] = []
         path: str | None = f"/v2/images?limit={LIST_PAGE}"
         while path:

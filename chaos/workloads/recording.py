@@ -21,7 +21,7 @@ Values = dict[str, Any]
 
 
 class ZoneClient(ImagesApi):
-    """A client of one gateway that records its requests. By default it has the token of the first tenant."""
+    """An Images API client of one gateway that records its requests in the history. The default user is `demo`."""
 
     def __init__(
         self,

@@ -18,7 +18,7 @@ from chaos.workloads.workload import RunContext, Workload, new_uuid
 from raftreg import errors
 from raftreg.client.client import Client, new_key
 
-# Pairs of clients, and writes of each pair to an image before it is deleted.
+# Pairs of clients, and the rounds in which both read and may update an image before it is deleted.
 PAIRS = 2
 WRITES = 10
 REPEATED = 0.2

@@ -21,7 +21,7 @@ from chaos.workloads.workload import new_uuid
 from raftreg.client.client import Client
 
 CLIENTS = 12
-# A client records an operation that takes longer, retries included, as unknown, and continues.
+# The deadline of an operation, including retries. After it, the client records the error and continues.
 OPERATION_DEADLINE_S = 5.0
 # After a fault: election, reconnection and a busy machine.
 PROGRESS_TIMEOUT_S = 30.0
@@ -86,7 +86,7 @@ class RegistryLoad:
         return max(after - before for before, after in itertools.pairwise(within))
 
     async def check(self) -> tuple[Result, list[Operation]]:
-        """Compare the history with what the registry holds; returns the result and the operations."""
+        """Close the history, and check it against the registry's images. Return the result and the operations."""
         self.history.close()
         operations = history.read(self.history.path)
         async with self.cluster.client(PROGRESS_TIMEOUT_S) as client:

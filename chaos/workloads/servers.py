@@ -59,8 +59,9 @@ _PROPERTIES = ("image_type", "backup_type", "instance_uuid")
 class _Observations:
     """The workload's observations of the registry's server report and of the target zone's disks.
 
-    `backups` maps the SHA-512 of uploaded data to the backup's UUID. `ever_safe` and `ever_newest` accumulate over all
-    reports. `copies` and `on_disks` are from the latest samples.
+    `backups` maps the SHA-512 of uploaded data to the backup's UUID. `ever_safe` has, by server, the backups with which
+    it was reported safe, and `ever_newest` those that any report listed as a server's newest. `copies` (each server's
+    recovery point) and `on_disks` are from the latest samples.
     """
 
     backups: dict[str, str] = field(default_factory=dict)
@@ -263,8 +264,8 @@ class Servers(Workload):
             await _run_all(server.live() for server in self._servers)
 
     async def finish(self, site: RunContext) -> None:
-        """Make all servers safe, delete all backups of some, and wait until the target zone has removed their
-        copies.
+        """Test the removal of copies: replicate a backup of every server, delete all backups of some servers, and wait
+        until the target zone has removed their copies.
         """
         if not self._servers:
             return

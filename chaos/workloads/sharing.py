@@ -42,7 +42,7 @@ class Sharing(Workload):
                     await self._step(owner, chance.choice((guest, guest, far_guest)), chance, images)
 
     async def _step(self, owner: ZoneClient, guest: ZoneClient, chance: random.Random, images: list[str]) -> None:
-        """Read a random image as the guest, or occasionally share or unshare it. An unshared image is then dropped."""
+        """Read a random image as the guest tenant, or share or unshare it. Unsharing removes it from `images`."""
         uuid = chance.choice(images)
         drawn = chance.random()
         if drawn < 0.15 and uuid not in self._shared:

@@ -34,7 +34,7 @@ class RunContext:
         return random.Random(f"{self.seed}.{process}")
 
     async def pace(self) -> bool:
-        """Pause between two operations; False when the run is over."""
+        """Pause between two of a client's operations, and return whether the client should continue."""
         try:
             await asyncio.wait_for(self.stopped.wait(), config.CLIENT_PACE_S)
         except TimeoutError:

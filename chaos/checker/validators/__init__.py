@@ -1,4 +1,4 @@
-"""Checks of a history, one module for each subject.
+"""Checks of a history, one module for each subject. Labels such as P3 name promises in docs/guarantees.md.
 
 numbers     P3: image numbers are unique and increase
 contents    attributes and data of images
@@ -9,7 +9,7 @@ offline     P6: an isolated zone serves requests
 feeds       the changefeed is complete, in order and filtered
 staleness   the reported staleness is correct
 peers       all peers hold the same state
-groups      each gateway of a zone has everything, and files have their copies
+groups      each gateway of a zone serves all images, and files have enough copies
 servers     P12: a server that was reported safe can be restored
 catch_up    P13: a connected zone catches up in time
 availability  healthy parts keep serving during a gray fault

@@ -18,7 +18,7 @@ PROBE = "probe"
 
 
 def check_availability(operations: Sequence[Operation]) -> Check:
-    """Check that during each gray fault, no probed service went without a success for longer than allowed."""
+    """Check that no probed service paused for longer than allowed during a gray fault (a partial failure)."""
     check = Check("healthy parts serve while others are impaired", "P9")
     probes = [operation for operation in operations if operation.kind == PROBE]
     for operation in operations:

@@ -23,7 +23,7 @@ _SEGMENT_BYTES = 1448
 
 
 class Link(TypedDict):
-    """The link of a zone. `up` is towards the registry, and `availability` the share of the time that it works."""
+    """The properties of a zone's link. `up` is towards the registry; `availability` is its uptime, from 0 to 1."""
 
     up_bytes_per_s: float
     down_bytes_per_s: float
@@ -33,7 +33,10 @@ class Link(TypedDict):
 
 
 class Backlog(TypedDict):
-    """What a zone must exchange when its link returns. `extra_bytes` are the metadata of unusually large images."""
+    """The metadata that a zone must exchange with the registry after a partition.
+
+    `extra_bytes` allows for images with unusually large metadata.
+    """
 
     pending_writes: int
     revisions_behind: int
@@ -47,14 +50,17 @@ class CatchUp(TypedDict):
     link: Link
     backlog: Backlog
     took_s: float | None
-    """The seconds from the link's healing until the zone was online, drained and current; None if it never was."""
+    """The seconds from the link's healing until the zone was online, drained and current; None after a timeout."""
     last_status: str
     incomplete: list[str]
     """The UUIDs of buffered backups that the registry did not have in full at the end."""
 
 
 def bound_s(link: Link, backlog: Backlog) -> float:
-    """Return the seconds within which a zone must catch up. The limit does not include a round trip for each write."""
+    """Return the seconds within which a zone must catch up on `backlog` over `link`.
+
+    The limit allows a fixed number of round trips, not one for each write.
+    """
     changes = backlog["pending_writes"] + backlog["revisions_behind"]
     up_bytes = backlog["pending_writes"] * _WRITE_BYTES + backlog["extra_bytes"]
     down_bytes = changes * _CHANGE_BYTES + backlog["extra_bytes"]

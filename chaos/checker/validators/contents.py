@@ -11,7 +11,7 @@ from chaos.checker.results import Image, Result
 
 
 def check_updates(result: Result, history: ImageHistory, row: Image | None) -> None:
-    """Check that an image's versions increase in the order of acknowledgement, and that no update is lost.
+    """Check that an update which began after another's acknowledgement got a higher version, and that none is lost.
 
     In the registry's final `row`, each updated attribute must have the value of a write that may have been the last.
     """

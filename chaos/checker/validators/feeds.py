@@ -2,7 +2,7 @@
 
 A consumer records an operation `feed` for each *stretch*: the part of the feed that it read on one connection:
 
-    feed  consumer, after: cursor, wanted: tenant or None -> until: cursor, changes: [{revision, uuid, version, owner}]
+    feed  consumer, after: cursor, wanted: tenant or None -> until: cursor, changes: [{revision, uuid, version}]
 
 `after` is the cursor of the request, `until` the last cursor of the response. The checker compares the stretches with
 all changes, which are read after the run.

@@ -29,7 +29,7 @@ class NightEvidence(TypedDict):
     `sent_to`: for failed uploads, image UUID -> the process that received the upload.
     `elections`: the number of elections in each phase without faults.
     `peak_bytes`: the peak memory of each gateway process; 0 if unknown.
-    `bytes_between_gateways`: the traffic within the group during uploads; measured only with a shared data store.
+    `bytes_between_gateways`: the API traffic within the group during uploads; measured only with a shared data store.
     """
 
     gateway: str

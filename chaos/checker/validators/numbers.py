@@ -34,7 +34,8 @@ def check_uniqueness(result: Result, operations: Sequence[Operation], registry: 
 
 
 def _add_allocated(result: Result, owners: dict[int, set[str]], operations: Iterable[Operation]) -> None:
-    """Reject allocated ranges of numbers that overlap, and add each range to `owners` for the known numbers in it.
+    """Record a violation for overlapping ID allocations, and add each allocation as an owner of the numbers in `owners`
+    that it covers.
 
     The ranges are not expanded: once sorted, each must end before the next begins.
     """

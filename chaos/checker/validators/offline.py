@@ -1,7 +1,8 @@
 """Checks promise P6: a partitioned zone serves requests for its own images, and in time.
 
-The history contains the faults too. A `fault` operation lasts from the moment when the fault is in force until healing
-begins. Its values: the partitioned zones (`cut`), the processes that are `down`, and when the injection `began`.
+The history contains the faults too. The `fault` operation of a partition lasts from when the links are cut until
+healing begins. A fault's values are the partitioned zones (`cut`), the processes that are `down`, and when the
+injection `began`.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ from chaos.checker.results import Check
 
 
 def check_privacy(histories: Mapping[str, ImageHistory]) -> Check:
-    """Check every read by another tenant against the shares at that time."""
+    """Check that other tenants saw each image while it was shared with them, and not otherwise."""
     check = Check("other tenants see only shared images", "P8")
     for history in histories.values():
         for read in history.acknowledged("spy"):

@@ -45,8 +45,8 @@ def check_applied_once(histories: Mapping[str, ImageHistory], changes: Sequence[
     """Check that the changefeed has one change for each acknowledged write of an image, at most one for each write of
     unknown outcome, and no others.
 
-    `histories` must be of `merge_retries` operations. Images written through a gateway are left out: a gateway may turn
-    one request into several changes.
+    Pass `histories` with merged retries. Images written through a gateway are left out: a gateway may turn one
+    request into several changes.
     """
     check = Check("writes apply exactly once", "P4")
     applied = Counter(change["uuid"] for change in changes)

@@ -1,6 +1,9 @@
 """Checks promise P12: a server that was reported safe can be restored, from the reported backup or a later one.
 
-A *home* zone makes the backups, and a *target* zone copies them. Kinds of operations, beside `upload` and `delete`:
+A *home* zone makes the backups, and a *target* zone copies them. The registry reports a server as *safe* if a
+replication rule covers its newest backup, and another zone can read that backup.
+
+Kinds of operations, beside `upload` and `delete`:
 
     create        uuid, server, rule              a backup; the order of these operations is that of the backups
     set-rule      rule, keep_s                    the retention period; 0 for a deleted rule
@@ -54,7 +57,7 @@ class _Backups:
                 self.named[server].setdefault(report.answered["copies"][server], report)
 
     def rank(self, backup: str) -> int:
-        """Return the backup's position in the order of creation: a newer backup has a higher rank."""
+        """Return a sort key for the order in which backups were created: a newer backup has a higher rank."""
         return self.created[backup].number
 
     def newest_on(self, disks: Operation) -> dict[str, int]:
@@ -191,8 +194,8 @@ def _check_removed(run: _Backups) -> Check:
 
 
 def _check_critical_case(run: _Backups) -> Check:
-    """Check that the run tested the critical case: when the home zone was destroyed, some safe server had only backups
-    in the target zone that rotation had already deleted.
+    """Check that the run tested the critical case: when the home zone was destroyed, the target zone had none of the
+    undeleted backups of some server that had been reported safe.
 
     Without such a server, the run did not depend on retained copies.
     """

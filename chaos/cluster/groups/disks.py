@@ -47,8 +47,8 @@ def _rows(view: View, table: str) -> list[tuple[bytes, bytes]]:
 def with_too_few_copies(leader: Path, data_dirs: Iterable[Path], copies: int) -> list[str]:
     """Return the keys of the zone's staged data and image data that fewer than `copies` gateways have.
 
-    `leader` is the leader's data directory. The status is no substitute: its `copies_missing` is as old as the last
-    comparison.
+    `leader` is the leader's data directory. This reads the disks, because `copies_missing` in a gateway's status may be
+    out of date.
     """
     with committed_state(replica_directory(leader)) as reader:
         kept = [unpack(row)["key"] for _, row in _rows(reader.view(), "staged")]

@@ -24,10 +24,8 @@ WAIT_MAX_S = 90.0
 class Group:
     """The controller of one zone's group of gateway processes, whose name in the registry is `gateway`.
 
-    All methods block, and raise ClusterError or ProcessError.
-
-    `peers` are the names of its gateways, in the group and among the cluster's processes: `Cluster.kill`,
-    `stop_process`, `start_and_wait` and `isolate` take them. `start` starts one process of the cluster.
+    `peers` are the names of its gateways, which are also their process names for methods such as `Cluster.kill`.
+    `start` is a callback that starts a process by name. Methods block, and may raise ClusterError or ProcessError.
     """
 
     def __init__(
@@ -132,7 +130,7 @@ class Group:
             raise ClusterError(endings)
 
     def wait_refilled(self, timeout_s: float = WAIT_MAX_S) -> None:
-        """Wait until all data that the zone keeps are on two disks, so that one more may be lost."""
+        """Wait until the zone's image data are on at least two gateways again, so that another disk may be lost."""
 
         def lacking() -> list[str]:
             leader = self.data_dir(self.wait_leader())

@@ -1,4 +1,4 @@
-"""A remote site in a network namespace of its own, and its link to the core.
+"""A remote site in its own network namespace, and its emulated wide-area link to the rest of the cluster.
 
 The core is the caller's namespace, in which the registry and all clients run. Two paths lead to each site:
 
@@ -47,10 +47,10 @@ _IFF_NO_PI = 0x1000
 
 
 class WanLink:
-    """An emulated wide-area link to a site's network namespace. It is up at first, and `seed` draws its losses.
+    """An emulated wide-area link to a site's network namespace. It is up at first; `seed` seeds its packet loss.
 
     The caller must have left the host's network, as tests and `namespaces.private_network` do. A change is in force
-    when its method returns. Threads may share a link. All methods raise ClusterError.
+    when its method returns. Threads may share a link. Methods may raise ClusterError.
     """
 
     def __init__(self, profile: Profile, seed: str = "") -> None:
@@ -140,7 +140,7 @@ class WanLink:
             )
 
     def _synchronize(self) -> Counter[Direction]:
-        """Send the link's state to the relay, and return the relay's counters."""
+        """Send the link's state to the relay process, and return the bytes that each direction has transmitted."""
         assert self._relay.stdout is not None
         with self._lock:
             state = dataclasses.asdict(self.profile) if self.is_up else None

@@ -48,7 +48,7 @@ class Namespace:
 
 @contextlib.contextmanager
 def private_network() -> Iterator[None]:
-    """Run the block outside the host's network. Enter it before worker threads start: older ones don't follow."""
+    """Run the block in a private network namespace. Enter it before starting threads: existing ones stay outside."""
     if is_private():
         # A test must stay in the namespace of the process from which its servers are forked.
         yield
@@ -97,7 +97,7 @@ def _restoring_namespace() -> Iterator[None]:
 
 
 def _call_libc(function: str, *arguments: int) -> None:
-    """Call a function that the module `os` has only from Python 3.12 on. Raises OSError."""
+    """Call a libc function, such as `setns`, which the module `os` has only from Python 3.12 on. Raises OSError."""
     if getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments):
         number = ctypes.get_errno()
         raise OSError(number, f"{function}: {os.strerror(number)}")

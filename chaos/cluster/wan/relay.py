@@ -1,7 +1,7 @@
 """The process that carries the packets of one link between two TUN devices.
 
-Its arguments are the descriptors of the site's and the core's device, and a seed. Each line of its input is the link's
-new profile in JSON, or null for a link that is down. It responds with the byte counters, and ends with its input.
+Its arguments are the descriptors of the site's and the registry's device, and a seed. Each input line is the link's
+new profile in JSON, or null for a link that is down. It responds with the byte counters, and exits at the end of input.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _SYN = 0x02
 class Channel:
     """One direction of a link: a drop-tail buffer, a transmitter with a fixed rate, random loss, and a delay.
 
-    `sent_bytes` counts the packets that the buffer has accepted, including those that are lost afterwards.
+    `sent_bytes` sums the sizes of the packets that the buffer has accepted, including those that are lost afterwards.
     """
 
     def __init__(self, direction: Direction, seed: str) -> None:
@@ -73,7 +73,7 @@ class Nat:
         self._last_packet_at: dict[frozenset[bytes], float] = {}
 
     def admits(self, packet: bytes, idle_max_s: float, now: float) -> bool:
-        """Return whether the NAT lets an IPv4 packet pass. A connection that it has not seen before counts as new."""
+        """Return whether the NAT passes an IPv4 packet. After `idle_max_s` of silence, a TCP connection needs a SYN."""
         if packet[9] != socket.IPPROTO_TCP:
             return True
         segment = packet[4 * (packet[0] & 0x0F) :]

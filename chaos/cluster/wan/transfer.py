@@ -1,4 +1,4 @@
-"""Plain TCP over a packet-level link: the baseline for what the product sends over it."""
+"""Measures plain TCP transfers over an emulated wide-area link, as a baseline for the product's transfers."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _CHUNK_BYTES = 256 * 1024
 
 @contextlib.contextmanager
 def connection(link: WanLink) -> Iterator[tuple[socket.socket, socket.socket]]:
-    """Connect from the site to the core, and yield both ends in that order. Raises OSError."""
+    """Open a TCP connection across the link. Yield the remote site's socket and the local one. Raises OSError."""
     with link.namespace.entered():
         site = socket.socket()
     with site, socket.create_server((CORE_HOST, 0)) as listener:

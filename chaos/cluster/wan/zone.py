@@ -14,7 +14,7 @@ from chaos.cluster.state_file import ClusterError
 class RemoteZone:
     """The controller of a zone behind a packet-level link: it partitions the zone and observes how it catches up.
 
-    The cluster must be prepared. All methods block, and raise ClusterError.
+    Call `Cluster.prepare` first. Methods block, and may raise ClusterError.
     """
 
     def __init__(self, cluster: Cluster, name: str) -> None:

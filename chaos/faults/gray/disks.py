@@ -51,7 +51,7 @@ class FullFollower(OfOneVoter):
             cluster.restart(self._victim)
 
     def _wait_caught_up(self) -> None:
-        """Wait until the victim has applied what any voter has applied by now. Raises ClusterError."""
+        """Wait until the impaired follower reaches the voters' current highest applied index. Raises ClusterError."""
         target = max(self._voters.applied_index(name) or 0 for name in self._voters.names)
 
         def has_caught_up() -> bool:

@@ -58,7 +58,7 @@ class GrayFault(Fault):
 
 
 class OfOneVoter(GrayFault):
-    """A gray fault of the leader or of a follower. The other voters must keep acknowledging writes."""
+    """The base class of faults that impair a leader or follower. The other voters must keep acknowledging writes."""
 
     hits_leader: ClassVar[bool] = True
     _voters: Voters
@@ -76,7 +76,7 @@ class OfOneVoter(GrayFault):
 
 
 class OfOneGateway(GrayFault):
-    """A gray fault of a single gateway, or with `within_zone` of a group's leader."""
+    """The base class of faults that impair a single gateway, or a group's leader if `within_zone` is set."""
 
     _victim = ""
     _gateway = ""

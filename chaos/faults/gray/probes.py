@@ -1,7 +1,7 @@
-"""Tries services while a gray fault is in force, and records the attempts for `validators.availability`.
+"""Probes services while part of the cluster is impaired, and records the attempts for `validators.availability`.
 
-The probes are independent of the run's workloads. Their attempts overlap, so a request that is stuck at an impaired
-process doesn't hide that the others serve.
+The probes are independent of the run's workloads. By default their attempts overlap, so a request that is stuck at an
+impaired process doesn't hide that the others serve.
 """
 
 from __future__ import annotations

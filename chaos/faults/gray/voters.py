@@ -26,7 +26,7 @@ class Voters(Protocol):
         ...
 
     def disk_of(self, name: str) -> Path:
-        """Return the voter's data directory, under which a disk fault mounts a small file system."""
+        """Return the directory with the voter's database, which a disk fault moves onto a small file system."""
         ...
 
     def writes(self, site: RunContext) -> Probe:

@@ -27,7 +27,7 @@ MISDIRECTED_RATE = 0.05
 def shown_by(role: Role, uuid: str) -> Shown:
     """Return the image as a client of this gateway sees it, or None if it is not found.
 
-    Before its first bootstrap, a gateway raises Unavailable instead of NotFound; that also gives None.
+    Until it has loaded its catalogue, a gateway raises Unavailable instead of NotFound; that also gives None.
     """
     try:
         return role.images.show(REQUEST.who, uuid)
@@ -78,7 +78,7 @@ class Clients:
             self.history.acknowledge(gateway.name, write, shown)
 
     def read(self) -> None:
-        """Begin a read of the latest images at any gateway."""
+        """Start a read of the most recently created images at a random gateway."""
         if self._hot and (gateways := self._gateways()):
             gateway = self._world.random.choice(gateways)
             self._world.note(f"a read begins at {gateway.name}")

@@ -1,6 +1,6 @@
 """The faults of the group simulation. Each function injects one if that is possible, and returns whether it did.
 
-Most of them prefer the leader. Only `recover` goes beyond the promise that a majority keeps its disks.
+Faults of one peer prefer the leader. A majority of the peers keeps its disks under all faults but `recover`.
 """
 
 from __future__ import annotations
@@ -102,8 +102,8 @@ def isolation(schedule: GroupSchedule) -> bool:
 
 
 def zone_cut(schedule: GroupSchedule) -> bool:
-    """Partition the zone from the registry, or block only the registry's responses, for as long as several faults
-    last.
+    """Partition the zone from the registry, or block only the registry's responses, for four times a fault's usual
+    duration.
     """
     responses = {(schedule.registry.name, peer.name) for peer in schedule.peers}
     requests = {(b, a) for a, b in responses}
@@ -112,7 +112,7 @@ def zone_cut(schedule: GroupSchedule) -> bool:
 
 
 def late_requests(schedule: GroupSchedule) -> bool:
-    """Make the next requests to the registry arrive a second time, when the group may have another leader."""
+    """Duplicate the requests to the registry for a while. The copies arrive late, possibly after a failover."""
     schedule.delays_requests_until = schedule.world.now + DELAYING_S
     schedule.world.note("requests to the registry get delayed copies")
     return True

@@ -21,7 +21,7 @@ Shown = Mapping[str, Any] | None
 
 @dataclass(frozen=True, slots=True)
 class Known:
-    """What clients know of an image: the `writes` that were acknowledged or shown, and whether it is deleted."""
+    """The clients' knowledge of an image: the names of the writes that they have seen, and whether it is deleted."""
 
     writes: frozenset[str] = frozenset()
     is_gone: bool = False

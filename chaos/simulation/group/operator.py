@@ -31,7 +31,7 @@ class Operator:
         self._next_at = 0.0
 
     def add(self, *peers: GroupPeer) -> None:
-        """Append commands to the plan that add the peers, and then wait until the leader has made them voters."""
+        """Queue the commands that add the peers to the group and await their promotion to voters. Returns at once."""
         self.plan.extend(("add", peer) for peer in peers)
         self.plan.extend(("await", peer) for peer in peers)
 
@@ -39,7 +39,7 @@ class Operator:
         self.plan.append(("remove", peer))
 
     def step(self) -> None:
-        """Advance the plan: process the result of the last attempt, and start the next attempt if one is due."""
+        """Process the result of the last attempt to add or remove a peer, and start the next attempt if one is due."""
         if self._attempt is not None:
             if self._attempt.done():
                 self._handle_result(self._attempt.result())

@@ -1,6 +1,8 @@
-"""The machines of a simulated zone: the product's `Replica`, and at a gateway also its `Machine` and `Roles`.
+"""Simulates the processes of a zone's group: gateways, and witnesses, which vote but serve no clients.
 
-Of a leader's background tasks, uplink, drainer, changefeed and leases run. The others work on files.
+Each runs the product's Raft replica of the zone's database. A gateway also runs the product's use cases, and the
+background tasks in TASKS: heartbeats to the registry, draining, the changefeed and the leases of uploads. Other
+background tasks, such as garbage collection, don't run.
 """
 
 from __future__ import annotations
@@ -128,7 +130,7 @@ class _CheckedReplica(Replica):
 
 
 class GroupPeer(Caller):
-    """A simulated gateway or witness of a group, with its disk.
+    """A simulated peer of a group, with its disk: a gateway, or a witness that votes but serves no clients.
 
     `is_member` is true from when the operator adds it until it is removed.
     """
@@ -186,8 +188,9 @@ class GroupPeer(Caller):
             raise Violation(f"{self.name} does not start: {error}") from error
 
     def _build(self) -> None:
-        """Construct and start the replica and, at a gateway, its roles, like `zonegw.group.gateway` but without
-        HTTP.
+        """Build and start the Raft replica and, at a gateway, the parts that serve requests as leader or follower.
+
+        This imitates `zonegw.group.gateway`, without HTTP.
         """
         config = self.config
         rules = self.config.group
@@ -278,8 +281,9 @@ class GroupPeer(Caller):
         self.is_member = True
 
     def invite(self, peer: GroupPeer) -> PeerRecord:
-        """Return the record that this leader puts into the invitation of an added peer, as `zonegw.group.control`
-        does.
+        """Return the record that a newly added `peer` needs to join this leader's group.
+
+        This imitates the invitation that `zonegw.group.control` creates.
         """
         replica = self.running
         identity = replica.store.identity
@@ -318,10 +322,10 @@ def _tasks_of(role: Role) -> dict[str, Run]:
 
 
 async def _within_role(role: Role, run: Run) -> None:
-    """Run a leader's background task, and ignore the commit errors that the loss of leadership causes.
+    """Run a gateway's background task, and ignore the commit errors that the loss of leadership causes.
 
-    An ending role fails its pending commits just before it cancels its tasks. The product handles that exception, but
-    the simulated loop would report it.
+    A leader that steps down fails its pending commits just before it cancels its tasks. The product handles that
+    exception, but the simulation would report it.
     """
     try:
         await run()

@@ -191,7 +191,7 @@ class GroupSchedule:
     async def _raise_level(self) -> None:
         """Raise the registry to the highest feature level.
 
-        At level 1, a late handshake can end the session if it arrives together with the next operations.
+        At level 1, a delayed `open_session` can end a gateway's session if it arrives with the next operations.
         """
         raises = [
             commands.validate({"op": "raise_level", "actor": {"certificate": "operator"}, "level": level})
@@ -201,7 +201,7 @@ class GroupSchedule:
         assert all("ok" in result for result in results), results
 
     def begin_with(self, first: GroupPeer, others: list[GroupPeer]) -> None:
-        """Start the only peer of the group, and have the others added."""
+        """Start `first` as the group's only peer, and have the simulated operator add the `others`."""
         first.start()
         self._rows = RowChecker(first.running.view())
         self._leaders.clear()
@@ -288,9 +288,7 @@ class GroupSchedule:
         self._check()
 
     def _event(self) -> None:
-        """Deliver messages to the round's next process that has work, and run it. If none has work, advance the
-        clock.
-        """
+        """Deliver messages to the next process that has work, and run it. If none has work, advance the clock."""
         world = self.world
         streams = world.network.deliverable()
         calls = world.movable()
@@ -313,7 +311,7 @@ class GroupSchedule:
         return world.run(process)
 
     def _new_round(self) -> list[Process]:
-        """Return the running processes in a random order for the next round, which takes them from the end of the list.
+        """Return the running processes in the random order in which they will run next, from the end of the list.
 
         Leaders usually run first, so that the others handle their messages in the same round.
         """

@@ -14,7 +14,7 @@ FEED_PAUSES_S = (0.05, 0.5, 1.5, 1.5)
 
 
 class FollowingClient(RegistryClient):
-    """A simulated registry client that adds the catalogue's bootstrap and the changefeed, unfiltered by tenant."""
+    """A simulated registry client that can also load a gateway's catalogue and follow the changefeed, unfiltered."""
 
     IN_SESSION = ("open_session", "session_operation")
 

@@ -42,7 +42,7 @@ _FORMATS = {"disk_format": "raw", "container_format": "bare"}
 
 
 class StepCall(Call):
-    """A simulated request from a gateway to its leader, which carries a step that begins or ends an upload."""
+    """A simulated request from a gateway to its leader, which carries a step such as the beginning of an upload."""
 
     def __init__(self, client: GroupPeer, server: GroupPeer, step: Step[Any]) -> None:
         super().__init__(client, cast("Any", server), type(step).__name__, {})
@@ -73,7 +73,10 @@ class StepCall(Call):
 
 
 async def attempt(peer: GroupPeer, step: Step[Any]) -> leader.Verdict:
-    """Make one attempt to have the leader decide a step, as `zonegw.group.leader.Leader` does, but without HTTP."""
+    """Send an upload's step to the group's leader once, and return the leader's decision.
+
+    This imitates `zonegw.group.leader.Leader`, without HTTP.
+    """
     assert peer.roles is not None
     if peer.roles.accepts_write(is_long=False):
         return await leader.decide(peer.roles, step)
@@ -119,8 +122,9 @@ class _Sent:
 
 
 class Uploads:
-    """The uploads of a group's schedule, and their final check. Some create their image; others compete for one
-    image.
+    """The client that starts uploads in a simulated group, and checks their outcomes at the end.
+
+    Some uploads create their image; others compete for an existing image.
     """
 
     def __init__(self, world: World, peers: list[GroupPeer], counts: Counter[str]) -> None:

@@ -94,10 +94,20 @@ def _parse_plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
         "--observers", type=int, choices=(0, 1, 2), default=1, help="number of the registry's observers"
     )
     parser.add_argument("--zones", default="ams,fra", help="comma-separated names of the cluster's zones")
-    parser.add_argument("--groups", default="", metavar="ZONES", help="zones with three gateways behind a balancer")
-    parser.add_argument("--cut-off", metavar="ZONE", help="a zone that is isolated for as long as faults last")
+    parser.add_argument(
+        "--groups", default="", metavar="ZONES", help="comma-separated zones that get three gateways behind a balancer"
+    )
+    parser.add_argument(
+        "--cut-off",
+        metavar="ZONE",
+        help="keep this zone partitioned while faults are injected; only faults within groups run",
+    )
     parser.add_argument("--link", choices=PROFILES, help="emulate this wide-area link for the last zone (needs root)")
-    parser.add_argument("--each-once", action="store_true", help="continue until every fault was injected")
+    parser.add_argument(
+        "--each-once",
+        action="store_true",
+        help="continue after --time, up to a limit, until each fault was injected once",
+    )
     parser.add_argument("--directory", type=Path, default=RUN_DIR / "chaos", help="directory for the results")
     night_options = parser.add_argument_group("with --workload night")
     default_load = night.Load()

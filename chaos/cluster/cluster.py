@@ -279,7 +279,7 @@ class Cluster:
             process = self.processes[name]
             ready = wait_until(lambda name=name: self._is_ready_or_ended(name), timeout_s)  # type: ignore[misc]
             if not (ready and process.running):
-                raise ClusterError(f"{name} is not ready after {timeout_s:.0f} s. {process.ending()}")
+                raise ClusterError(f"{name} is not ready after {timeout_s:.0f} s, or has ended. {process.ending()}")
 
     def _is_ready_or_ended(self, name: str) -> bool:
         return not self.processes[name].running or self.is_ready(name)

@@ -265,7 +265,10 @@ class Links:
         proxy = self._proxy(name)
         present = {toxic for toxic in proxy.toxics() if toxic.startswith("swallow_")}
         if proxy.enabled != enabled or present != wanted:
-            raise LinkError(f"link {name} should be enabled={enabled} with {wanted}, but is {proxy.enabled}, {present}")
+            raise LinkError(
+                f"link {name} should be enabled={enabled} with the toxics {wanted}, "
+                f"but is enabled={proxy.enabled} with {present}"
+            )
 
     def _shape(self, name: str, prefix: str, kind: str, attributes: dict[str, int] | None) -> None:
         """Replace a link's Toxiproxy toxics of one kind in both directions, or remove them if `attributes` is None."""

@@ -342,7 +342,7 @@ async def _body(request: web.Request) -> dict[str, Any]:
 def _string(body: dict[str, Any], name: str) -> str:
     value = body.get(name)
     if not (isinstance(value, str) and value):
-        raise _refusal(web.HTTPBadRequest, f"{name} is missing; it must be a string")
+        raise _refusal(web.HTTPBadRequest, f"{name} is missing or invalid; it must be a non-empty string")
     return value
 
 

@@ -154,7 +154,9 @@ class Wiring:
         if any(not 1 <= size <= GROUP_SIZE_MAX for size in self.groups.values()):
             raise WiringError(f"a group must have 1 to {GROUP_SIZE_MAX} gateways, not {dict(self.groups)}")
         if any((self.gateway_dir(peer) / "group").exists() for peer in self.group_peers):
-            raise WiringError(f"the log of a group in {self.base} has the addresses of an earlier run: remove it")
+            raise WiringError(
+                f"the Raft log of a group in {self.base} has the addresses of an earlier run: remove that directory"
+            )
         if not (self.base / "initialised").exists():
             self._initialise()
         for observer in self.observers:

@@ -25,7 +25,7 @@ from chaos.report.figures import FaultFigures
 VERDICTS = {
     PASS: "No promise was broken",
     FAIL: "Promises were broken",
-    UNKNOWN: "Not decided: a check reached its limit, which is not a pass",
+    UNKNOWN: "Not decided: a check was inconclusive, which is not a pass",
 }
 NOTHING_SAID = "Nothing was checked"
 

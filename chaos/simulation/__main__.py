@@ -89,7 +89,13 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--peers", type=int, choices=BOTH, help="number of voters (default: alternates with the seed)")
     parser.add_argument("--observers", type=int, help="number of observers (default: drawn from the seed)")
-    parser.add_argument("--faults", nargs="*", default=[], metavar="KIND", help="draw the faults from these kinds")
+    parser.add_argument(
+        "--faults",
+        nargs="*",
+        default=[],
+        metavar="KIND",
+        help="draw the faults from these kinds; a registry's schedule adds others if too few kinds occur",
+    )
     parser.add_argument(
         "--without",
         choices=sorted(RULES),

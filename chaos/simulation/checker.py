@@ -265,7 +265,7 @@ class Checker:
     def check_same_state(self, views: dict[str, View]) -> None:
         """Check that all peers hold the same valid state at the end, and that the registry's time became correct."""
         if self.timeline.entries and not self.timeline.has_right_time:
-            raise Violation("the registry's time was never right")
+            raise Violation("the registry's time was never right: it was always far from the simulation's true time")
         digests = {name: machine.recompute_digest(view) for name, view in views.items()}
         if len(set(digests.values())) != 1:
             raise Violation(f"the peers' states differ at the end: {digests}")

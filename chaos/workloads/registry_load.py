@@ -103,7 +103,7 @@ class RegistryLoad:
                 await self._progressed.wait_for(lambda: len(self._acknowledged_at) >= goal)
         except TimeoutError:
             raise AssertionError(
-                f"{len(self._acknowledged_at)} of {goal} operations were acknowledged in {timeout_s} s; "
+                f"{len(self._acknowledged_at)} of {goal} operations were acknowledged after waiting {timeout_s} s; "
                 f"leader {self.cluster.leader()}; logs in {self.cluster.base / 'logs'} (seed {self.seed})"
             ) from None
 

@@ -62,7 +62,7 @@ def check_night(operations: Sequence[Operation], night: NightEvidence) -> list[C
 
     elections = Check("load alone causes no election", "P9")
     for phase, count in night["elections"].items():
-        elections.verify(count == 0, f"elections without a fault during the {phase}: {count}")
+        elections.verify(count == 0, f"elections without a fault in the {phase}: {count}")
 
     memory = Check("a gateway needs at most 1 GiB of memory", "P9")
     for name, peak in night["peak_bytes"].items():

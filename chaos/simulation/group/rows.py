@@ -27,7 +27,7 @@ def _digest(rows: Iterable[tuple[bytes, bytes]]) -> int:
 def _check_counts(name: str, head: state.Head, counts: Mapping[int, int]) -> None:
     actual = [counts[code] for code in _CODES]
     if head.counts != actual:
-        raise Violation(f"{name} counts {head.counts} rows at index {head.applied}, and has {actual}")
+        raise Violation(f"{name} has recorded {head.counts} rows at index {head.applied}, but has {actual}")
 
 
 class RowChecker:

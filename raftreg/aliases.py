@@ -1,4 +1,4 @@
-"""What earlier releases of `raftreg` offered under other names. It works, with a warning that names the new form.
+"""Backward compatibility with earlier releases of `raftreg`: former Python names, settings, metrics and status fields.
 
 Every import of the package loads this module, so it imports very little.
 """
@@ -266,22 +266,27 @@ MOVED = {
     **_MOVED_AFTER_0_4_0,
     **_RENAMED_AFTER_0_4_0,
 }
-"""Modules and Python names; `raftreg.moved` has the forms of an entry."""
+"""The new location of each moved or renamed module and Python name, by its old one. `raftreg.moved` explains the
+syntax.
+"""
 
 NO_EFFECT = "remove it"
 RETIRED_KEYS = {
     "limits.zones_max": NO_EFFECT,
     "limits.gateways_per_zone_max": NO_EFFECT,
 }
-"""Keys of raftreg.toml that are accepted and ignored, with what to do instead."""
+"""The obsolete keys of raftreg.toml, which are ignored with a warning, each with the advice for that warning."""
 
 
 METRICS = ("raftreg_digest_mismatches", "raftreg_scrub_passes")
-"""Gauges that have become counters, whose names end in `_total`."""
+"""The names of former gauges that are now counters with the suffix `_total`. They are exported under both names."""
 
 
 def complete_status(status: dict[str, Any]) -> dict[str, Any]:
-    """Add to the status of a peer what that of 32406e3 lacks. Its voters never change while it runs."""
+    """Add the membership and clock fields that a status from the first release, 32406e3, lacks, and return `status`.
+
+    The membership fields follow from the voters' names, since that release can't change its voters while it runs.
+    """
     if (voters := status.get("voters")) is not None and "founders" not in voters:
         voters |= {"founders": voters["names"], "learners": [], "incarnations": dict.fromkeys(voters["names"], 1)}
         status["clock"] = {"ahead_s": None, "error_s": None, "voters": {}}
@@ -289,25 +294,31 @@ def complete_status(status: dict[str, Any]) -> dict[str, Any]:
 
 
 class Settings:
-    """A decoded configuration file of any release. The methods bring `document` into today's form, and warn
-    of each change. Keys have the form `table.name`."""
+    """Converts a decoded configuration file of an earlier release to the current format, with a warning for each
+    change.
+
+    The result is in `document`. The methods take keys of the form `table.name`.
+    """
 
     def __init__(self, document: Mapping[str, Any]) -> None:
         self.document = {key: dict(value) if isinstance(value, dict) else value for key, value in document.items()}
 
     def table(self, name: str) -> dict[str, Any]:
-        """An empty one if the file has no such table."""
+        """Return the document's table `name`, or an empty dict if it has no such table."""
         found = self.document.get(name)
         return found if isinstance(found, dict) else {}
 
     def retire(self, keys: Mapping[str, str]) -> None:
+        """Remove obsolete settings. `keys` maps each to the advice for its warning."""
         for key, advice in keys.items():
             table, name = key.split(".")
             if self.table(table).pop(name, None) is not None:
                 warn(f"{key} has no effect: {advice}")
 
     def rename(self, keys: Mapping[str, str]) -> None:
-        """Each key has a new name in the same table, which wins if both are there."""
+        """Rename settings; `keys` maps each to its new name in the same table. If the file has both, the new one
+        wins.
+        """
         for key, new in keys.items():
             table, name = key.split(".")
             if name in (values := self.table(table)):
@@ -315,7 +326,9 @@ class Settings:
                 warn(f"{key} is deprecated: use {table}.{new}")
 
     def cap(self, keys: Mapping[str, int]) -> None:
-        """An earlier release accepted higher values of these keys, which the registry did not honour."""
+        """Lower each setting to its maximum in `keys`. An earlier release accepted higher values, which the registry
+        did not honour.
+        """
         for key, most in keys.items():
             table, name = key.split(".")
             value = self.table(table).get(name)
@@ -325,7 +338,7 @@ class Settings:
 
 
 def settings(document: Mapping[str, Any]) -> Settings:
-    """A decoded raftreg.toml in today's form."""
+    """Convert a decoded raftreg.toml to the current format, and warn of obsolete keys and values."""
     found = Settings(document)
     found.retire(RETIRED_KEYS)
     found.cap({"limits.idempotency_retention_h": 24})

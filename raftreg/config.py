@@ -1,7 +1,7 @@
 """The configuration of a registry peer: `raftreg.toml`, read once into frozen objects.
 
-Every limit of the package is declared here with its unit and its reason. `raftreg.service.settings` explains how the
-declarations are read.
+Each setting is a field of a dataclass, and is documented by its docstring. `raftreg.service.settings` explains how
+these declarations are read.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ ENTRY_BYTES_MAX = APPEND_BATCH_BYTES // 4
 BACKUP_EVERY_MIN_S = 60.0
 # The label of each kept file is read before older files are removed.
 BACKUPS_KEPT_MAX = 1000
-# The replicated state forgets the result of an idempotency key after this time (state.commands).
+# The replicated state forgets the result of an idempotency key soon after this time (`raftreg.state.limits`).
 IDEMPOTENCY_RETENTION_MAX_H = 24.0
 # The tolerated difference between the clocks of two voters. NTP keeps them within milliseconds, and no timestamp of the
 # registry needs to be exact to the second.
@@ -62,7 +62,9 @@ DISK_KEYS = DiskKeys("db_soft_limit_bytes", "map_size_bytes", ("snapshot_reader_
 
 @dataclass(frozen=True)
 class Timing:
-    """Raft's timeouts and intervals. Heartbeats are much shorter than election timeouts, and these than client
+    """The table `[timing]`: Raft's timeouts and intervals.
+
+    The heartbeat interval should be far below the election timeout, and the election timeout far below clients'
     deadlines.
     """
 
@@ -70,13 +72,15 @@ class Timing:
     """Shortest election timeout; each election picks its timeout at random. Below 0.3, a busy machine looks like a dead
     leader."""
     raft_max_timeout_s: Amount = 0.6
-    """Longest election timeout. The spread makes it unlikely that two peers become candidates at the same moment."""
+    """Longest election timeout; slow disks extend both timeouts. The spread makes it unlikely that two peers become
+    candidates at the same moment.
+    """
     heartbeat_s: Amount = 0.05
-    """Interval of the leader's heartbeats. Six may get lost before a follower becomes a candidate."""
+    """Interval of the leader's heartbeats. By default, the shortest election timeout is six intervals."""
     leader_fallback_s: Amount = 0.6
     """A leader that hears from no majority for this time steps down, so that its clients look for another leader."""
     tick_s: Amount = 0.01
-    """Longest time between two iterations of the Raft loop. A peer without work waits for the next heartbeat."""
+    """Interval of the Raft loop's timer while the peer has work. An idle peer waits for the next heartbeat instead."""
     turn_max_s: Amount = 10.0
     """Longest time for one loop iteration, including its fsync. Beyond it the process exits, since a peer with so slow
     a disk must not lead."""
@@ -84,17 +88,21 @@ class Timing:
     """A link without traffic for this time is closed and dialled again. The default is twice the shortest election
     timeout. A link with a long round trip gets more time, and so does the link of an observer or learner."""
     link_ping_s: Amount = 0.15
-    """Interval of pings on an idle link. Four may get lost."""
+    """Interval of pings on an idle link between peers. By default, `link_silence_s` is four intervals."""
     transfer_max_s: Amount = 2.0
-    """Longest time for a leadership transfer, and so for stopping a leader. It normally takes tens of milliseconds."""
+    """Timeout of a leadership transfer, also when a leader shuts down; slow disks extend it. A transfer normally takes
+    tens of milliseconds.
+    """
     digest_period_s: Amount = 10.0
     """How often the leader has all peers compare the digests of their states. Costs a few small messages."""
     scrub_step_s: Amount = 0.25
-    """Pause between two steps of the scrub. With 200 rows in a step it takes about 1 % of a core, and five hours for a
-    million images of 16 rows each."""
+    """Pause between two steps of the scrub, which checks all rows for corruption. With 200 rows in a step it takes
+    about 1 % of a core, and five to six hours for a million images of 16 rows each.
+    """
     scrub_pass_s: Amount = 3600.0
-    """Shortest time from the start of one scrub to the next. A small database is read in seconds, and needs no constant
-    checking."""
+    """Pause from the end of one scrub (a check of all rows for corruption) to the start of the next. A small database
+    is read in seconds, and needs no constant checking.
+    """
 
     def __post_init__(self) -> None:
         require(
@@ -117,36 +125,41 @@ class Timing:
 
 @dataclass(frozen=True)
 class Limits(ListenerLimits):
-    """The table `[limits]`: a peer's queue lengths, sizes and timeouts. A name ends with its unit."""
+    """The table `[limits]`: a peer's queue lengths, sizes and timeouts. The name of a size or a time contains its
+    unit.
+    """
 
     # Proposals. Two entries of at most 1 MiB under way keep a link with a long round trip busy, and memory bounded.
     propose_queue_max: Count = 8192
     """Commands that may wait to be put into a log entry. One client can use about half of this queue."""
     entry_bytes_max: Count = 1 * MIB
-    """Size of one log entry."""
+    """Maximum size of one Raft log entry."""
     entry_commands_max: Count = 1024
     """Commands in one log entry, counting each operation of a batch and each confirmed deletion. With the largest
     images they take some seconds to apply."""
     inflight_entries_max: Count = 2
-    """Entries that are proposed and not yet committed."""
+    """Most log entries that the leader may have proposed but not yet committed."""
     leader_wait_s: Amount = 0.8
     """How long a request waits for a leader to be elected. The default is longer than an election, but still refuses
     within a second. While a majority of the voters is connected, the request waits for `timing.transfer_max_s` more."""
     successor_wait_s: Amount = 0.2
     """How long commands in a former leader's queue wait to learn the new leader."""
     transfer_lag_entries_max: Count = 8
-    """A leadership transfer holds back new commands once the successor lacks no more entries than this: it gets them in
-    a round trip or two."""
+    """During a leadership transfer, the leader holds back new commands once its successor lags by at most this many log
+    entries. The successor then catches up in a round trip or two.
+    """
     propose_deadline_s: Amount = 10.0
     """Deadline of a write if the client sets none."""
     propose_deadline_max_s: Amount = 60.0
-    """Longest deadline that a client may set."""
+    """Longest deadline that a client may set for a write."""
 
     # Log.
     log_keep_entries: Count = 20_000
-    """Entries kept before the snapshot, so that a peer that was unreachable for a short time needs no snapshot."""
+    """Log entries that compaction keeps, so that a peer that was unreachable for a short time needs no snapshot."""
     log_keep_bytes: Count = 64 * MIB
-    """Bytes of log kept before the snapshot, as with `log_keep_entries`. The log can grow to twice this size."""
+    """Most bytes of log that compaction keeps for lagging peers; see `log_keep_entries`. The log can grow to twice this
+    size before it is compacted.
+    """
     log_serving_bytes_max: Count = 1 * GIB
     """Log kept in memory while a peer receives a snapshot, so that it needs no second one. At 5,000 creates per second
     (4 MiB/s) this lasts four minutes, in which a link of 300 Mbit/s carries 8 GiB. At least three times
@@ -154,24 +167,30 @@ class Limits(ListenerLimits):
 
     # Database.
     db_soft_limit_bytes: Count = 8 * GIB
-    """Size above which the registry refuses writes that add data. If unset, it is the default or 33 % of the disk,
-    whichever is larger."""
+    """Database size above which the registry refuses writes that add data. If unset, it is 33 % of the disk, but at
+    least the default and at most 256 GiB.
+    """
     map_size_bytes: Count = 64 * GIB
     """Size of the LMDB map. It is sparse and far above the soft limit, since a map that is full during apply stops the
-    peer. If unset, it is the largest of the default, the size of the disk, and twice the soft limit."""
+    peer. If unset, it is the largest of the default, the size of the disk (up to 768 GiB), and twice the soft limit.
+    """
     disk_reserve_bytes: Count = 256 * MIB
-    """Free disk space below which a voter counts as full. Without a majority of other voters, the registry then refuses
-    writes that add data. Deletes, compaction and entries under way still fit."""
+    """Free disk space below which a voter counts as full. If the voters that are not full are no majority, the registry
+    refuses writes that add data. The reserve leaves space for deletes, compaction and entries in flight.
+    """
 
     # Snapshots.
     snapshot_chunk_bytes: Count = 256 * KIB
     """Size of one snapshot chunk. A snapshot that is made for a peer on a slow link has chunks of at most 32 KiB."""
     snapshot_reader_max_s: Amount = 300.0
-    """Longest read transaction for a copy of the state; it pins all pages that are freed meanwhile. Copying 8 GiB in
-    the default time needs 28 MiB/s, 25 % of what an SSD does beside its other work. Unless set, it grows with the soft
-    limit."""
+    """Longest time for which a snapshot or backup may read the database, which can't reuse freed pages meanwhile.
+    Copying 8 GiB in the default time needs 28 MiB/s, 25 % of what an SSD does beside its other work. Unless set, it
+    grows with `db_soft_limit_bytes`.
+    """
     snapshot_retry_s: Amount = 60.0
-    """Pause after a failed snapshot (corrupt or too slow), so that pages are pinned half of the time at most."""
+    """Pause after a failed snapshot (corrupt or too slow), so that retries don't pin the database's free pages all the
+    time.
+    """
     snapshot_resume_s: Amount = 600.0
     """How long a peer whose link broke can still resume the transfer of a snapshot."""
     snapshot_commit_bytes: Count = 8 * MIB
@@ -180,76 +199,93 @@ class Limits(ListenerLimits):
     """Bytes of snapshot chunks that are buffered for a link: enough to keep it busy, few enough that heartbeats are not
     delayed."""
     reclaim_rows_max: Count = 4_000
-    """Rows of an abandoned state that are deleted in one loop iteration (5 to 10 ms). 12 million rows take half a
-    minute."""
+    """Rows of an obsolete copy of the state, such as one that a snapshot has replaced, that are deleted in one loop
+    iteration (5 to 10 ms). 12 million rows take half a minute.
+    """
     reclaim_whole_rows_max: Count = 2_000_000
-    """An abandoned state with at most this many rows left is deleted at once (0.1 s; 200,000 images)."""
+    """An obsolete copy of the state, such as one that a snapshot has replaced, is deleted in one step once at most this
+    many rows are left. The default is 200,000 images, and takes 0.1 s.
+    """
 
     # Scheduled backups.
     backup_retry_s: Amount = 600.0
-    """Pause after a failed backup; `backup.every_s`, where that is shorter."""
+    """Pause before a failed scheduled backup is retried. If `backup.every_s` is shorter, that applies instead."""
 
     # Integrity.
     digest_every_entries: Count = 256
-    """How often each peer records the digest of its state; takes a few microseconds."""
+    """Interval, in log entries, at which each peer records the digest of its state for comparison with the other peers.
+    Recording takes a few microseconds.
+    """
     digests_kept_max: Count = 64
-    """Digests that are kept, so that a peer that is some seconds ahead still has the one that is compared."""
+    """Number of recent state digests that a peer keeps, so that it can be compared with peers that lag by some
+    seconds.
+    """
     scrub_step_rows: Count = 200
     """Rows that one step of the scrub reads: a few milliseconds."""
     scrub_step_bytes: Count = 256 * KIB
     """Bytes that one step of the scrub reads."""
     scrub_fast_step_rows: Count = 1_000
-    """Rows in a step of a scrub that an operator waits for. Heartbeats still leave in time."""
+    """Rows that one step of the scrub reads if an operator has requested the scrub. The default is small enough not to
+    delay heartbeats.
+    """
     scrub_fast_step_bytes: Count = 1 * MIB
-    """Bytes in a step of a scrub that an operator waits for."""
+    """Bytes that one step of the scrub reads if an operator has requested the scrub."""
 
     # Links between peers.
     frame_bytes_max: Count = 16 * MIB
-    """Size of one frame, which holds a few entries."""
+    """Maximum size of one message (frame) between peers. It must hold a batch of log entries."""
     append_window_bytes: Count = 512 * KIB
-    """Log sent to a peer and not yet acknowledged. The peer applies it in one loop iteration, a fraction of
-    `timing.link_silence_s` (1 MiB are 1,500 creates); allows 5 MiB/s over a round trip of 100 ms."""
+    """Bytes of log that the leader sends to a peer before it waits for an acknowledgement. The peer applies them in one
+    loop iteration, which must be much shorter than `timing.link_silence_s` (1 MiB holds 1,500 creates). The default
+    allows 5 MiB/s over a round trip of 100 ms.
+    """
     transport_buffer_max_bytes: Count = 64 * MIB
-    """Bytes that wait in a link. A link with more is closed; frames are never skipped."""
+    """Most unsent bytes on a link to another peer. A link with more is closed, so that no message is skipped."""
 
     # Observers.
     observers_max: Count = 16
-    """Observers of one voter. Each costs a link, and the leader sends it the whole log."""
+    """Most observers that may connect to one voter. Each needs a link, and the leader sends the whole log to each."""
     observers_bytes_per_s_max: Count = 64 * MIB
-    """Bandwidth to all observers together: about 10 % of a core for encryption. Observers report their lag."""
+    """Most bytes per second that the leader replicates to all observers together. Encrypting the default takes about 10
+    % of a core. Observers that fall behind report their lag.
+    """
 
     # HTTP API. A waiting request takes a few KiB.
     body_bytes_max: Count = 1 * MIB
-    """Size of a request body, also after decompression. It holds one full batch."""
+    """Maximum size of a request body, also after decompression. It must hold a whole batch request."""
     body_max_s: Amount = 30.0
     """How long a request body may pause, or lag behind `transfer_bytes_per_s_min`."""
     bodies_max_bytes: Count = 256 * MIB
     """Memory for request bodies. One client gets at most half."""
     connections_max: Count = 16_384
-    """Open connections; at most half of the files that the process may open. A zone has three at its relay."""
+    """Most open connections; at most half of the files that the process may open. Each zone keeps three open to the
+    peer that serves its changefeed and heartbeats.
+    """
     requests_max: Count = 16_384
-    """Requests under way. A zone has two at its relay: changefeed and heartbeats."""
+    """Most concurrent requests. Each zone keeps two open at one of the peers: its changefeed and its heartbeats."""
     reads_waiting_max: Count = 4096
-    """Linearizable reads that wait for the read index."""
+    """Most linearizable reads that may wait for the read index at once."""
     read_deadline_s: Amount = 5.0
     """Longest time for a linearizable read. A lagging follower must first apply what the leader had committed. An
     observer allows at least six round trips to the leader."""
     batch_operations_max: Count = 512
-    """Operations in one batch request."""
+    """Most operations in one batch request."""
     session_operations_max: Count = 256
-    """Operations in one request of a gateway session."""
+    """Most writes that a gateway may send in one request of its session."""
     fates_max: Count = 512
-    """Images in one request for deletion status: two rows each, a few milliseconds."""
+    """Most images or data keys in one request for their deletion status or owning image. That takes a few
+    milliseconds.
+    """
     page_rows_max: Count = 1000
-    """Rows of one page that a client may ask for."""
+    """Most rows that a client may request in one page of a listing."""
     page_rows_default: Count = 100
-    """Rows of one page when the client sets no limit."""
+    """Rows in one page of a listing if the client sets no limit."""
     page_bytes_max: Count = 1 * MIB
-    """Size of one page, whatever its rows hold."""
+    """Size at which a page of a listing ends, even if the client has requested more rows."""
     id_count_max: Count = 65_536
-    """Image numbers in one allocation."""
+    """Most image numbers that a client may allocate in one request."""
     idempotency_key_bytes_max: Count = 128
-    """Length of an idempotency key."""
+    """Maximum length of an idempotency key."""
     idempotency_retention_h: Annotated[
         float,
         Meta(
@@ -259,19 +295,22 @@ class Limits(ListenerLimits):
             f"{IDEMPOTENCY_RETENTION_MAX_H:g}, since the registry forgets the results of older keys",
         ),
     ] = 24.0
-    """Age at which an idempotency key that carries its time is refused, so that it is never applied twice."""
+    """Age above which an idempotency key with an embedded timestamp is refused. Its stored result may have expired, so
+    the write could otherwise be applied twice.
+    """
     forward_grace_s: Amount = 0.5
     """How long a follower waits for the leader's response beyond the deadline that it forwarded."""
     forward_connections_max: Count = 256
-    """Connections of a follower to the leader."""
+    """Most connections that a follower opens to the leader to forward requests."""
     forward_connect_s: Amount = 0.4
-    """Longest time to connect to the leader, which takes two round trips: raise it at an observer that is further than
-    150 ms away. Forwarded writes wait for `timing.transfer_max_s` more, unless the leader changes."""
+    """Time that a follower allows for connecting to the leader to forward a write, which takes two round trips. It
+    waits for `timing.transfer_max_s` more, unless the leader changes.
+    """
     drain_quiet_s: Amount = 0.2
     """A stopping peer serves its open connections until no request has come for this time, and closes each of them with
     its next response."""
     drain_handshakes_s: Amount = 0.05
-    """Time in which connections whose handshake is under way become visible to a stopping peer."""
+    """How long a stopping peer waits for TLS handshakes in progress, so that it serves these connections too."""
     drain_max_s: Amount = 2.0
     """Longest time for which a stopping peer serves open connections."""
 
@@ -279,7 +318,7 @@ class Limits(ListenerLimits):
     feed_consumers_max: Count = 8192
     """Changefeed consumers of one peer. The default allows 5,000 zones on a single follower."""
     feed_buffer_max_bytes: Count = 1 * MIB
-    """Bytes that wait in a consumer's socket."""
+    """Unsent bytes for one changefeed consumer above which the peer waits for that consumer to read."""
     feed_stall_max_s: Amount = 10.0
     """How long a consumer with a full socket may read less than `transfer_bytes_per_s_min` before its connection is
     closed. A long round trip extends it, up to a minute."""
@@ -288,7 +327,9 @@ class Limits(ListenerLimits):
     feed_chunk_bytes: Count = 256 * KIB
     """Bytes sent at once to a consumer that catches up."""
     feed_encoded_max_bytes: Count = 16 * MIB
-    """Encoded changes kept for consumers without lag (a few KiB each, per encoding)."""
+    """Size of the cache of encoded recent changes, which changefeed consumers share. JSON and msgpack get half each; a
+    change takes a few KiB.
+    """
     feed_writes_per_s_max: Count = 1500
     """Socket writes per second to changefeed consumers, which take 40 µs each. Changes are sent together, and delayed
     by up to 0.33 s for each 500 consumers."""
@@ -298,21 +339,23 @@ class Limits(ListenerLimits):
     feed_heartbeat_s: Amount = 0.5
     """Interval of heartbeats on the changefeed, unless the consumer sets its own."""
     feed_heartbeat_max_s: Amount = 1.0
-    """Longest interval that a consumer may ask for."""
+    """Longest interval of heartbeats that a changefeed consumer may request."""
 
     # Changes kept for consumers that were disconnected; about 1 KiB each.
     changes_keep_rows: Count = 200_000
     """Changes kept in the changefeed. A consumer that lags further must resync."""
     changes_keep_s: Amount = 30 * 24 * 3600.0
-    """Age up to which changes are kept."""
+    """Age at which changes are removed from the changefeed, even if it has fewer than `changes_keep_rows`."""
     changes_keep_full_rows: Count = 1_000
-    """Changes kept while the database is full."""
+    """Changes kept in the changefeed while the database or the disk is full, in place of `changes_keep_rows`."""
     compact_rows_max: Count = 1_000
-    """Changes that one compaction command deletes and records in the images' histories: about 25 milliseconds. The
-    state machine allows no more."""
+    """Most changes that one compaction command moves from the changefeed to the images' histories. The default takes
+    about 25 milliseconds, and is the most that the state machine allows.
+    """
     bootstrap_max_s: Amount = 600.0
-    """Changes younger than this are kept, so that a bootstrap of that length finds all changes since its start.
-    Unless set, it grows with the soft limit."""
+    """Changes younger than this stay in the changefeed unless the database is full, so that a consumer's initial copy
+    of the state (bootstrap) may take this long. Unless set, it grows with `db_soft_limit_bytes`.
+    """
     history_keep_s: Amount = 400 * 24 * 3600.0
     """Shortest time for which `raftreg image history` knows a deleted image: a year, and a month for its review. The
     leader's value applies."""
@@ -364,7 +407,7 @@ class TlsFiles:
     ca: File
     """Certificate of the cluster's authority."""
     cert: File
-    """Own certificate."""
+    """Certificate with which this process identifies itself."""
     key: File
     """Private key of the certificate."""
 
@@ -432,7 +475,7 @@ class PeerConfig:
     """Address at which /metrics, /livez and /readyz are served in plain HTTP and without a certificate. Let only
     monitoring reach it."""
     tls: TlsFiles
-    """Certificate of this peer."""
+    """TLS files of this peer: its certificate, its key, and the authority's certificate."""
     limits: Limits = field(default_factory=Limits)
     """Limits of queues and sizes, and timeouts."""
     timing: Timing = field(default_factory=Timing)
@@ -444,17 +487,19 @@ class PeerConfig:
     `raft.peers`, or catches up from them. Without static membership, it refuses to start with an empty `data_dir`."""
     bootstrap: bool = True
     """With static membership: whether the voters bootstrap a new cluster if all their disks are empty. With `false`
-    they wait until the first by name has a file `bootstrap` in its `data_dir`, which it then deletes."""
+    they wait until the voter whose name sorts first has a file `bootstrap` in its `data_dir`. That voter then deletes
+    the file.
+    """
     backup: BackupSchedule = field(default_factory=BackupSchedule)
     """Scheduled backups."""
     log: LogRules = field(default_factory=LogRules)
-    """Logging."""
+    """Level and format of the log."""
     from_disk: dict[str, Any] | None = field(default=None, compare=False, repr=False, metadata=NO_KEY)
     """The limits that `load` took from the size of the disk, since the file lacks them."""
 
     @property
     def cluster_peers(self) -> tuple[str, ...]:
-        """Names of all voters, sorted."""
+        """The sorted names of the voters in `raft.peers`. The cluster's current voters may differ."""
         return tuple(sorted(self.raft_peers))
 
     def __post_init__(self) -> None:
@@ -548,7 +593,7 @@ def load(path: Path) -> PeerConfig:
 
 
 def render(config: PeerConfig, base: Path) -> str:
-    """Return the configuration as TOML text with a comment for each key, for a file in the directory `base`."""
+    """Return the configuration as commented TOML text, for a file in the directory `base`."""
     title = f"The registry peer {config.name}. `raftreg config check` finds mistakes in this file."
     table = to_table(config, base)
     if config.from_disk is not None:

@@ -54,7 +54,8 @@ def _describe_subject(parts: list[str]) -> str:
 
 
 def listen_problems(addresses: dict[str, tuple[str, int] | None], *, running: bool) -> list[str]:
-    """Return the problems that keep this machine from listening at the `addresses`, which are given by key.
+    """Return the problems that keep this machine from listening at the `addresses`, a map from configuration key to
+    address.
 
     An address that is in use is no problem while the process is `running`.
     """
@@ -106,7 +107,9 @@ def host_problems(places: Iterable[tuple[str, str | None]]) -> list[str]:
 
 
 def directory_problems(directories: dict[str, Path | None]) -> list[str]:
-    """Return a problem for each of the `directories`, given by key, that this user can neither write to nor create."""
+    """Return a problem for each directory that this user can neither write to nor create. `directories` maps
+    configuration keys to paths.
+    """
     problems = []
     for key, directory in directories.items():
         if directory is None:
@@ -120,7 +123,7 @@ def directory_problems(directories: dict[str, Path | None]) -> list[str]:
 
 
 def owner_problems(config: Any, file: Path) -> list[str]:
-    """Return a problem for each file of the configuration that the service's user can't read.
+    """Return a problem for each configured file that only its owner can read, if that is not the service's user.
 
     That user is taken to be the owner of the directory of `file`. A check by root would otherwise miss these problems.
     """

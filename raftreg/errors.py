@@ -2,7 +2,7 @@
 
     RegistryError
     ├── BadRequest 400 (bad_json, invalid, image_mismatch …)
-    ├── Forbidden 403 ── Protected, GatewayRetired
+    ├── Forbidden 403 ── Protected, GatewayRetired, CertificateRevoked
     ├── NotFound 404 ── ImageNotFound, ImageDeleted
     ├── Conflict 409 ── UuidTaken, NumberTaken, BlockNotHeld, SequenceGap, SessionDiverged, SessionFenced,
     │                   WritesLost, EpochUnknown, IdFloorTooHigh, IdempotencyMismatch, AtomicRefused,
@@ -28,7 +28,9 @@ RETRY_AFTER_S = 1
 
 
 class RegistryError(Exception):
-    """One refusal or failure. `details` are plain JSON values, sent beside code and message."""
+    """The base class of the registry's errors. `details` are plain JSON values, which are sent with code and
+    message.
+    """
 
     code: str = "error"
     http_status: ClassVar[int] = 500
@@ -54,7 +56,7 @@ class BadRequest(RegistryError):
 
 
 class Forbidden(RegistryError):
-    """The holder of this certificate may not do that."""
+    """The caller is not permitted to make this request."""
 
     code = "forbidden"
     http_status = 403
@@ -86,19 +88,19 @@ class NotFound(RegistryError):
 
 
 class ImageNotFound(NotFound):
-    """No image has ever had this number or UUID."""
+    """The registry knows no image with this number or UUID, not even a deleted one."""
 
     code = "image_not_found"
 
 
 class ImageDeleted(NotFound):
-    """The image was deleted; its number and UUID are never used again."""
+    """The image was deleted; its number and UUID stay reserved."""
 
     code = "image_deleted"
 
 
 class Conflict(RegistryError):
-    """The state does not allow this request; read it again."""
+    """The request conflicts with the registry's current state; read the object again before retrying."""
 
     code = "conflict"
     http_status = 409
@@ -129,7 +131,9 @@ class SequenceGap(Conflict):
 
 
 class SessionDiverged(Conflict):
-    """The gateway's history contradicts the registry's; the session is fenced."""
+    """The gateway's operation contradicts the registry's record of the session, which is then fenced; or it is too old
+    to be compared.
+    """
 
     code = "session_diverged"
 
@@ -141,19 +145,23 @@ class SessionFenced(Conflict):
 
 
 class WritesLost(Conflict):
-    """This registry lacks writes of a gateway that it acknowledged in the same epoch: its disks were rolled back."""
+    """The registry has lost writes that it acknowledged to a gateway in the current epoch: the registry's disks were
+    rolled back.
+    """
 
     code = "writes_lost"
 
 
 class EpochUnknown(Conflict):
-    """The gateway has acknowledgements of an epoch that this cluster has not reached; it waits for a later one."""
+    """The gateway's writes were acknowledged in an epoch that this cluster doesn't know. The gateway waits until the
+    registry is restored with a higher epoch.
+    """
 
     code = "epoch_unknown"
 
 
 class IdFloorTooHigh(Conflict):
-    """The gateway reports image numbers that are implausibly far above the next one."""
+    """After a restore, the gateway reports an image number that is implausibly far above the registry's next number."""
 
     code = "id_floor_too_high"
 
@@ -189,13 +197,13 @@ class GatewayTooOld(Conflict):
 
 
 class ZoneLive(Conflict):
-    """The zone is live, and is retired only by force."""
+    """The zone is still live, so it can be retired only by force."""
 
     code = "zone_live"
 
 
 class ZoneRetired(Conflict):
-    """The request names a retired zone, which can't get anything new."""
+    """The request names a retired zone, which can get no new images, copies or gateways."""
 
     code = "zone_retired"
 
@@ -207,26 +215,30 @@ class WrongCluster(Conflict):
 
 
 class IdsWentBack(Conflict):
-    """The registry has allocated IDs that are not above those that this client has received. They were discarded."""
+    """The registry has returned IDs that are not above those which this client received earlier. The client has
+    discarded them, since they may be duplicates.
+    """
 
     code = "ids_went_back"
 
 
 class Gone(RegistryError):
-    """The cursor is no longer valid: bootstrap again, then follow from the new cursor."""
+    """The changefeed cursor is no longer valid: copy the whole state again (bootstrap), then follow from the new
+    cursor.
+    """
 
     code = "gone"
     http_status = 410
 
 
 class Compacted(Gone):
-    """The cursor is below the compaction floor."""
+    """The changefeed cursor is too old: compaction has removed changes that follow it."""
 
     code = "compacted"
 
 
 class WrongEpoch(Gone):
-    """The cursor belongs to another epoch of the cluster."""
+    """The changefeed cursor belongs to another epoch; each restore or recovery of the registry begins a new one."""
 
     code = "wrong_epoch"
 
@@ -252,14 +264,14 @@ class TooManyRequests(RegistryError):
 
 
 class Unavailable(RegistryError):
-    """The same request may succeed later."""
+    """The registry can't serve the request now; the same request may succeed later."""
 
     code = "unavailable"
     http_status = 503
 
 
 class Overloaded(Unavailable):
-    """A queue is full; nothing was queued."""
+    """The request was refused because a queue or table of the registry is full; retry later."""
 
     code = "overloaded"
 
@@ -281,7 +293,7 @@ class NotLeader(Unavailable):
 
 
 class NoQuorum(Unavailable):
-    """No majority of the peers can be reached."""
+    """No majority of the voters can be reached."""
 
     code = "no_quorum"
 
@@ -293,13 +305,13 @@ class TransferFailed(Unavailable):
 
 
 class HomeZoneAway(Unavailable):
-    """The home zone of the image is partitioned, and meanwhile only that zone may change the image."""
+    """The image's home zone is unreachable, and meanwhile other zones may not change the image."""
 
     code = "home_zone_away"
 
 
 class StorageFull(RegistryError):
-    """The database or the disk is full; deletes still work."""
+    """The database or the disk is full, or a fixed limit such as the number of zones is reached; deletes still work."""
 
     code = "storage_full"
     http_status = 507

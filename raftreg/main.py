@@ -77,7 +77,10 @@ logger = logging.getLogger(__name__)
 
 
 def run(config: PeerConfig) -> int:
-    """Serve until SIGTERM or SIGINT; returns the exit status. Raises StoreError when the store cannot be used."""
+    """Run the peer until SIGTERM, SIGINT or its removal from the cluster, and return the exit status.
+
+    Raises StoreError if its database can't be used.
+    """
     raise_open_files_limit()
     if config.declared:
         config.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -314,7 +317,7 @@ def _status(
 
 
 def _metrics_of(peer: Peer, failed: FailedCommands) -> Iterator[Metric]:
-    """Return the peer's metrics that can't be derived from its status document."""
+    """Return the peer's metrics that `status_metrics` doesn't provide, such as epoch, revision and free disk space."""
     view = peer.reads.view()
     limits = peer.config.limits
     return prefixed_metrics(

@@ -40,7 +40,7 @@ class MovedNames:
         return spec
 
     def attach_to(self, module: ModuleType) -> None:
-        """Make the module resolve its former names."""
+        """Give the module a `__getattr__` that finds the names which have moved out of it."""
         vars(module)["__getattr__"] = partial(self.look_up, module)
 
     def look_up(self, module: ModuleType, name: str) -> Any:
@@ -88,7 +88,7 @@ class _Loader:
 
 
 def _public_names(module: ModuleType) -> list[str]:
-    """Return the names that a module offers, following it if it has moved again."""
+    """Return a module's public names. For the placeholder of a moved module, these are the names of its successors."""
     names = vars(module) if "__file__" in vars(module) else module.__all__
     return [name for name in names if not name.startswith("_")]
 

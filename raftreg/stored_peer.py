@@ -1,4 +1,6 @@
-"""Accesses a registry peer through its directory: its configuration, its store, and whether the store is in use."""
+"""Accesses a registry peer through its directory instead of its API: its configuration and its LMDB database
+(*store*).
+"""
 
 from __future__ import annotations
 

@@ -31,8 +31,9 @@ def may_be_wrongly_marked(store: Store) -> bool:
 
 
 class UpgradedStore(Store):
-    """A store that upgrades a state from an earlier release. The peer uses it, and so do commands that write to its
-    store.
+    """A peer's LMDB database that upgrades the state in it if an earlier release has written that.
+
+    The running peer uses this class, and so do offline commands that write to the database.
     """
 
     def upgrade(self) -> None:

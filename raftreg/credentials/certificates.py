@@ -162,7 +162,7 @@ def create_credentials(
 
 
 def issue(authority: Authority, subject: Subject, directory: Path, hosts: Iterable[str] = ()) -> TlsFiles:
-    """Make key and certificate for `subject` in `directory` as ca.pem, cert.pem, key.pem (0600).
+    """Issue a key and a certificate for `subject`, and write ca.pem, cert.pem and key.pem (0600) to `directory`.
 
     `hosts` (names or addresses) become subject alternative names, for clients that check them. Raises ValueError for an
     invalid name or role, FileExistsError when a file exists.
@@ -385,8 +385,8 @@ def _configure(context: ssl.SSLContext, tls: PemFiles) -> ssl.SSLContext:
 def api_client_context(tls: PemFiles, *, observers: bool = True) -> ssl.SSLContext:
     """Return a TLS context for HTTP clients of the registry, which accepts only a voter or observer as the server.
 
-    Without `observers` it must be a voter. A peer that forwards requests names their users, and sends this only to
-    voters.
+    With `observers=False` the server must be a voter. Forwarded requests need that, since they carry their users'
+    identities.
     """
     context = client_context(tls)
     context.sslobject_class = handshake.RegistryConnection if observers else handshake.VoterConnection

@@ -1,4 +1,6 @@
-"""TLS handshake checks beyond OpenSSL's: the original of a renewed certificate, the role, and revocation."""
+"""TLS connections that check more than OpenSSL does: the other end's role, its revocation, and that a renewed
+certificate derives from one which the authority issued.
+"""
 
 from __future__ import annotations
 

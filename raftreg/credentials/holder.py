@@ -69,8 +69,8 @@ class LoadedCertificates:
 
     @cached_property  # it verifies signatures, and each status request needs it
     def origin(self) -> x509.Certificate:
-        """The certificate as the authority issued it, before any renewal. Raises ValueError if the authority is
-        another.
+        """The certificate as the authority issued it, before any renewal. Raises ValueError if no authority in ca.pem
+        has issued it.
         """
         return lineage.origin_of(self.certificate, self.authorities)
 

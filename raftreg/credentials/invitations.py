@@ -31,15 +31,16 @@ class _Invitation:
 
 
 class Invitations:
-    """An in-memory store of sealed invitations for joining machines. It keeps the latest KEPT_MAX, each for KEPT_S."""
+    """An in-memory store of the encrypted invitations that new peers and gateways fetch with their join tokens.
+
+    It keeps the latest KEPT_MAX, each for KEPT_S.
+    """
 
     def __init__(self) -> None:
         self._kept: dict[str, _Invitation] = {}
 
     def keep(self, join: str, sealed: bytes) -> None:
-        """Store a sealed invitation under the ID `join`. An existing invitation, and any claim to it, stays
-        unchanged.
-        """
+        """Store an encrypted invitation under the ID `join`, unless one with that ID is stored already."""
         if join not in self._kept:
             self._kept = dict([*self._kept.items()][1 - KEPT_MAX :])
             self._kept[join] = _Invitation(sealed, time.monotonic())

@@ -4,8 +4,8 @@ The authority's key is offline, so voters sign renewals, each with an issuing ce
 accept whatever such a voter signs. Therefore a renewed certificate contains its origin, and is accepted only with the
 origin's subject and key. So a voter can extend a certificate, but it can't create an identity.
 
-Origin and time of issue are URIs among the alternative names. Prometheus can't read an extension whose object
-identifier is made from a UUID.
+Origin and time of issue are stored as URIs among the subject alternative names. A custom extension would need an object
+identifier made from a UUID, and Prometheus can't read such a certificate.
 """
 
 from __future__ import annotations

@@ -24,8 +24,8 @@ _REMAINING_WHEN_DUE = 2 / 3
 
 
 def is_due(certificate: x509.Certificate, role: str, authority: x509.Certificate) -> bool:
-    """Return whether a certificate should be renewed: a third of its lifetime has passed, and the authority outlasts
-    it.
+    """Return whether a certificate is due for renewal: less than two thirds of its role's lifetime are left, and the
+    authority's certificate expires later.
     """
     end = certificate.not_valid_after_utc
     remaining = end - datetime.datetime.now(datetime.UTC)

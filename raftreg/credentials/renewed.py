@@ -1,4 +1,4 @@
-"""Keeps a renewed certificate in the data directory if the configured certificate is read-only."""
+"""Keeps a renewed certificate in the data directory if the configured certificate's directory is read-only."""
 
 from __future__ import annotations
 

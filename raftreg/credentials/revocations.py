@@ -1,7 +1,7 @@
 """Revocations: statements, signed by the authority, that a name's certificates issued up to some time are invalid.
 
-A renewal has the time of issue of its origin, so it is revoked with that. The signature lets a process accept a
-revocation from any source and never forget it: a stolen voter can neither forge one nor take one back.
+A renewed certificate keeps the original's time of issue, so it is revoked with the original. The signature lets a
+process accept a revocation from any source and never forget it: a compromised voter can neither forge nor withdraw one.
 """
 
 from __future__ import annotations

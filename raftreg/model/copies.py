@@ -21,7 +21,8 @@ class DataOwner(TypedDict):
 class Place(TypedDict):
     """The IDs of the pool, bucket, container or directories in which a data store keeps its objects.
 
-    An empty ID is unknown. `is_used` means that the zone still has the store.
+    They reveal whether two data stores share their storage. An empty ID is unknown. `is_used` means that the zone still
+    has the data store.
     """
 
     ids: list[str]
@@ -35,12 +36,15 @@ Standing = Literal["unknown", "live", "last", "unrecorded", "superseded", "given
 - `superseded`: the zone has another backup in its place.
 - `given_up`: its server's backups were all deleted on purpose, or the server was forgotten.
 - `unneeded`: no rule sends that server's backups to the zone any more.
-- `deleted`: the image is deleted, and no server was named.
+- `deleted`: the image is deleted, and the zone's request did not describe it as a server's backup.
 """
 
 
 class CopyRef(TypedDict):
-    """A reference to the image of a zone's copy. If `number` is given, either it or `created_at` must match."""
+    """Identifies the image of a zone's copy when the zone asks the registry whether that copy is still needed.
+
+    If `number` is given, either it or `created_at` must match the registry's image with this UUID.
+    """
 
     uuid: str
     number: NotRequired[int]

@@ -4,7 +4,9 @@ The level of each command is in `raftreg.state.commands`.
 """
 
 FEATURE_LEVEL = 7
-"""The highest feature level that this release supports. The registry can't rise above that of a live gateway."""
+"""The highest feature level that this release supports. The registry's level can't be raised above what a live gateway
+supports.
+"""
 
 WIDE_IMAGES = 4
 """The level from which images have the larger limits that Glance accepts, and the field `listed_in`."""
@@ -27,4 +29,6 @@ BASE_IMAGES = 6
 PIPELINED_UPDATES = 7
 """The level from which a gateway can send a write before earlier updates of its image are acknowledged."""
 BUILD_VERDICTS = 7
-"""The level from which zones report withdrawn builds, and why they serve an earlier build or not."""
+"""The level from which zones report withdrawn builds of public images, and why they do or don't serve an earlier build
+in place of a new one.
+"""

@@ -1,4 +1,6 @@
-"""An image with its locations and members, and metadata definitions. Times are microseconds since 1970."""
+"""The record types of images, their locations and members, and metadata definitions. Times are microseconds since
+1970.
+"""
 
 from __future__ import annotations
 
@@ -46,9 +48,7 @@ class Location(TypedDict):
 
 
 class StoredLocation(Location):
-    """A location with zone, size and digest, so that its data can be fetched and verified. Gateways write only such
-    locations.
-    """
+    """A location with zone, size and SHA-512 digest, as a gateway creates it for data that it has written itself."""
 
     zone: ReadOnly[str]
     size: ReadOnly[int]
@@ -107,8 +107,9 @@ class ServerRef(TypedDict):
 class BackupOf(ServerRef, total=False):
     """The server that an image is a backup of, as far as the registry has accepted that from the image's properties.
 
-    An empty `server` marks an earlier backup that was uploaded again, and doesn't count as a backup. `admin` is the
-    project whose administrator made the backup. `raftreg.model.recovery_points` explains the other fields.
+    An empty `server` means that the image is not accepted as a backup, for example because it is an earlier backup that
+    was uploaded again. `admin` is the project whose administrator made the backup. `raftreg.model.recovery_points`
+    explains the other fields.
     """
 
     admin: str
@@ -158,7 +159,11 @@ class ImageFields(CoreAttributes):
     attribute_versions: dict[str, int]
     """The version at which each attribute last changed; "*" is the highest version among those not listed."""
     epoch_version: NotRequired[int]
-    """The image's version at the start of the epoch in which it last changed; absent in the first epoch."""
+    """The version that the image had when the epoch of its last change began. Each restore of the registry begins an
+    epoch.
+
+    It is absent until the image is changed in a later epoch than that of its creation.
+    """
     listed_in: NotRequired[list[str]]
     """The zones that show the image in their lists; all zones if absent."""
     replication: NotRequired[Replication]
@@ -172,9 +177,11 @@ class ImageFields(CoreAttributes):
     without_data: NotRequired[bool]
     """Whether the image was active in Glance without a location."""
     imported: NotRequired[dict[str, str]]
-    """For each zone whose import is unfinished, the fingerprint (`mark`) of Glance's record in the last pass."""
+    """The zones whose import of the image from Glance is unfinished, each with a fingerprint (`mark`) of the Glance
+    record that it last imported.
+    """
     changed_here: NotRequired[bool]
-    """Whether a user has changed the image while its import is unfinished."""
+    """Whether a user has changed the image outside Glance while its import from Glance is unfinished."""
 
 
 class Metadef(TypedDict):

@@ -11,13 +11,14 @@ LEVEL = feature_levels.BASE_IMAGES
 VERDICTS_LEVEL = feature_levels.BUILD_VERDICTS
 """The feature level from which a zone's report of its base images may have `verdicts` and the reason `withdrawn`."""
 LOCATIONS_MAX = 64
-"""The number of locations at which an image normally gets no further prefetched copy registered.
+"""The number of locations from which the registry records no further prefetched copy of an image, unless a rule
+requires the copy or no other is active.
 
 Each registration sends a change to every zone, and the other half of the 128 locations is reserved for `copy-image` and
 replication rules.
 """
 IMAGES_MAX = 2000
-"""The most base images that a zone reports on. It chooses those that were created last."""
+"""The most public images in a zone's report of which ones it holds. The zone reports on the newest."""
 BEFORE_DATA = ("queued", "saving", "uploading", "importing")
 """The statuses of an image whose upload has not finished."""
 UPLOAD_MAX_S = 24 * 3600
@@ -78,8 +79,8 @@ class Holdings(TypedDict):
 
 
 def is_base_image(image: Mapping[str, Any]) -> bool:
-    """Return whether the image is public, active, not hidden and has data, so that zones which list it should hold
-    them.
+    """Return whether the image is a base image, which zones should hold in advance: public, active, not hidden, and not
+    imported without data.
     """
     is_offered = image["visibility"] == "public" and image["status"] == "active" and not image["os_hidden"]
     return is_offered and "without_data" not in image

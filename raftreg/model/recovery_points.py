@@ -23,12 +23,12 @@ from raftreg.model import feature_levels, server_description, server_disks
 from raftreg.model.server_description import DELETED, DESCRIBED
 
 LEVEL = feature_levels.RECOVERY_POINTS
-"""The feature level from which `backup_of` also records order, point and disk, and the server report checks them."""
+"""The feature level from which the registry groups the backups of a server's disks into recovery points."""
 SERVER_CHARS_MAX = 255
 ORDER = "os_glance_backup_order"
 """The image property that replaces the creation time when a server's backups are sorted.
 
-A gateway sets it once its clock has gone back; tenants can't set it.
+A gateway or the registry sets it if a wrong clock would sort a new backup before an older one. Tenants can't set it.
 """
 DISK = server_disks.DISK
 ORDER_FORM = re.compile("[0-9]{1,18}")
@@ -84,7 +84,11 @@ def claimed_server(image: Image) -> Server | None:
 
 
 def claimed_position(properties: Mapping[str, Any], created_us: int) -> dict[str, str]:
-    """Return the fields of `backup_of` that place a backup among the others: `order`, `point` and `disk`."""
+    """Read from a backup's properties its sort `order`, its recovery `point` and its `disk` number, as fields for
+    `backup_of`.
+
+    Fields without a valid property are left out.
+    """
     fields = {"order": properties[ORDER]} if ORDER_FORM.fullmatch(properties.get(ORDER, "")) else {}
     disk = properties.get(DISK, "")
     point = properties.get(server_disks.POINT, "")
@@ -96,14 +100,14 @@ def claimed_position(properties: Mapping[str, Any], created_us: int) -> dict[str
 
 
 def are_siblings(position: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
-    """Return whether two backups, given by their `backup_of` or `claimed_position`, are different disks of one
+    """Return whether two backups, given by their `backup_of` or `claimed_position`, are different disks of one recovery
     point.
     """
     return "point" in position and position["point"] == other.get("point") and position.get("disk") != other.get("disk")
 
 
 def disk_of(image: Image) -> tuple[int, int]:
-    """Return which disk the backup is, from 1 on, and how many its recovery point has."""
+    """Return the backup's disk number, counted from 1, and the number of disks in its recovery point."""
     disk, _, count = image.get("backup_of", {}).get("disk", "1/1").partition("/")
     return int(disk), int(count)
 
@@ -145,7 +149,9 @@ def zone_of(image: Image) -> str | None:
 
 
 def holders(image: Image) -> list[str]:
-    """Return the zones with an active copy of the image that they won't drop. An empty image has no such zones."""
+    """Return the zones with an active copy of the image, without prefetched copies that may be dropped. An image of
+    size 0 has none.
+    """
     return sorted({location["zone"] for location in _dependable(image)}) if image["size"] else []
 
 
@@ -209,7 +215,9 @@ class Backup(msgspec.Struct, kw_only=True):
 
     @property
     def taken_us(self) -> int:
-        """The time at which the disk had these data. A volume may be uploaded hours after its snapshot."""
+        """The time of the disk's snapshot if that is known, otherwise the image's creation time. A volume may be
+        uploaded hours after its snapshot.
+        """
         snapshot_s = server_description.time_in(f"{self.server} {self.point}", self.server)
         return min(self.created_us, int(snapshot_s) * 1_000_000) if snapshot_s else self.created_us
 
@@ -252,8 +260,8 @@ def backup_in(image: Image) -> Backup:
 
 
 def backup_claimed_by(document: Mapping[str, Any]) -> Backup:
-    """Convert an image document of the Images API to a `Backup` without `copies`, for rotation. It may be
-    unfinished.
+    """Convert an image of the Images API, even one without data yet, to a `Backup` for backup rotation. `copies` stays
+    empty.
     """
     created_us = int(datetime.datetime.fromisoformat(document["created_at"]).timestamp()) * 1_000_000
     claim = claimed_position(document, created_us)
@@ -275,7 +283,7 @@ def backup_claimed_by(document: Mapping[str, Any]) -> Backup:
 def newest_first(backups: Iterable[B]) -> list[B]:
     """Return the backups in a stable sort, newest first: by `order`, then by creation time.
 
-    A gateway of release 0.3.0 lists no `order`.
+    The creation time decides for backups from a gateway of release 0.3.0, which reports no `order`.
     """
     return sorted(backups, key=lambda backup: (backup.order, backup.created_us), reverse=True)
 
@@ -309,9 +317,10 @@ class RecoveryPoint(Generic[B]):
 
     @property
     def zones(self) -> list[str]:
-        """The zones that have a dependable copy of every disk.
+        """The zones from which this recovery point can be restored: those with a copy of every disk.
 
-        Copies in shared storage don't count. Nor do copies in their retention period, which may be removed at any time.
+        Copies in storage that is shared with the backup's own zone are ignored. So are copies in their retention
+        period, which may be removed at any time.
         """
         counted = ({*backup.copies} - {*backup.shared} if backup.kept != "delay" else set() for backup in self.backups)
         return sorted(set.intersection(*counted))

@@ -18,7 +18,7 @@ BUILT_FROM = "server_image"
 DELETED = "server_deleted"
 """The image property that notes in a backup that its server was deleted.
 
-Its value has the form of DESCRIBED; any other value cancels the note.
+Its value is "SERVER TIME", as `described` returns it; any other value cancels the note.
 """
 NAME_CHARS_MAX = 255
 PIECES_MAX = 16
@@ -27,7 +27,8 @@ PIECES_MAX = 16
 An image may be limited to 128 properties.
 """
 APART_MAX_S = 3600
-"""The longest time from a server's description to the creation of the image that it is valid for.
+"""The most by which a server's description may be older than its backup image. An older description counts as inherited
+from another image.
 
 Nova may be slow, and the two times come from the clocks of different machines.
 """
@@ -45,7 +46,7 @@ def described(server: str, time_s: float) -> str:
 def time_in(value: object, server: object) -> float | None:
     """Parse a value "SERVER TIME" of the property DESCRIBED or DELETED, and return the time in seconds since 1970.
 
-    Return None if the value is malformed or names another server; no value causes an exception.
+    Return None if the value is malformed or names another server; this never raises.
     """
     if not isinstance(value, str):
         return None
@@ -71,7 +72,10 @@ def is_current(properties: Mapping[str, object], created_s: float) -> bool:
 
 
 def is_copied(properties: Mapping[str, object], created_s: float) -> bool:
-    """Return whether the image has the description of an earlier backup of its server, other than through a rebuild."""
+    """Return whether the image's properties were copied from an earlier backup of the same server, as by a re-upload.
+
+    Properties that Nova has handed on after a rebuild from that backup are not regarded as copied.
+    """
     is_own = time_in(properties.get(DESCRIBED), properties.get("instance_uuid")) is not None
     base = properties.get("base_image_ref")
     built_from = properties.get(BUILT_FROM)

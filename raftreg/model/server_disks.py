@@ -45,7 +45,10 @@ SHARES_MAX = 16
 """The most servers that the property SHARES may name. A server that names more is not reported as safe."""
 DEFAULTS = {DISK: "1/1", POINT: "", DISK_ID: "", DISK_BYTES: "", QUIESCED: "", SHARES: ""}
 TEMPORARY = {"image_type": "temporary"}
-"""The metadata for Nova's `createImage` that keep its empty image out of the report, also if the run is killed."""
+"""The metadata for Nova's `createImage` that mark the resulting empty image as temporary.
+
+The registry then doesn't take it for a backup, even if a killed backup run leaves it behind.
+"""
 
 # Nova takes 255 characters in a property, and the disks of one server differ in fewer than these.
 _DISK_ID_CHARS = 8
@@ -53,7 +56,11 @@ _STATED = re.compile("([0-9]{1,19}) [0-9a-f]{16}")
 
 
 def stated_size(size_bytes: int, image_name: str) -> str:
-    """Return the value of DISK_BYTES for an image that will be created with this name, and must have this size."""
+    """Return the value of the property DISK_BYTES for a volume's backup: its expected size, and a hash of the image's
+    name.
+
+    The hash reveals when another image has only inherited the property.
+    """
     return f"{size_bytes} {sha256(image_name.strip().encode(errors='replace')).hexdigest()[:16]}"
 
 
@@ -81,7 +88,10 @@ def lineage(properties: Mapping[str, str]) -> str | None:
 
 
 def shares_value(held: Iterable[tuple[str, str]]) -> str:
-    """Return the value of SHARES for pairs of a server and a DISK_ID, such as `SERVER/DISK/DISK SERVER/DISK`."""
+    """Format the property SHARES, which names the servers whose backups hold this server's shared volumes.
+
+    `held` are pairs of a server ID and a DISK_ID. The result has the form `SERVER/DISK/DISK SERVER/DISK`.
+    """
     items: dict[str, str] = {}
     for server, disk_id in sorted(held):
         items[server] = f"{items.get(server, server)}/{disk_id[:_DISK_ID_CHARS]}"
@@ -89,7 +99,8 @@ def shares_value(held: Iterable[tuple[str, str]]) -> str:
 
 
 def shares_in(properties: Mapping[str, str]) -> dict[str, str]:
-    """Parse the property SHARES into {server: disk IDs joined by "/"}, the form that `holds` takes.
+    """Return the servers whose backups hold this server's shared volumes (property SHARES), as {server: disk IDs joined
+    by "/"}.
 
     Beyond SHARES_MAX servers, the last item has the rest of the value.
     """

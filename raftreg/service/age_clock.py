@@ -1,8 +1,8 @@
 """A clock for measuring the staleness of replicated data, which also counts time in which the machine was suspended.
 
-Monotonic clocks stand still in a suspended machine, and a copy would look as young as before. CLOCK_BOOTTIME counts the
-suspension of a physical machine. That of a virtual one shows only when its wall clock is set right, so every step ahead
-of the wall clock counts as time that has passed. A copy may look too old for a moment.
+Monotonic clocks stop during a suspension, so stale data would look fresh afterwards. CLOCK_BOOTTIME covers the
+suspension of a physical machine. A virtual machine's pause shows only when its wall clock is corrected, so forward
+steps of the wall clock count as elapsed time too. Data may therefore briefly look older than they are.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Context managers that close what a server has opened when its start fails, without hiding the original error.
 
-A store always has a write transaction, whose lock belongs to one thread. If the garbage collector frees the store in
-another thread, the next LMDB lock of the first one can crash the process.
+An open LMDB environment of a server always has a write transaction, whose lock belongs to one thread. If Python's
+garbage collector frees it in another thread, the owning thread's next LMDB lock can crash the process.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator

@@ -20,7 +20,9 @@ BUFFER_BYTES_MAX = 8 << 20
 counted.
 """
 FIELD_CHARS_MAX = 1000
-"""The length to which the values of log fields are truncated. A reason with its cause has a few hundred characters."""
+"""The length to which the values of log fields are truncated. An error message with its cause has a few hundred
+characters.
+"""
 # The pause after each write, so that a busy process writes many lines at once.
 _PAUSE_S = 0.02
 # How often the counts of dropped lines are polled while nothing is logged.

@@ -23,10 +23,14 @@ REPEAT_S = 300.0
 That is seldom enough for a problem that lasts for days, and often enough for an operator who has just tried a fix.
 """
 LINES_MAX = 20
-"""The most distinct lines that one logging call writes per `REPEAT_S`. Such lines differ by a name or a number."""
+"""The most distinct lines that one logging statement in the code may write per `REPEAT_S`. Further lines are
+dropped.
+"""
 
 STATE_CHANGE = {"state_change": True}
-"""Value of `extra` for a line that reports a new state, such as "up" after "down". It is always written."""
+"""The logging `extra` for a line that reports a new state, such as "up" after "down". Such a line is never suppressed
+as a repetition.
+"""
 
 FLOOD_S = 10.0
 """The period to which the rate limits `FAILURES_OF_CALLER_MAX` and `FAILURES_MAX` apply."""
@@ -58,10 +62,11 @@ class LogRules:
     """The table `[log]`: level and format of the log, which goes to standard error."""
 
     level: Level = "info"
-    """With "info", each request that changed something or failed has a line. "warning" leaves out the changes, "debug"
-    adds the reads."""
+    """Log level. With "info", each request that changed something, was refused or failed has a line. "warning" leaves
+    out the changes, "debug" adds the reads.
+    """
     format: Format = "text"
-    """With "json", each line is a JSON object, for a log collector."""
+    """Format of the log lines. With "json", each line is a JSON object, for a log collector."""
 
 
 class RepeatFilter(logging.Filter):
@@ -136,9 +141,9 @@ def log_request(outcome: Outcome, message: str, fields: Mapping[str, object], *,
 
 
 class FloodFilter(logging.Filter):
-    """Passes a bounded number of lines of refused and failed requests per `FLOOD_S`, and counts the others.
+    """A log filter that limits the lines for refused and failed requests per `FLOOD_S`, and counts the dropped ones.
 
-    Callers with a token or certificate are bounded apart from those without, which can have any number of addresses.
+    Authenticated and anonymous callers have separate limits, since an anonymous caller can use any number of addresses.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
@@ -203,7 +208,9 @@ def with_options(rules: LogRules, arguments: argparse.Namespace) -> LogRules:
 
 
 def set_up(rules: LogRules, process: str) -> None:
-    """Write the log of this process to standard error. `process` is the name of its peer or gateway."""
+    """Send this process's log to standard error, unless logging is configured already. `process` is the name of its
+    peer or gateway.
+    """
     if logging.getLogger().handlers:  # it is part of another program
         return
     floods = FloodFilter()

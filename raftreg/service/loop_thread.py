@@ -34,10 +34,10 @@ class LoopStopped(Exception):
 
 
 class LoopThread:
-    """Runs an event loop until `stop` or the program's exit, and then awaits `cleanup` in it.
+    """Runs an event loop in its own thread until `stop` or the program's exit, and then awaits `cleanup` in it.
 
-    A forked child must leave its copy alone: closing that would end the parent's TLS connections. The constructor
-    raises `unpatched.InterpreterExiting`.
+    A forked child must not close the inherited loop: that would end the parent's TLS connections. The constructor
+    raises `unpatched.InterpreterExiting` if the program's exit prevents a new thread.
     """
 
     def __init__(self, cleanup: Callable[[], Awaitable[None]]) -> None:
@@ -83,7 +83,9 @@ class LoopThread:
         self._schedule(self._stop_once)
 
     def close(self) -> None:
-        """Stop the loop, and wait for its cleanup."""
+        """Stop the loop, and wait up to `_CLOSE_MAX_S` for its cleanup. A caller in the loop's own thread doesn't
+        wait.
+        """
         with self._wakeup() as wakeup:
             if self._schedule(self._stop_once) and not self.is_current:
                 wakeup.wait(_CLOSE_MAX_S)

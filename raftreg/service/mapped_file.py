@@ -49,8 +49,8 @@ def read_only(directory: Path, databases_max: int) -> Iterator[lmdb.Environment]
 def pad_truncated(environment: lmdb.Environment, directory: Path) -> None:
     """Pad a truncated LMDB file with empty pages, so that LMDB reports corruption instead of crashing the process.
 
-    Every process that opens the file can call this: `posix_fallocate` changes no byte that another one has written. A
-    file may also lack last pages that were never used.
+    This is safe while other processes use the file, since it overwrites nothing. A short file is not always corrupt:
+    its last pages may never have been used.
     """
     file = directory / "data.mdb"
     needed = (environment.info()["last_pgno"] + 1) * environment.stat()["psize"]

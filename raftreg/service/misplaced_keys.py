@@ -1,4 +1,6 @@
-"""Names the right table in the error for a setting in the wrong one, such as a line appended to a TOML file."""
+"""Improves the error for a setting in the wrong TOML table, such as a line appended to the file, by naming the right
+table.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,8 @@ _TYPO_LIKENESS = 0.8
 
 
 def with_right_table(problem: str, declared: Sequence[str]) -> str:
-    """Return a configuration error with the tables in which its key belongs, if the key is a setting of other tables.
+    """Return the configuration error `problem` with a hint at the right table, if its key is a setting of another
+    table.
 
     `declared` are the keys of the whole file, from `settings.all_keys`. Any other error is returned unchanged.
     """

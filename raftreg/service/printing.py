@@ -72,10 +72,10 @@ class PlainTable(Table):
 
 
 def print_table(table: Table) -> None:
-    """Print a table within the width of the terminal, which is $COLUMNS or 80 without one.
+    """Print a table, fitted to the width of the terminal or to $COLUMNS; without either, to 80 characters.
 
-    Columns that don't fit continue in another table below, which repeats the first column. Only a single word that is
-    too long exceeds the width. Without a terminal or $COLUMNS a long value stays whole in its row, for `grep`.
+    In a table with a header, columns that don't fit continue in another table below, which repeats the first column.
+    Words are never split. Without a terminal or $COLUMNS, a long value stays whole in its row, for `grep`.
     """
     console = Console(highlight=False, emoji=False)
     wraps = console.is_terminal or "COLUMNS" in os.environ
@@ -101,8 +101,9 @@ def _width(column: list[Text]) -> int:
 
 
 def _parts(columns: list[list[Text]], width: int) -> list[list[list[Text]]]:
-    """Split columns into tables that fit `width`, each starting with the first column. Two columns may exceed
-    `width`.
+    """Split a table's columns into several tables that fit `width`, each starting with the first column.
+
+    A table is not split below two columns, even if these are too wide.
     """
     parts = [columns[:1]]
     for column in columns[1:]:

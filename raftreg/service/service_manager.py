@@ -8,7 +8,9 @@ logger = logging.getLogger(__name__)
 
 
 def ready(status: str) -> None:
-    """Report that the process listens. It may have no quorum yet: the peers of a cluster start one after the other."""
+    """Notify systemd that the process is listening. It may have no quorum yet: the peers of a cluster start one after
+    the other.
+    """
     _send(f"READY=1\nSTATUS={status}")
 
 

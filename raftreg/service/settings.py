@@ -91,8 +91,8 @@ def base_of(file: Path) -> Path:
 
 
 def stamp(file: Path) -> object:
-    """Return a value that changes whenever the file's content or permissions do, or None if the file is
-    inaccessible.
+    """Return a value that changes whenever the file's content or permissions do, or None if `stat` fails for the
+    file.
     """
     try:
         status = file.stat()

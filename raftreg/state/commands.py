@@ -137,7 +137,9 @@ def _check_create(command: CreateImage, rules: ImageRules) -> None:
 
 @cache
 def _checks(level: int, in_session: bool = False) -> Mapping[str, Check]:
-    """Return the checks of all commands at a feature level, without the fields of higher levels."""
+    """Return the validator of each command that exists at a feature level, by `op`. Fields of higher levels are
+    refused.
+    """
     overrides = {**rules_at(level, in_session=in_session).fields(), "atomic": {"operations": _operations(level)}}
     if level >= feature_levels.BUILD_VERDICTS:
         overrides["report_holdings"] = {"holdings": fields.holdings_check(has_verdicts=True)}
@@ -152,7 +154,7 @@ def _checks(level: int, in_session: bool = False) -> Mapping[str, Check]:
 
 
 def _operations(level: int) -> Check:
-    """Return the check of an atomic command's operations at a feature level."""
+    """Return the validator for the list `operations` of an atomic command at a feature level."""
 
     def check(value: Any, name: str) -> None:
         check_list(value, name, ATOMIC_OPERATIONS_MAX)
@@ -171,7 +173,9 @@ def _operations(level: int) -> Check:
 
 
 def level_of(command: Command) -> int:
-    """Return the feature level that a valid command needs."""
+    """Return the feature level that a valid command's `op` and fields need. Limits that depend on the level are left to
+    `validate`.
+    """
     if command["op"] == "atomic":
         return max(map(level_of, command["operations"]), default=1)
     if command["op"] == "report_holdings":

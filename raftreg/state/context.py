@@ -1,4 +1,5 @@
-"""The context in which an entry is applied. All writes of apply go through it, which keeps the digest up to date.
+"""The context through which commands read and write the state while a log entry is applied. It keeps the state's digest
+up to date.
 
 The head, sessions, projects and compact listing indexes are written once per entry, however many commands it has. All
 other rows are written when they change.
@@ -54,7 +55,10 @@ _Done = TypeVar("_Done")
 
 
 class Refused(Exception):
-    """Raised when the state does not allow a command, before anything is written. It becomes the command's result."""
+    """Raised by a handler to refuse a command. It becomes the command's result.
+
+    Earlier writes of the handler are not undone, except within `Context.run_atomically`.
+    """
 
     def __init__(self, code: str, message: str, **details: Any) -> None:
         super().__init__(message)
@@ -83,7 +87,7 @@ class Context:
     - `refusing` is set when the command has raised an exception (`raftreg.state.machine`), and is now to be refused.
     - `layout` is the layout of the listing indexes that contains all images.
 
-    Two fields save later commands of the entry a search. `is_pruned` means that no expired idempotency row is left.
+    Two fields cache lookups for the entry's later commands. `is_pruned` means that no expired idempotency row is left.
     `last_block` is the key of the ID block that was looked up last.
     """
 
@@ -198,7 +202,7 @@ class Context:
             self.replace(key, old, value)
 
     def replace(self, key: bytes, old: bytes, value: bytes) -> None:
-        """Write a row whose present value is `old`."""
+        """Overwrite a row and update the digest. `old` must be the row's present value."""
         self._put(key, value)
         self.head.rows_digest += row_hash(key, value) - row_hash(key, old)
 
@@ -225,8 +229,8 @@ class Context:
         self._delete(key)
 
     def reindex(self, number: int, before: Image | None, after: Image | None) -> None:
-        """Update the compact indexes for a change of an image from `before` to `after`. None means that it doesn't
-        exist.
+        """Update the indexes (in the layout of feature level 4) for an image's change from `before` to `after`. None
+        means no image.
 
         Don't modify either image afterwards: the listing indexes are written only by `close`.
         """
@@ -302,7 +306,9 @@ class Context:
         return self._sessions[session]
 
     def session_result(self, session: str, sequence: int) -> SessionResult | None:
-        """Return the stored result of an operation, or None if it is not in the session's window."""
+        """Return the stored result of a gateway session's operation, or None. Only the results of recent operations are
+        kept.
+        """
         value = self.get(result_key(session, sequence))
         return None if value is None else SessionResult(*unpack(value))
 
@@ -384,7 +390,10 @@ class Context:
         body_name: str | None = None,
         body: bytes | None = None,
     ) -> None:
-        """Append the change record for the latest revision. `body` is packed already; its field is `body_name`."""
+        """Append a record with `fields` to the changefeed, under the current revision.
+
+        `body` is a value that is already encoded as msgpack. It is added as the field `body_name`.
+        """
         revision = self.head.revision
         change = {
             "revision": revision,
@@ -433,7 +442,7 @@ class WatchedContext(Context):
 
 
 def context(view: View) -> Context:
-    """Return the context for an entry on this view."""
+    """Create the `Context` for applying one log entry to `view`; during a scrub, a `WatchedContext`."""
     return Context(view) if view.watch is None else WatchedContext(view, view.watch)
 
 

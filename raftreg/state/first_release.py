@@ -55,7 +55,8 @@ def validate(command: Any) -> None:
 
 
 def rules_of(commands: Iterable[Any]) -> Rules:
-    """Infer from an entry's commands whether its leader followed the first release's rules or the later ones.
+    """Infer from a log entry's commands whether they must be applied as the first release does, or as later releases
+    do.
 
     The commands need not be valid. The result is `UNKNOWN` if they give no evidence.
     """
@@ -70,9 +71,10 @@ def rules_of(commands: Iterable[Any]) -> Rules:
 
 
 def switch_rules(view: View, head: Head, commands: list[Any]) -> None:
-    """Switch a state at feature level 1 to the rules of the release that proposed the next entry's `commands`.
+    """At feature level 1, make apply behave like the release (the first or a later one) that has proposed `commands`.
 
-    This is needed because a state without image data does not reveal which release wrote it.
+    This is needed because a state without image data does not reveal which release wrote it. A state with rows in the
+    index of data keys never switches back to the first release's behaviour.
     """
     if head.format > 1 or head.rules is Rules.UNKNOWN:
         return
@@ -85,9 +87,10 @@ def switch_rules(view: View, head: Head, commands: list[Any]) -> None:
 
 
 def record_rules(view: View, logged: Rules = Rules.UNKNOWN, *, quickly: bool = False) -> None:
-    """Record whether a state follows the first release's rules, and rebuild or remove its index of data keys to match.
+    """Record whether apply must behave like the first release for this state, and rebuild or remove the index of data
+    keys to match.
 
-    `logged` is what the last log entries reveal about the rules. With `quickly`, an index that has enough rows is
+    `logged` is the result of `rules_of` for the last log entries. With `quickly`, an index that has enough rows is
     assumed to be complete.
     """
     head = tables.read_head(view)

@@ -14,7 +14,9 @@ from raftreg.state.schema import Actor, Command, IdempotencyRow, Ok, Result
 from raftreg.state.stored_results import with_current_images, without_images
 
 SCOPE = ("certificate", "user", "project", "gateway")
-"""The fields of the actor to which an idempotency key belongs. Another caller may use the same key for other things."""
+"""The actor's fields that identify a caller for idempotency. Callers that differ in one of them can use the same key
+independently.
+"""
 
 # Fields that may differ between attempts.
 _PER_ATTEMPT = frozenset(("actor", "key"))
@@ -84,8 +86,9 @@ def _row_names(ctx: Context, command: Command) -> list[bytes]:
 
 @lru_cache(maxsize=1024)
 def _scopes(*values: str | None) -> tuple[bytes, bytes]:
-    """Hash an actor's values of SCOPE into two key prefixes: the current one, and that of the first release,
-    32406e3.
+    """Hash a caller's identity (the values of SCOPE) into the key prefix of its idempotency rows.
+
+    Return the prefix of this release, and that of the first release, 32406e3.
     """
     earlier = [values[SCOPE.index(name)] for name in first_release.IDEMPOTENCY_SCOPE]
     return hash16(pack(values)), hash16(pack(earlier))
@@ -117,7 +120,9 @@ def _is_expired(ctx: Context, age_us: int) -> bool:
 
 
 def _prune(ctx: Context) -> None:
-    """Delete some of the oldest expired rows. It runs per command, so that batching does not affect the state."""
+    """Delete a few of the oldest expired idempotency rows. It runs per command, so that batching does not affect the
+    state.
+    """
     expired: list[tuple[int, bytes]] = []
     for key, _ in ctx.view.scan(KEYS_BY_AGE, prefix_end(KEYS_BY_AGE)):
         age_us = int.from_bytes(key[1:9], "big")

@@ -30,7 +30,7 @@ The first position is empty. The function returns the next position, or None at 
 """
 
 MIGRATIONS: dict[int, Migration] = {image_rows.LEVEL: to_compact.migrate, backups.LEVEL: changes.migrate}
-"""Migrations by the level that they lead to. A level without one keeps all rows as they are."""
+"""The functions that convert existing rows for a feature level, by that level. Not every level needs one."""
 
 
 def _index_data_keys(ctx: Context, position: bytes, rows_max: int) -> bytes | None:

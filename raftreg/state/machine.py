@@ -37,7 +37,9 @@ class UnknownEntry(Exception):
 
 
 _LOCAL_ERRORS = (lmdb.Error, OSError, MemoryError, DamagedHead, DamagedRecord, UnknownEntry, UnknownLevel)
-"""Exceptions that stop this peer, because other peers may apply the same entry without them."""
+"""The exceptions in apply that stop this peer. They can't become a refusal, since other peers may apply the same entry
+successfully.
+"""
 
 
 # -- the entry ----------------------------------------------------------------------------------------------------

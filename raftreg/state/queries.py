@@ -54,7 +54,7 @@ from raftreg.state.schema import (
 from raftreg.state.servers import retained_copies
 
 SCAN_ROWS_MAX = 1000
-"""The most rows that one call reads, including those that it filters out."""
+"""The most rows that one call of `state_chunk` or `blocks` reads, including those that it filters out."""
 
 
 # -- images -------------------------------------------------------------------------------------------------------
@@ -110,9 +110,9 @@ def unconfirmed_holders(view: View, tombstone: Tombstone) -> list[str]:
 
 
 def deletion_status(view: View, ref: ImageRef) -> DeletionStatus:
-    """Return whether the image with this number and UUID exists or was deleted.
+    """Return whether the image with this number and UUID is `live`, `deleted` or `unknown`.
 
-    It is `unknown` if number and UUID belong to different images, too.
+    It is also `unknown` if number and UUID belong to different images.
     """
     image = get_image(view, {"number": ref["number"]})
     if image is None:
@@ -137,7 +137,7 @@ def image_with_data(view: View, key: str) -> DataOwner | None:
 
 
 def data_owner(image: Image, key: str) -> DataOwner:
-    """Describe an image that has data under this key."""
+    """Return the image's number and UUID, with the zones that hold and that wrote its data under `key`."""
     place = next(location for location in image["locations"] if location["key"] == key)
     placed_by = place.get("placed_by")
     return {"number": image["number"], "uuid": image["uuid"], "zone": place["zone"], "placed_by": placed_by}
@@ -151,10 +151,11 @@ def _tombstone(view: View, number: int) -> Tombstone | None:
 def state_chunk(
     view: View, after_number: int, limit: int, wanted: Callable[[Image], bool] | None = None
 ) -> tuple[list[Image], int | None]:
-    """Return up to `limit` images after `after_number` that are `wanted`, by number, and the next `after_number`.
+    """Return a page of up to `limit` images with numbers above `after_number`, and the next `after_number`, or None at
+    the end.
 
-    The latter is None at the end. A chunk may be short, even empty, before the end: one call reads at most
-    SCAN_ROWS_MAX rows.
+    `wanted` filters the images. A page may be short, even empty, before the end: one call reads at most SCAN_ROWS_MAX
+    rows.
     """
     images: list[Image] = []
     number = after_number
@@ -320,7 +321,7 @@ def _page(view: View, prefix: bytes, after: bytes | None, limit: int, name: str)
 
 
 def get_project(view: View, project: str) -> Project:
-    """Return a project; all sums are 0 if it owns nothing."""
+    """Return a project's usage and quota. An unknown project has no usage and no quota."""
     value = view.get(project_key(project))
     row: Project = new_project(project) if value is None else unpack(value)
     return row
@@ -349,7 +350,7 @@ def list_metadefs(view: View, after: str | None, limit: int) -> tuple[list[Metad
 
 
 def numbers_skipped(view: View) -> int:
-    """Return how many image numbers all new epochs have skipped."""
+    """Return how many image numbers were skipped at the starts of all epochs."""
     return sum(row["next_id"] - row["skipped_from"] for row in _rows(view, EPOCHS))
 
 
@@ -357,7 +358,9 @@ def numbers_skipped(view: View) -> int:
 
 
 def counts(view: View) -> dict[str, int]:
-    """Return the number of rows of each kind, the next image number, the revision, and other counters of the head."""
+    """Return the state's counters by name, such as the numbers of images and zones, the next image number and the
+    revision.
+    """
     head: Head = read_head(view)
     names = (
         "images",

@@ -24,7 +24,9 @@ def without_images(ctx: Context, result: Result) -> Result:
 
 
 def with_current_images(ctx: Context, result: Result) -> Result:
-    """Return a stored result for a retry: with the image in its current state, or None if it was deleted."""
+    """Return a stored result for a retry, with the current state of each image that the command wrote (None if
+    deleted).
+    """
     ((kind, body),) = result.items()
     current = dict(cast("Mapping[str, Any]", body))
     if "image" in current and "number" in current:

@@ -19,7 +19,8 @@ from typing import Any
 DISK_PARTS = 3
 # The most of a file system that counts: enough for a hundred million images. Some file systems report petabytes.
 _DISK_MAX_BYTES = 768 << 30
-# A group maps three times the size, and the process needs addresses for other things too.
+# The address space needed, as a multiple of the map size: a gateway in a group maps three times that size, and the
+# process needs addresses for other things too.
 _ADDRESS_FACTOR = 4
 
 

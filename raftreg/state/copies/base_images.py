@@ -55,8 +55,9 @@ class BaseImage(NamedTuple):
 class Selection:
     """The base images that a distribution report covers, by image number.
 
-    The `required` images were requested by name or UUID, so a newer build is no substitute. `publishers` are the home
-    zones of the images that were requested by name. `left_out` counts the images beyond `IMAGES_MAX`.
+    `required` has the newest image of each architecture for each requested name or UUID; no other build is a substitute
+    for these. `publishers` are the home zones of those that were requested by name. `left_out` counts the images beyond
+    `IMAGES_MAX`.
     """
 
     images: dict[int, BaseImage] = field(default_factory=dict)

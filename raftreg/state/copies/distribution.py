@@ -21,7 +21,7 @@ REASONS: Mapping[LackReason, str] = dict(
     )
 )
 LASTING: tuple[LackReason, ...] = ("lost", "not_configured", "too_large", "superseded", "withdrawn")
-"""The reasons for lacking an image that waiting does not resolve."""
+"""The reasons why a zone lacks a public image that don't go away by waiting."""
 NAMES_SHOWN = 5
 NAMES_MAX = 1_000_000
 """The budget of zone names in a report. Each list of zones is limited to this value divided by the number of images, so

@@ -35,7 +35,9 @@ def report_holdings(ctx: Context, command: ReportHoldings) -> Reported:
 
 
 def check_rows(view: View) -> None:
-    """Assert that holdings are stored only from their feature level on, and only for registered, unretired zones."""
+    """Assert that reports of held base images exist only from their feature level on, and only for registered,
+    unretired zones.
+    """
     for key, _ in view.scan(HOLDINGS, prefix_end(HOLDINGS)):
         zone = get_zone(view, key.removeprefix(HOLDINGS).decode())
         assert read_head(view).level >= LEVEL, "there are holdings before their feature level"

@@ -1,8 +1,8 @@
 """The command `offer_copy`, with which a zone registers a copy that the registry has forgotten, as after a restore.
 
-A zone names only its own data. It registers a whole image only if that was its own, or if an operator has retired the
-image's home zone. The image is then at home in the offering zone, so no gateway makes an image of another zone. An
-offer can be repeated.
+A zone can offer only its own data. A lost image is created again only if its home was the offering zone, a zone that is
+now retired, or none. The offering zone becomes its home, so no gateway creates an image for another zone. An offer can
+be repeated.
 """
 
 from __future__ import annotations

@@ -33,7 +33,10 @@ def places_of(view: View, zone: str | None) -> Places:
 
 
 def places_unless_retired(view: View, zone: str) -> Places:
-    """Return the storage IDs of each data store of a zone. A retired zone can't be lost again, and has none."""
+    """Return the storage IDs of each data store of a zone, or none if the zone is retired.
+
+    Sharing storage with a retired zone is no risk, since that zone can't be lost any more.
+    """
     places = places_of(view, zone)
     return places if places and not is_retired(view, zone) else {}
 
@@ -85,7 +88,9 @@ def _is_same_place(first: Place, second: Place) -> bool:
 
 
 def _have_same_name(first: _Copy, second: _Copy) -> bool:
-    """Return whether both locations are imported objects, with the key DIGITS.KIND.NAME, and have the same NAME."""
+    """Return whether two locations are imported objects with the same object name: NAME in the key `DIGITS.owned.NAME`
+    or `DIGITS.borrowed.NAME`.
+    """
     first_match, second_match = (_ADOPTED.match(copy["key"].partition("..")[0], 32) for copy in (first, second))
     return first_match is not None and second_match is not None and first_match[1] == second_match[1]
 
@@ -116,10 +121,11 @@ def without_duplicates(view: View, new: Iterable[NewLocation], present: list[Loc
 
 
 def independent_copies(view: View, image: Image, home: str | None) -> list[Location]:
-    """Return the image's active locations that count as independent copies.
+    """Return the image's active locations in unretired zones, without those that share storage with another zone's
+    copy.
 
-    Where zones share storage, only one zone's locations count, preferably those of `home`. Imported objects with the
-    same name also count once while the storage of either is unknown.
+    Among zones that share storage, one keeps its locations, preferably `home`. Imported objects with the same name are
+    assumed to share storage while the storage of either is unknown.
     """
     independent: list[Location] = []
     for location in sorted(image["locations"], key=lambda location: location["zone"] != home):
@@ -133,7 +139,7 @@ def independent_copies(view: View, image: Image, home: str | None) -> list[Locat
 
 
 def independent_remote_copies(view: View, image: Image, home: str | None) -> Iterator[Location]:
-    """Yield the image's copies in other zones that are independent of those in `home`.
+    """Yield the image's active copies in other, unretired zones that share no storage with its copies in `home`.
 
     Unlike in `independent_copies`, these copies may share storage with each other.
     """

@@ -60,7 +60,7 @@ _WITH_DATA = ("active", "deactivated")
 
 
 def rules_of(view: View) -> dict[str, Rule]:
-    """Return all rules by name. Don't change them."""
+    """Return all replication rules by name. The result is cached, so don't modify it."""
     return _decoded(view.get(RULES))
 
 
@@ -194,10 +194,11 @@ def _place_replicas(
 
 
 def _candidates(view: View, rule: Rule, image: Image, holders: dict[str, bool], planned: list[str]) -> Iterator[str]:
-    """Yield the zones that can hold the image for this rule, in order of preference.
+    """Yield the zones that can hold the image for this rule, in order of preference and possibly repeated.
 
-    All backups of a server get the same zones, so that they share their chunks. That is why a zone that is only
-    unreachable is not replaced.
+    Zones that already have a copy, or are to get one, come first if the rule allows a choice. The order of the others
+    is the same for all backups of a server, so that these share their chunks. That is also why an unreachable zone is
+    not replaced.
     """
     home = image["home_zone"]
     named = []
@@ -236,7 +237,9 @@ def successor_zone(view: View, name: str) -> str:
 
 
 def _ring(view: View, after: str) -> Iterator[str]:
-    """Yield the zones that serve data to other zones, by name, starting after the zone `after` and wrapping around."""
+    """Yield the zones that serve data to other zones, by name, starting after the zone `after` and wrapping around. At
+    most `_RING_MAX` zones are read.
+    """
     start = zone_key(after) + b"\x00"
     for _, row in islice(chain(view.scan(start, prefix_end(ZONES)), view.scan(ZONES, start)), _RING_MAX):
         zone: Zone = unpack(row)

@@ -20,7 +20,9 @@ from raftreg.state.zones.retirement import read_image_batch
 
 
 def set_rule(ctx: Context, command: SetRule) -> RuleSet:
-    """Replace or delete a rule. Repeating it changes nothing."""
+    """Create, replace or delete a replication rule, and start applying the change to all images. A repetition changes
+    nothing.
+    """
     name = command["name"]
     rule = command["rule"]
     rules = dict(rules_of(ctx.view))

@@ -1,11 +1,11 @@
 """Encodes and decodes the stored row of an image.
 
-A *plain* row is the image as a msgpack map. From feature level 4 on, rows are *compact*.
+A *plain* row is the image as a msgpack map. From feature level 4 on, rows have a smaller, *compact* format.
 
 A compact row is a msgpack list: the image's history (`raftreg.state.history.kept_acts`), then its fields by position,
-with strings in short forms (`raftreg.state.encoding.words`), then a map of its optional fields. It omits the size and
-hashes in a location that agrees with the image, the owner in the property `owner_id`, and the version of what an upload
-sets.
+with strings in short forms (`raftreg.state.encoding.words`), then a map of its optional fields. It omits repeated
+values: a location's size and hashes if they equal the image's, and the property `owner_id` if it equals the owner. The
+attributes that an upload sets share one version number.
 """
 
 from __future__ import annotations
@@ -18,7 +18,9 @@ from raftreg.state.encoding.words import Short, decode_string, encode_hex, encod
 from raftreg.state.schema import Image
 
 LEVEL = 4
-"""The feature level of compact rows. New images get them from the first step of the migration to this level on."""
+"""The feature level from which images are stored in the space-saving (*compact*) row format. New images get it as soon
+as the migration to this level starts.
+"""
 HISTORY_BYTES_MAX = 255
 """The maximum size of a history inside an image's row, about six events. Its length is stored in one byte."""
 
@@ -69,7 +71,7 @@ def is_compact(row: bytes) -> bool:
 
 
 def compact_row(image: Image) -> bytes:
-    """Return the compact row of an image, without a history."""
+    """Encode an image in the space-saving (*compact*) row format of feature level 4, with an empty history."""
     properties = image["properties"]
     versions = image["attribute_versions"]
     size = image["size"]
@@ -143,7 +145,7 @@ def _extra_fields(fields: Any, known: frozenset[str]) -> dict[str, object]:
 
 
 def unpack_image(row: bytes) -> Image:
-    """Return the image in a plain or a compact row."""
+    """Decode an image from its stored row, in either row format."""
     image: Image
     if row[0] != _LONG_LIST:
         image = unpack_row(row)
@@ -252,15 +254,16 @@ def _uploaded_at(version: int) -> dict[str, int]:
 
 
 def read_image(view: View, number: int) -> Image | None:
-    """Return a live image, or None."""
+    """Return the image with this number, or None if it is unknown or deleted."""
     row = view.get(image_key(number))
     return None if row is None else unpack_image(row)
 
 
 def origin_in(row: bytes) -> tuple[int, Short, Short, str | None]:
-    """Return the creation time, property `user_id`, owner and home zone of a compact row, still in their stored form.
+    """Return an image's creation time, property `user_id`, owner and home zone, as `compact_row` has encoded them in
+    `row`.
 
-    The first event of the row's history is encoded relative to these values.
+    The first event of the image's history is stored relative to these values.
     """
     fields = unpack_row(row)
     home_zone = fields[5]
@@ -273,10 +276,12 @@ def origin_in(row: bytes) -> tuple[int, Short, Short, str | None]:
 
 
 def history_in(row: bytes) -> bytes:
-    """Return the packed history in a row; empty if it has none."""
+    """Return the encoded history events that are embedded in an image's row, or empty bytes if there are none."""
     return row[_HISTORY_AT : _HISTORY_AT + row[_HISTORY_AT - 1]] if row[0] == _LONG_LIST else b""
 
 
 def with_history(row: bytes, history: bytes) -> bytes:
-    """Return a copy of a compact row in which the packed history is replaced by `history`."""
+    """Return an image's row, which `compact_row` has encoded, with its embedded history events replaced by
+    `history`.
+    """
     return row[: _HISTORY_AT - 1] + bytes((len(history),)) + history + row[_HISTORY_AT + row[_HISTORY_AT - 1] :]

@@ -40,9 +40,10 @@ SORTS: dict[str, Callable[[Any], bytes]] = {
     "size": number_sort_value,
     "updated_at": u64,
 }
-"""Attributes that listing indexes sort by, with the encoding of their values, which never starts with 0xff.
+"""The attributes that listing indexes sort by, each with the encoder of its values. No encoded value starts with 0xff.
 
-Images with the same value are ordered by creation, then by number, so an index also lists the images with one value."""
+Images with the same value are ordered by creation, then by number. So such an index also serves a filter on that value.
+"""
 
 
 def _data_zones(image: Image) -> list[str]:
@@ -93,7 +94,9 @@ MANY_VALUED: dict[str, Callable[[Image], list[str]]] = {
     "listed_in": lambda image: image.get("listed_in", []),
     "member_status": lambda image: [member_scope(name, image["members"][name]["status"]) for name in _members(image)],
 }
-"""The index scopes in which an image can have several values, each with the function that returns these values."""
+"""The index groupings (*scopes*) in which an image can have several values, such as tags, each with the function that
+returns these values.
+"""
 
 
 def scope_values(image: Image, scope: str) -> list[Any]:
@@ -107,9 +110,10 @@ def scope_values(image: Image, scope: str) -> list[Any]:
 
 @dataclass(frozen=True, slots=True)
 class Index:
-    """A listing index: the images with a value for `scope`, ordered by `sort`, then creation, then number.
+    """The definition of a listing index, which groups images by `scope`, and orders each group by `sort`, creation time
+    and number.
 
-    `scope` is an attribute or one of MANY_VALUED; None: all images.
+    `scope` is an attribute or a key of MANY_VALUED. With None, all images form one group.
     """
 
     code: int
@@ -180,7 +184,7 @@ def sort_end(row: Image | Tombstone, sort: str) -> bytes:
 
 
 def index_keys(image: Image, plan: IndexPlan = _ALL_INDEXES) -> list[bytes]:
-    """Return the keys of an image in the indexes of a plan."""
+    """Return an image's keys in the listing indexes of `plan`, in the key layout that is used below feature level 4."""
     end = image["created_at"].to_bytes(8, "big") + image["number"].to_bytes(8, "big")
     fields: Mapping[str, Any] = image
     ends = [end]

@@ -33,9 +33,11 @@ from raftreg.state.encoding.words import decode_string, encode_string
 from raftreg.state.schema import Image, Tombstone
 
 PREFIXES = b"abcdefghijklmnop"
-"""The first bytes of all keys of the compact layout."""
+"""The one-byte key prefixes of the listing indexes from feature level 4 on (the *compact* layout)."""
 ANY_ZONE = "*"
-"""The pseudo-zone under which the index `held_by` lists images without an owner."""
+"""The placeholder zone under which images without an owner appear in `held_by`, the index of images by the zones with
+their copies.
+"""
 
 _KIND = ("status", "visibility", "disk_format", "container_format")
 _BY_NAME = {"private": b"e0", "shared": b"e1", "community": b"e2", "public": b"e3"}
@@ -107,12 +109,14 @@ def _kind_of(prefix: bytes) -> Mapping[str, str | None]:
 
 
 def compact_keys(image: Image) -> list[bytes]:
-    """Return all index keys of an image in the compact layout. A key may occur twice."""
+    """Return all index keys of an image in the layout of feature level 4 (*compact*). A key may occur twice."""
     return _listing_keys(image) + data_keys(image)
 
 
 def data_keys(image: Image) -> list[bytes]:
-    """Return the compact index keys through which the image is found by the keys of its data."""
+    """Return the index keys, in the layout of feature level 4, that lead from each of the image's data keys to the
+    image.
+    """
     return [_data_key_prefix(location["key"]) + _number(image["number"]) for location in image["locations"]]
 
 
@@ -186,7 +190,8 @@ class Run(NamedTuple):
 
 
 class Layout:
-    """The reader of listing indexes in the plain layout, and the base class for the compact layout.
+    """Reads the listing indexes in the key layout below feature level 4 (*plain*). `_Compact` overrides it for the
+    later layout.
 
     `sorts` has the encoder of each attribute by which indexes are ordered.
     """
@@ -257,9 +262,10 @@ class _Compact(Layout):
         return runs
 
     def _kinds(self, view: View) -> Iterator[bytes]:
-        """Yield the index prefix of each combination of status, visibility and both formats that is in use.
+        """Yield the index prefix of each combination of status, visibility, disk format and container format that is in
+        use.
 
-        There are only a few dozen, since all four attributes are enumerations.
+        In practice there are only a few dozen.
         """
         key = view.first_key(b"d")
         while key.startswith(b"d"):
@@ -279,8 +285,10 @@ class _Compact(Layout):
         return [(_OF_OWNER[index.sort] if scope == "owner" else _OF_VALUES[scope]) + hashed]
 
     def value_prefixes(self, view: View, name: str, value: Any) -> list[bytes]:
-        """Return the key prefixes under which images with this value are indexed. This layout also supports
-        `held_by`.
+        """Return the key prefixes under which images with `value` for `name` are indexed.
+
+        In this layout, `name` may also be `held_by`: a zone other than the image's home that has a copy, or is to get
+        one.
         """
         return [_OF_VALUES[name] + _hashed(value)] if name in _OF_VALUES else super().value_prefixes(view, name, value)
 
@@ -301,10 +309,10 @@ LISTED = {index.scope or index.sort: index for index in INDEXES if index.scope i
 
 
 def layout_of(view: View, head: Head | None = None) -> Layout:
-    """Return the index layout that currently contains all images.
+    """Return the reader for the key layout in which the state's listing indexes are currently complete.
 
-    That is the plain layout until the migration has converted the last row (`raftreg.state.encoding.to_compact`). Apply
-    must pass its own `head`, since the stored head is updated only at the end of an entry.
+    That is PLAIN until the migration to feature level 4 has converted the last image, and then COMPACT. Apply must pass
+    its own `head`, since the stored head is updated only at the end of an entry.
     """
     head = head or tables.read_shared_head(view)
     if head.level >= LEVEL:

@@ -9,7 +9,7 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 | `I` | number | image (`raftreg.state.encoding.image_rows`) |
 | `T` | number | tombstone of a deleted image |
 | `U` | UUID (16 bytes) | number of the image or tombstone |
-| `L` | index, scope, sort value, number | nothing: a listing index below feature level 4 |
+| `L` | index, scope, sort value, creation time, number | nothing: a listing index below feature level 4 |
 | `a` to `p` | see `raftreg.state.encoding.indexes` | nothing: the listing indexes from that level on |
 | `A` | zone, 0, UUID (16 bytes) | number of an image or tombstone whose import the zone has not finished |
 | `C` | revision | change record |
@@ -17,7 +17,7 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 | `Z` | zone | zone |
 | `G` | gateway | gateway |
 | `S` | session (16 bytes) | session |
-| `R` | session (16 bytes), sequence | result of an operation: the session's window |
+| `R` | session (16 bytes), sequence | result of a recent operation, for retries |
 | `K` | hash of scope (16 bytes), key | idempotency row |
 | `E` | time, hash of scope, key | nothing: idempotency rows by age |
 | `O` | project, or its hash | project |
@@ -27,8 +27,8 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 | `Q` | see `raftreg.state.copies.replication` | replication rules, their sums, the images without their copies |
 | `Qh` | zone | the base images that it has and lacks (`raftreg.state.copies.holdings`) |
 | `Y` | see `raftreg.state.servers` | servers, their sums, the copies that zones keep of deleted images |
-| `H` | number | acts of an image whose change records were compacted, unless its row has them |
-| `X` | revision of the delete | the same of a deleted image: time for its age, number, acts |
+| `H` | number | an image's history events that have left the changefeed, unless the image's row has them |
+| `X` | revision of the delete | history of a deleted image: time of its compaction, image number, events |
 | `F`, `N`, `W` | see `raftreg.state.history.archived` | archive files; numbers and UUIDs of archived images |
 | `M` | - | position of the running migration to the next feature level |
 | `J` | - | microseconds by which the state's clock has jumped, if it ever did |
@@ -251,7 +251,8 @@ class DamagedHead(Exception):
 
 
 class Rules(enum.Enum):
-    """Whether a state is applied as by the first release or by later ones (`raftreg.state.first_release`).
+    """Which release's behaviour apply follows for a state: that of the first release, or of later ones
+    (`raftreg.state.first_release`).
 
     The value is stored as the length of the digest in the head row: earlier releases accept leading zeros there, but no
     further field or row. UNKNOWN is applied as LATER.
@@ -352,8 +353,8 @@ class Head:
 
     @property
     def keeps_data_keys(self) -> bool:
-        """Whether apply maintains the index of data keys, DATA_KEYS. That index is complete unless
-        `is_first_release`.
+        """Whether apply maintains the index that finds an image by a data key. The first release has no such index, so
+        it may be incomplete while `is_first_release`.
         """
         return self.rules is not _FIRST or bool(self.raising)
 
@@ -386,7 +387,7 @@ def _shared_head(row: bytes | None) -> Head:
 
 
 def decode_head(row: bytes) -> Head:
-    """Decode the head's row. Raises DamagedHead, UnknownLevel."""
+    """Decode and verify the head row, which holds the state's counters and digest. Raises DamagedHead, UnknownLevel."""
     packed = row[_CHECKSUM_BYTES:]
     if int.from_bytes(row[:_CHECKSUM_BYTES], "big") != zlib.crc32(packed):
         raise DamagedHead("it does not match its checksum")
@@ -422,12 +423,12 @@ _DIGEST_PREFIXES = tuple(
 
 
 def row_hash(key: bytes, value: bytes) -> int:
-    """Return the hash of a canonical row. The digest is their sum modulo 2**128."""
+    """Return a row's contribution to the state's digest, which is a sum of such hashes modulo 2**128."""
     hashed = _new_hash()
     hashed.update(_DIGEST_PREFIXES[len(key)] + key + value)
     return int.from_bytes(hashed.digest(), "little")
 
 
 def head_hash(head: Head) -> int:
-    """Return the head's part of the digest."""
+    """Return the hash of the state's counters, which is added to the hashes of the rows to give the state's digest."""
     return row_hash(HEAD, pack(head.counters()))

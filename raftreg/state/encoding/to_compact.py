@@ -1,9 +1,11 @@
-"""The migration to compact rows and indexes, in two passes.
+"""The migration to feature level 4, which converts image rows and listing indexes to a smaller (*compact*) format.
 
-The first converts the images by number. Meanwhile apply keeps the plain indexes complete, and readers use them. The
-second deletes those indexes. A position is the key of the next image, or `L` in the second pass, and then the number
-of plain index rows to delete. That is computed from the images, not counted: the digest doesn't cover indexes, so a
-peer's corrupt index must not decide in which entry the level comes into force.
+The first pass converts the images by number. Meanwhile apply keeps the old (*plain*) indexes complete, and readers use
+them. The second pass deletes those indexes.
+
+The migration's position is the key of the next image, or `L` in the second pass, followed by the number of old index
+rows to delete. That number is computed from the images, not counted in the indexes: the digest doesn't cover indexes,
+so a peer's corrupt index must not decide in which entry the level comes into force.
 """
 
 from __future__ import annotations
@@ -24,7 +26,8 @@ _STEP_BYTES_MAX = 512 * 1024
 
 
 def migrate(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
-    """Take one step of the migration to compact rows. Return the next position, or None at the end.
+    """Take one step of converting image rows and indexes to the format of feature level 4. Return the next position, or
+    None at the end.
 
     A small state needs only one step. See `levels.Migration`.
     """
@@ -44,9 +47,10 @@ def migrate(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
 
 
 def _convert(ctx: Context, start: bytes, rows_max: int) -> tuple[bytes, int]:
-    """Convert the next batch of images to compact rows.
+    """Convert the next batch of images to the row format of feature level 4.
 
-    Return the key of the next image, or LISTING after the last one, and an estimate of the batch's plain index rows.
+    Return the key of the next image, or LISTING after the last one, and an estimate of how many old index rows must be
+    deleted for this batch.
     """
     plain = []
     next_key = LISTING

@@ -1,4 +1,4 @@
-"""Short forms of the strings in compact rows: a number for a common word, bytes for hexadecimal digits and UUIDs.
+"""Shortens the strings in stored image rows: a common word becomes a number, and a hash or UUID becomes bytes.
 
 Each string has one short form, which decodes losslessly. This is part of the stored format: peers compare digests.
 """
@@ -45,7 +45,9 @@ _REMEMBERED_CHARS_MAX = 128
 
 
 def encode_hex(text: str | None) -> Short:
-    """Convert a string of lower-case hexadecimal digits to bytes. Return any other value unchanged."""
+    """Convert a string of lower-case hexadecimal digits to bytes if that is reversible. Return any other value
+    unchanged.
+    """
     if not text:
         return text
     try:
@@ -56,7 +58,7 @@ def encode_hex(text: str | None) -> Short:
 
 
 def uuid_text(octets: bytes) -> str:
-    """Return the UUID in the first 16 bytes."""
+    """Format the first 16 bytes of `octets` as a UUID with hyphens."""
     digits = octets.hex()
     return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:32]}"
 
@@ -104,6 +106,8 @@ class _Strings(dict[Short, str | None]):
 
 
 encode_string: Callable[[str | None], Short] = _ShortForms().__getitem__
-"""Encode a string for a compact row: a common word as a number, a hash or UUID as bytes, anything else unchanged."""
+"""Shorten a string for an image's stored row: a common word to a number, a hash or UUID to bytes. Others stay
+unchanged.
+"""
 decode_string: Callable[[Short], Any] = _Strings().__getitem__
-"""Decode a string of a compact row; the inverse of `encode_string`."""
+"""Restore a string that `encode_string` has shortened for storage."""

@@ -1,4 +1,4 @@
-"""What the state keeps of archived images, and its list of archive files (`raftreg.archive`).
+"""The state's records of archive files (`raftreg.archive`), and of the deleted images that were moved to them.
 
 | key | value |
 |---|---|
@@ -30,7 +30,7 @@ from raftreg.state.encoding.tables import (
 from raftreg.state.schema import ImageRef
 
 LEVEL = 4
-"""The feature level from which images are archived."""
+"""The feature level from which tombstones and histories of deleted images move from the state to archive files."""
 _ENTRY_BYTES = 29
 _ENTRIES_MAX = 24  # longer rows leave more of each page unused
 _UUIDS_END = prefix_end(ARCHIVED_UUIDS)
@@ -48,10 +48,10 @@ class Totals(NamedTuple):
 
 
 class File(NamedTuple):
-    """The state's record of one archive file.
+    """The state's record of one archive file, which holds tombstones and histories of deleted images.
 
-    `images` counts the images that were moved from the state to the file. `ended_us` is the time, by `Context.age_us`,
-    at which the last of their histories ended.
+    `images` counts the images that were moved from the state to the file. The file's retention period counts from
+    `ended_us`: the time, by `Context.age_us`, by which all their deletes had left the changefeed.
     """
 
     serial: int
@@ -94,7 +94,7 @@ def totals(view: View) -> Totals:
 
 
 def files(view: View) -> list[File]:
-    """Return the records of all archive files, oldest first. There are a few thousand at most."""
+    """Return the records of all archive files that the state lists, oldest first."""
     return [File(*unpack(row)) for _, row in view.scan(file_key(0), prefix_end(ARCHIVE_FILES))]
 
 

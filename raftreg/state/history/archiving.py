@@ -95,9 +95,11 @@ def find_due(view: View, after: int, until_us: int) -> tuple[list[DueImage], int
 
 
 def is_expired(file: File, age_us: int, keep_s: int) -> bool:
-    """Return whether an archive file can be deleted: all its histories ended at least `keep_s` ago.
+    """Return whether an archive file can be deleted: the deletes of all its images left the changefeed at least
+    `keep_s` ago.
 
-    A file without images counts as expired, since an interrupted leader has left it.
+    `age_us` is the current `Context.age_us`. A file without images counts as expired, since an interrupted leader has
+    left it.
     """
     return not file.images or age_us - file.ended_us >= keep_s * 1_000_000
 

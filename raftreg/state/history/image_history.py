@@ -3,7 +3,7 @@
 A write only appends its change record to the changefeed. When compaction removes the record, its acts are added to one
 row of their image. So a history is that row, followed by the acts that are still in the changefeed.
 
-No act is ever removed to free space. For each user and kind, the first acts are kept, and further acts are only counted
+A new act never displaces an older one. For each user and kind, the first acts are kept, and later acts are only counted
 in the last kept one. The row of a deleted image is keyed by the revision of the delete, and expires in that order.
 """
 
@@ -35,9 +35,13 @@ from raftreg.state.validators.image_rules import MEMBER_PREFIX, MEMBERS_MAX
 LEVEL = 3
 """The feature level from which compaction of the changefeed preserves the images' histories."""
 ACTS_OF_USER_MAX = 8
-"""The most events of one kind and user that an image's history keeps. `shared` and `unshared` have MEMBERS_MAX."""
+"""The most events of one kind and user that an image's history keeps. For `shared` and `unshared`, the limit is
+MEMBERS_MAX.
+"""
 ACTS_MAX = 384
-"""The length of a history from which only each user's first event of a kind is kept. One user can't reach it alone."""
+"""The length from which a history adds only each user's first event of each kind, and counts the others. One user can't
+reach it alone.
+"""
 ACTS_WITH_USER_MAX = 512
 """The length of a history from which events of further users are counted anonymously. A delete is always kept."""
 TEXT_BYTES_MAX = 128
@@ -188,7 +192,7 @@ class HistoryWriter:
 
 
 def expire(ctx: Context, keep_s: int) -> None:
-    """Remove a bounded number of histories whose delete was compacted at least `keep_s` ago."""
+    """Remove a bounded number of histories of images whose delete left the changefeed at least `keep_s` ago."""
     expired: list[bytes] = []
     size = 0
     for key, packed in ctx.view.scan(ENDED_HISTORIES, prefix_end(ENDED_HISTORIES)):

@@ -1,7 +1,8 @@
-"""Stores the part of an image's history that has left the changefeed (`raftreg.state.history.image_history`).
+"""Stores the events (*acts*) of an image's history after compaction has removed their records from the changefeed.
 
-A short history is part of the image's compact row. LMDB leaves pages half empty when it splits them, so bytes that come
-later cost next to nothing there. A long history, and that of a plain row or a deleted image, is a row of table `H`.
+From feature level 4 on, a short history is stored inside the image's own row. That costs almost no disk space, since
+LMDB leaves pages half empty when it splits them. Any other history has a separate row in `tables.HISTORIES`, until the
+image's delete is compacted too (`raftreg.state.history.image_history`).
 """
 
 from __future__ import annotations
@@ -60,7 +61,10 @@ def carry_over(ctx: Context, number: int, old: bytes, new: bytes) -> bytes:
 
 
 def _delta_base(row: bytes) -> tuple[int, int, tuple[Any, ...]]:
-    """Return the revision, time and trailing fields relative to which the first history event in a row is encoded."""
+    """Return the revision, time and other fields of an imaginary event before an image's first one.
+
+    Each history event in an image's row is stored as its difference from the previous event.
+    """
     time, user, project, zone = origin_in(row)
     return 0, time, (user, project, zone, None, 0, None)
 

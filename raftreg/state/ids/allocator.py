@@ -27,14 +27,18 @@ from raftreg.state.zones.registration import gateway_row
 
 
 def allocate_ids(ctx: Context, command: AllocateIds) -> IdsAllocated:
-    """Issue numbers to the caller, for use outside of the registry. This makes no change record."""
+    """Issue a range of unique numbers to the caller, for use outside of the registry. This adds nothing to the
+    changefeed.
+    """
     count = command["count"]
     first = ctx.issue_ids(count)
     return {"first": first, "last": first + count - 1, "revision": ctx.head.revision}
 
 
 def grant_block(ctx: Context, command: GrantBlock) -> BlockGranted:
-    """Grant a block of numbers that only this session may use, until it is sealed."""
+    """Grant a gateway's session an ID block: a range of image numbers that is reserved for it until the block is sealed
+    (closed).
+    """
     session = live_session(ctx, command["session"], command["gateway"])
     if command["token"] != session["token"]:
         raise Refused(
@@ -92,7 +96,9 @@ def seal_all(ctx: Context, session: Session) -> int:
 
 
 def transfer_blocks(ctx: Context, older: Session, session: str, token: int) -> list[int]:
-    """Transfer the live blocks of a session to its successor; return their first numbers."""
+    """Transfer the usable (unsealed) ID blocks of a gateway session to its successor, and return their first
+    numbers.
+    """
     blocks = older["blocks"]
     older["blocks"] = []
     for first in blocks:
@@ -111,7 +117,10 @@ def _seal(ctx: Context, first: int) -> None:
 
 
 def skip_to(ctx: Context, next_id: int) -> bytes | None:
-    """Skip the numbers below `next_id`. Returns the packed row of the skipped block, or None if there are none."""
+    """Advance the allocator to `next_id`, and store the skipped image numbers as a block without gateway.
+
+    Return that block's encoded row, or None if no number was skipped.
+    """
     first = ctx.head.next_id
     if next_id <= first:
         return None
@@ -171,9 +180,10 @@ def live_session(ctx: Context, session: str, gateway: str) -> Session:
 
 
 def check_claim(ctx: Context, command: Command, number: int, session: Session | None) -> None:
-    """Check that the caller may use `number` for a new image.
+    """Raise Refused unless the caller may use `number` for a new image.
 
-    It must be unused, and in a live block of the caller. A gateway session may also use one that an epoch skipped.
+    The number must be unused, and in an unsealed ID block of the caller. A gateway session may also use a number that
+    was skipped after a restore.
     """
     block = _block_containing(ctx, number)
     if block is None or block["sealed"] or not _holds(block, command, session):

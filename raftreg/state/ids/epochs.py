@@ -24,7 +24,9 @@ from raftreg.state.servers import changes as servers
 
 
 def begin_epoch(ctx: Context, command: BeginEpoch) -> EpochBegun:
-    """Record the epoch, and continue image numbers in its range or at `id_floor`."""
+    """Begin a new epoch after a restore or recovery, and advance the allocator to the epoch's own range of image
+    numbers, or to `id_floor`.
+    """
     current = ctx.epoch()["epoch"]
     if command["epoch"] <= current:
         raise Refused("epoch_passed", f"the state lives in epoch {current} already", epoch=current)

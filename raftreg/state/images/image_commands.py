@@ -204,9 +204,10 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
 
 
 def _update_import_flags(before: Image, image: Image, changed: list[str]) -> None:
-    """Update an image's import flags after a change: clear those that no longer hold, and set `changed_here`.
+    """After an update, clear the image's flags `ownerless` and `without_data` if they no longer hold.
 
-    Additional copies and changes of `listed_in` don't count as a user's change.
+    If its import from Glance is unfinished, also set `changed_here`, so that later import passes don't overwrite the
+    update. Additional copies and changes of `listed_in` don't set that flag.
     """
     if "owner" in changed:
         image.pop("ownerless", None)

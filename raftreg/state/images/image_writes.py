@@ -38,8 +38,8 @@ def save_new(
 ) -> None:
     """Store a new image under `number`, or under the next free number. Raises Refused before anything is written.
 
-    `like` is an earlier version of the image that the registry has lost. With it, the image keeps that version's server
-    and replicas, and the caller must have checked the number.
+    `like` is an earlier version of the image that the registry has lost. With it, `backup_of` and `replication` carry
+    over from that version, and the caller must have checked the number.
     """
     _set_derived_fields(ctx, command, like, image)
     charged = updated_usage(ctx, None, image, by_quota=command["op"] == "create_image")
@@ -82,9 +82,9 @@ def save_changed(
 ) -> None:
     """Store `image` as the next version of `before`, whose row is `packed`. `changed` names the attributes that differ.
 
-    Raises Refused, before anything is written, if the image grows beyond its limit or its owner's quota. If `like` is
-    given, the image takes its server and replicas from that version instead of `before`. Then quotas are not enforced,
-    and no later update conflicts with this change.
+    Raises Refused, before anything is written, if the image grows beyond its size limit or its owner's quota. If `like`
+    is given, `backup_of` and `replication` carry over from that image instead of `before`. With `like`, and for imports
+    from Glance, quotas are not enforced, and no later update conflicts with this change.
     """
     _set_derived_fields(ctx, command, like or before, image)
     is_import = command["op"] in IMPORT_OPS or like is not None
@@ -164,7 +164,7 @@ def pack_next_revision(ctx: Context, image: Image, before: Image | None = None) 
 def record_change(
     ctx: Context, command: Command, image: Image, packed: bytes | None, changed: list[str], before: Audience | None
 ) -> None:
-    """Append an image's change record to the changefeed. `packed` is None for a delete.
+    """Append an image's change record to the changefeed. `packed` is the encoded image, or None for a delete.
 
     `before` describes who could see the image before the change; it is None if that has not changed.
     """

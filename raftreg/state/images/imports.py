@@ -82,8 +82,8 @@ class _Plan(NamedTuple):
 
 
 def import_image(ctx: Context, command: ImportImage) -> ImportStep:
-    """Create, update or merge an image from Glance's record. Quotas are not enforced, since the image already
-    exists.
+    """Create, update or merge an image from Glance's record. Quotas are not enforced, since the image already exists in
+    Glance.
     """
     outcome, before, image, differs = _plan(ctx, command)
     if before is None:
@@ -184,7 +184,11 @@ def _with_import_joined(before: Image, command: ImportImage) -> Image:
 
 
 def _with_borrowed_keys(ctx: Context, command: ImportImage, before: Image) -> Image:
-    """Return a copy of the image in which the zone's data that the command assigns to Glance have `borrowed` keys."""
+    """Return a copy of the image in which the zone's data that now belong to Glance have the key `*.borrowed.*` instead
+    of `*.owned.*`.
+
+    The command's record names these keys. Gateways never delete borrowed data.
+    """
     named = (copy["key"] for copy in command["image"].get("locations", ()) if is_borrowed(copy["key"]))
     keys = {key.replace(".borrowed.", ".owned.", 1): key for key in named}
     zone = command["zone"]
@@ -305,8 +309,9 @@ def _is_from_same_glance(ctx: Context, command: ImportImage, before: Image, reco
 
 
 def _marked(image: Image, command: ImportImage) -> Image:
-    """Return a copy of the image with the zone's new import mark, and without borrowed data that Glance no longer
-    names.
+    """Return a copy of the image that records which version (`mark`) of Glance's record the zone has imported.
+
+    The zone's locations of Glance-owned data are dropped if the record no longer names them.
     """
     zone = command["zone"]
     named = {location["key"] for location in command["image"].get("locations", ())}
@@ -347,7 +352,9 @@ def _compare_hashes(image: Image, other: Image) -> Iterator[bool]:
 
 
 def _store_and_name(location: Location | NewLocation) -> tuple[str, str]:
-    """Return a location's data store and object name, which stay the same when borrowed data become owned."""
+    """Return a location's data store and object name. Unlike its key, they stay the same when the zone takes the data
+    over from Glance.
+    """
     return location["store"], location["key"].partition(".")[2].partition(".")[2] or location["key"]
 
 
@@ -456,8 +463,10 @@ def _unmarked(before: Image, zone: str) -> Image:
 
 
 def _without_zone(view: View, before: Image, zone: str) -> Image:
-    """Return a copy of the image without the zone's import and borrowed data, and with another home zone if
-    possible.
+    """Return the image as it is after `zone` has withdrawn its import: without that zone's Glance-owned locations, and
+    with another home zone if possible.
+
+    Raises Refused if that would remove its last permanent copy.
     """
     image = _unmarked(before, zone)
     image["locations"] = [location for location in before["locations"] if not _is_borrowed_in(zone, location)]
@@ -502,7 +511,9 @@ def _forget(ctx: Context, command: WithdrawImport, row: Image | Tombstone, seen_
 def unfinished(
     view: View, zone: str, after: str | None, rows_max: int, bytes_max: int
 ) -> tuple[list[UnfinishedImport], str | None]:
-    """Return a page of the zone's unfinished imports by UUID, and the `after` of the next one, or None at the end."""
+    """Return a page of the zone's unfinished imports from Glance, ordered by UUID, and the next `after`, or None at the
+    end.
+    """
     start = import_key(zone) if after is None else import_key(zone, after) + b"\x00"
     page: list[UnfinishedImport] = []
     size = 0

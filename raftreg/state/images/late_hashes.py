@@ -48,7 +48,7 @@ def with_late_hashes(before: Image, command: UpdateImage) -> tuple[Image, list[s
 def _key_and_hashes(command: UpdateImage) -> tuple[str, str, str]:
     """Return the key, md5 and sha512 of the command's single location. Refuse a command with any other change.
 
-    The command's `set` may repeat the hashes, as the sender shows them while the write is pending. That has no effect.
+    The command's `set` may repeat the hashes, so that a gateway can show them while it is pending. Apply ignores them.
     """
     given = command.get("add_locations") or ()
     has_more = any(command.get(name) for name in _OTHER_CHANGES) or (command.get("set") or {}).keys() - _ATTRIBUTES

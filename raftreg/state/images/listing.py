@@ -1,8 +1,8 @@
-"""Pages of images, with the filters and sort orders of Images v2 and v1.
+"""Lists images in pages, with the filters and sort orders of the Images API v2 and v1.
 
-A page is read from a listing index (`index_definitions.INDEXES`), or from the images by number or UUID. Of those with
-the wanted order, the one that the filters narrow most is used; the other filters are checked image by image. If another
-filter matches few images, these are read and sorted instead.
+A page is read from a listing index (`index_definitions.INDEXES`), or from the table of images or of UUIDs. Among the
+sources with the requested order, the one that covers the most selective filter is used, and the other filters are
+checked image by image. If a more selective filter matches few images, these are read and sorted in memory instead.
 
 Each call reads a bounded number of rows, so that it does not block the event loop for long.
 """
@@ -24,13 +24,15 @@ from raftreg.state.schema import Image, Tombstone
 from raftreg.state.validators.image_rules import MEMBER_STATUSES
 
 SCAN_ROWS_MAX = 1000
-"""The most rows that one call reads, including rows that the filters exclude.
+"""The most candidate images that one call of `list_images` examines, including those that the filters exclude.
 
 It also limits how many images with the same name, owner, tag or other selective value are sorted in memory for a page.
 """
 
 RARE_ROWS_MAX = 100
-"""The most images with the same status, format or visibility that are sorted in memory for a page."""
+"""The most matches of a filter on status, format or visibility for which a listing sorts them in memory, instead of
+scanning in the requested order.
+"""
 
 SORT_KEYS = (*SORTS, "uuid", "number")
 EQUAL = (
@@ -117,7 +119,7 @@ def list_images(
     - `properties`, a map of properties that the image must have;
     - `lost`: only active and deactivated images whose data is in no live zone.
 
-    A page may be short, even empty, before the end: one call reads at most SCAN_ROWS_MAX rows. Images with the same
+    A page may be short, even empty, before the end: a call checks at most SCAN_ROWS_MAX images. Images with the same
     sort value are ordered by creation, then by number. The marker may be the number of a deleted image, or
     the tombstone of an archived one. Raises BadRequest.
     """
@@ -196,7 +198,8 @@ def _scan_run(view: View, run: Run, start: bytes, end: bytes, descending: bool) 
 
 
 def _other_lists(view: View, layout: Layout, path: _Path, wanted: _Filters) -> list[list[bytes]]:
-    """Return the index prefixes of each filter that the path does not cover.
+    """Return the index prefixes of the filters that `path` does not cover, as far as they have an index with few
+    prefixes.
 
     Looking up an image there is cheaper than reading and decoding it.
     """
@@ -220,7 +223,9 @@ def _is_in_all(view: View, lists: list[list[bytes]], end: bytes) -> bool:
 
 
 def _read_few_matches(view: View, layout: Layout, wanted: _Filters, path: _Path) -> list[Image] | None:
-    """Return all matching images if a filter that `path` does not cover leaves few enough to sort; otherwise None."""
+    """Return all matching images if the most selective filter, which `path` does not cover, leaves few enough to sort
+    in memory. Otherwise return None.
+    """
     best = min(path.ranks, default=_NO_RANK)
     name, value = next(((name, value) for name, value in wanted.equal if _RANK[name] < best), ("", None))
     if name not in LISTED:

@@ -2,7 +2,7 @@
 
 - A data key belongs to one image: a zone deletes the data of a deleted image by their keys.
 - A gateway names, changes and removes copies in its own zone, and those that it put into another zone (`placed_by`).
-  Otherwise, only an operator can remove a copy from an image.
+  Otherwise, only a caller that is not a gateway can remove a copy from an image.
 - The data of an active image never change: a new copy has the size and the sha512 of the image.
 - An object in storage that two zones share is a location of only one of them.
 - A retired zone gets no copy.
@@ -67,7 +67,7 @@ def _location(given: NewLocation, zone: str | None, old: Location | None) -> Loc
 def check_permission(zone: str | None, location: Location, verb: str) -> None:
     """Refuse the change or removal of a location by a gateway whose zone neither has the copy nor has placed it.
 
-    `zone` is the zone of the sending gateway, or None for an operator, who may change any location.
+    `zone` is the zone of the sending gateway, or None for any other caller, who passes this check.
     """
     if zone in (None, location["zone"], location.get("placed_by")):
         return
@@ -80,7 +80,10 @@ def check_permission(zone: str | None, location: Location, verb: str) -> None:
 
 
 def check_last_copy(before: Image, image: Image) -> None:
-    """Refuse to remove the last copy. Two zones may each remove theirs without knowing of the other's removal."""
+    """Refuse an update that removes an image's last active copy, or leaves only prefetched copies that zones may drop.
+
+    Two zones may each remove their copy without knowing of the other's removal.
+    """
     if image["status"] not in _WITH_DATA:
         return
     old_copies = [location for location in before["locations"] if location["status"] == "active"]

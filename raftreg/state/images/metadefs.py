@@ -12,7 +12,7 @@ from raftreg.state.validators.definitions import METADEFS_MAX
 
 
 def set_metadef(ctx: Context, command: SetMetadef) -> MetadefSet:
-    """Replace or delete a namespace. Repeating it changes nothing."""
+    """Create, replace or delete a namespace of metadata definitions. Setting its present content changes nothing."""
     name = command["namespace"]
     definition = command["definition"]
     base = command.get("base_revision")

@@ -1,6 +1,6 @@
 """Usage and quotas of projects: the number and total size of the images that each project owns.
 
-The sums are updated with every change of an image. Each copy counts, unless a rule or a prefetch has added it.
+The sums are updated with every change of an image. `charged_copies` decides how many of its copies count.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from raftreg.state.encoding.tables import pack
 from raftreg.state.schema import Image, Project, QuotaSet, SetQuota
 
 SUM_MAX = 2**63 - 1
-"""The upper limit of a project's image count and bytes: the largest value that can be stored and written as JSON."""
+"""The upper limit of a project's image count and bytes, so that both fit a signed 64-bit integer in rows and JSON."""
 
 
 def updated_usage(ctx: Context, before: Image | None, after: Image | None, *, by_quota: bool = True) -> list[Project]:
@@ -78,7 +78,9 @@ def _add(row: Project, unit: Literal["images", "bytes"], delta: int, quota: int 
 
 
 def set_quota(ctx: Context, command: SetQuota) -> QuotaSet:
-    """Change a project's quota. Existing images are kept. None: no limit; a missing field keeps its value."""
+    """Change a project's quota; existing images stay even if they exceed it. A limit of None is unlimited, and an
+    omitted limit keeps its value.
+    """
     row = ctx.project(command["project"])
     new: Project = {
         **row,

@@ -61,13 +61,17 @@ from raftreg.state.zones.sessions import window
 
 
 def digest(view: View) -> str:
-    """Return the hash of the state that apply updates. It is equal on all peers at the same applied index."""
+    """Return the state's stored digest, a hash that apply keeps up to date. It is equal on all peers at the same
+    applied index.
+    """
     head = read_head(view)
     return _hex(head.rows_digest, head)
 
 
 def recompute_digest(view: View) -> str:
-    """Compute the state's digest from all rows. It differs from `digest` if rows are corrupt."""
+    """Compute the state's digest from the stored rows. It differs from `digest` if a row of the `DIGESTED` tables is
+    corrupt.
+    """
     total = sum(row_hash(key, value) for key, value in view.scan(b"\x00", b"\xff") if key[0] in DIGESTED)
     return _hex(total, read_head(view))
 

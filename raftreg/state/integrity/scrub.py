@@ -1,9 +1,9 @@
 """The scrub, which reads all rows of a state to find corruption.
 
-Apply updates the digest without reading all rows, so it does not notice corruption on the disk. A scrub sums the hashes
-of all canonical rows in bounded steps, without one long read transaction. Apply updates the sum when it changes a row
-that was read already (`tables.RowWatch`). At the end the sum equals the digest in the head, or a row is corrupt. The
-scrub also compares canonical rows with the rows derived from them, in both directions.
+Apply updates the state's digest without reading all rows, so it does not notice corruption on the disk. A scrub sums
+the hashes of the rows that the digest covers (the *canonical* rows) in bounded steps, without one long read
+transaction. Apply updates the sum when it changes a row that was read already (`tables.RowWatch`). At the end the sum
+equals the stored one, or a row is corrupt. The scrub also compares these rows with their indexes, in both directions.
 """
 
 from __future__ import annotations
@@ -105,8 +105,8 @@ class Pass:
 
 
 def checked_rows(view: View, pieces: Iterator[list[tuple[bytes, bytes]]]) -> Iterator[list[tuple[bytes, bytes]]]:
-    """Pass through `pieces`, which hold all rows of a view, and raise DamagedRecord at the end if the digest
-    differs.
+    """Yield `pieces`, batches with all rows of the state, unchanged. At the end, raise DamagedRecord if they don't
+    match the state's digest.
     """
     total = 0
     for piece in pieces:

@@ -1,7 +1,8 @@
 """Types of the replicated state: its rows, the commands that change them, and the results of commands.
 
-They describe plain msgpack maps; only images are converted (`image_rows`). `commands.validate` checks that a
-command has its type; rows have theirs because apply alone writes them. Times are microseconds since 1970.
+Most describe maps that are stored as msgpack unchanged; images have their own encoding
+(`raftreg.state.encoding.image_rows`). `raftreg.state.commands.validate` checks commands at run time. Rows need no
+check, since only apply writes them. Times are microseconds since 1970.
 """
 
 from raftreg.model.copies import *

@@ -128,10 +128,10 @@ class DeleteImage(_Command):
 class ImportImage(_Command):
     """The command that creates or updates an image from a record of the zone's Glance, during a takeover.
 
-    `image` is that record (`image_rules.check_record`), and `mark` changes whenever the record does. With `replace`,
-    the record also overwrites changes made in the registry. With `exported`, only the mark is stored, since the record
-    was made from the image. With either, the zone's own data become borrowed (Glance's) if the record has their keys in
-    that form.
+    `image` is that record (`image_rules.check_record`), and `mark` is a fingerprint of it. With `replace`, the record
+    also overwrites changes made in the registry. `exported` means that the record was made from the image, so the
+    image's attributes stay. With either flag, data of the zone pass to Glance if the record names them by
+    `*.borrowed.*` keys.
     """
 
     op: Literal["import_image"]
@@ -253,7 +253,7 @@ class RevokeCertificates(_Command, Revocation):
 class CompactChanges(_Command):
     """The command that removes changefeed records below the revision `floor`.
 
-    With `history_keep_s`, it also removes the histories of images that were deleted longer ago than that.
+    With `history_keep_s`, it also removes histories of images whose delete left the changefeed at least that long ago.
     """
 
     op: Literal["compact_changes"]
@@ -270,7 +270,7 @@ class AddArchiveFile(_Command):
 class ArchiveImages(_Command):
     """The command that removes deleted images from the state once the archive file `serial` holds them.
 
-    `checksums` belong to `numbers`, in the same order.
+    `checksums` has the CRC-32 of each image's tombstone and history, in the order of `numbers`.
     """
 
     op: Literal["archive_images"]
@@ -322,7 +322,8 @@ class ApplyRules(_Command):
 
 
 class ForgetServers(_Command):
-    """The command that stops tracking the backups of the named servers.
+    """The command that removes servers from the recovery report, until they get a new backup or a backup run reports
+    them.
 
     `runs_of` is a zone from which no further backup run is expected.
     """
@@ -410,7 +411,7 @@ class OfferCopy(_Command):
 class BeginEpoch(_Command):
     """The command that begins a new epoch after a recovery or restore of the registry.
 
-    Image numbers continue at `id_floor`, or by default at `id_offset` in the epoch's own range.
+    Image numbers continue no lower than `id_floor`, or by default at `id_offset` in the epoch's own range.
     """
 
     op: Literal["begin_epoch"]

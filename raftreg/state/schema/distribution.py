@@ -19,9 +19,9 @@ class SomeZones(TypedDict):
 class ImageDistribution(TypedDict):
     """The distribution of one base image: which zones hold its data, and why the others lack them.
 
-    `zones` counts the zones that list the image. The `predecessor` zones lack it, and boot an earlier build instead.
-    `verdicts` say why the earlier build is used or not, for the zones that report it. `equal_name` means that some zone
-    lists another base image under the same name.
+    `zones` counts the zones that list the image. The `predecessor` zones lack it, and have an earlier build to boot
+    during a partition. `verdicts` explain why the earlier build is used or not, for the zones that report it.
+    `equal_name` means that some zone lists another base image under the same name.
     """
 
     uuid: str
@@ -37,7 +37,9 @@ class ImageDistribution(TypedDict):
 
 
 class AbsentImage(TypedDict):
-    """A report entry for an image that was requested or is being published, but is not a base image now."""
+    """A notice in the distribution report about an image that is unknown, is still being published, or is not a base
+    image in a requested zone.
+    """
 
     state: Literal["unknown", "uploading", "ineligible"]
     message: str
@@ -46,8 +48,8 @@ class AbsentImage(TypedDict):
 class DistributionReport(TypedDict):
     """The report on which zones hold the base images.
 
-    `images` has the newest first; `left_out` counts the older images beyond the limit. By zone, `lacking` counts the
-    missing images, and `owed` those of them that the zone is configured to hold.
+    `left_out` counts the images beyond the report's limit; unless images were named, these are the oldest. By zone,
+    `lacking` counts the missing images, and `owed` those of them that the zone is configured to hold.
 
     `publishers` has the home zones of the images that were requested by name, each with a lag in seconds: the registry
     has all writes that the zone acknowledged earlier than that. The lag is None if the responding peer doesn't know it.

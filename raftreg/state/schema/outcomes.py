@@ -125,9 +125,7 @@ class ZoneWritten(_Revised):
 
 @final
 class ZoneRetiring(_Revised):
-    """The result of one step of a zone's retirement. With `more`, the command must be repeated until no image names the
-    zone.
-    """
+    """The result of one step of a zone's retirement. With `more`, images are left, and the command must be repeated."""
 
     zone: Zone
     more: bool
@@ -309,7 +307,9 @@ Result = Applied | Rejected
 
 
 class SessionResult(NamedTuple):
-    """The running hash after an operation of a session, and the operation's result."""
+    """The stored result of a gateway session's operation, for retries. `hash` covers all operations up to and including
+    this one.
+    """
 
     hash: bytes
     result: Result

@@ -30,11 +30,13 @@ class Image(ImageFields):
 
     number: int
     outlives_import: NotRequired[bool]
-    """Whether a zone that does not import the image from Glance has it too. Only while the import is unfinished."""
+    """Whether the image stays if its unfinished imports from Glance are withdrawn, because a zone has it for good."""
     exported: NotRequired[bool]
-    """Whether the image's home zone had it before Glance did. Only while the import is unfinished."""
+    """Whether the image's unfinished import began with an export to Glance, so that its home zone had it first."""
     lost_with: NotRequired[str]
-    """The zone with which the last copy of the data was lost: it was retired, or dropped a prefetched copy."""
+    """The zone that held the image's only data until it was retired, or dropped its prefetched copy. Absent unless the
+    data are lost.
+    """
 
 
 class Tombstone(TypedDict):
@@ -153,7 +155,10 @@ class Audience(TypedDict):
 
 
 class ImageRef(TypedDict, total=False):
-    """A reference to an image by `number`, `uuid` or both; in a session also by the `sequence` of its create alone."""
+    """A reference to an image by `number`, `uuid` or both.
+
+    In a gateway session it may instead be the `sequence` number of the operation that created the image.
+    """
 
     number: int
     uuid: str
@@ -184,8 +189,9 @@ class Revocation(TypedDict):
 
 
 class Retirement(TypedDict):
-    """The progress of a zone's retirement. Images from `next_number` on may still name the zone; if it is None, no
-    image does.
+    """The progress of a zone's retirement.
+
+    Images from `next_number` on may still have the zone as their home or in a location; if it is None, no image does.
     """
 
     at: int
@@ -207,7 +213,7 @@ class Zone(TypedDict):
 
 
 class LostImage(TypedDict):
-    """An image of which only a retired zone has the data."""
+    """An image that loses, or has lost, its only data through a zone's retirement."""
 
     number: int
     uuid: str
@@ -286,8 +292,10 @@ class Epoch(TypedDict):
 
 
 class Project(TypedDict):
-    """A project's usage and quota; a quota of None is unlimited. `bytes` counts each copy that no replication rule has
-    added.
+    """A project's usage and quota; a quota of None is unlimited.
+
+    `bytes` counts an image's size for each active copy, except for additional copies from replication rules and
+    prefetching.
     """
 
     project: str
@@ -301,7 +309,8 @@ class Rule(TypedDict, total=False):
     """A replication rule, which selects images and names the zones that must hold their data.
 
     It covers the images of any of `from_zones` and `projects` that have all `tags` and `properties`. They are copied to
-    all `to_zones`; or, with `copies`, to enough of `to_zones` that this many zones hold them.
+    all `to_zones`. With `copies`, they are instead copied until this many zones hold them, and `to_zones`, if given,
+    limits the choice.
     """
 
     from_zones: list[str]
@@ -330,8 +339,8 @@ class RuleReport(TypedDict):
 
 
 class RulesReport(TypedDict):
-    """The status of all replication rules. While `applying`, a change has not reached all images, so the sums are
-    incomplete.
+    """The status of all replication rules. `applying` means that the rules are still being applied to existing images,
+    so the totals may be outdated.
     """
 
     rules: dict[str, RuleReport]

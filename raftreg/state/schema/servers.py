@@ -49,7 +49,10 @@ Places = dict[str, Place]
 
 
 class ServerBackup(TypedDict):
-    """A server's backup, and the zones that can read it. If it is `deleted`, these zones retain it as a last copy."""
+    """A backup in the server report, with the `zones` that hold its data, whether or not they are reachable.
+
+    `deleted` means that it, or another disk of the chosen recovery point, exists only as a last copy.
+    """
 
     uuid: str
     name: str | None
@@ -130,7 +133,11 @@ class AgeRange(TypedDict):
 
 
 class ServerSums(ZoneServers):
-    """The totals of the server report for all zones. While `applying`, a change has not reached all servers."""
+    """The totals of the server recovery report, overall and by zone.
+
+    `applying` means that images or servers are still being re-evaluated, as after a rule change, so the totals may be
+    outdated.
+    """
 
     zones: dict[str, ZoneServers]
     ages: list[AgeRange]
@@ -138,11 +145,13 @@ class ServerSums(ZoneServers):
 
 
 class CopyStanding(TypedDict):
-    """The registry's response on whether a zone's copy is still needed.
+    """The registry's response on whether a zone still needs its copy of an image.
 
-    `keys` are the zone's data keys that the live image or the retained copy has. `successors` are the zone's recovery
-    points that supersede the copy, as far as the registry knows, each with the locations of each disk. With
-    `is_missing`, a last copy doesn't count until its zone has found the data and registered them again.
+    - `keys` are the data keys that the registry has recorded for the image in that zone.
+    - `successors` are the recovery points in that zone that replace the copy. Each is a list of disks, and each disk a
+      list of locations.
+    - `is_missing` marks a last copy whose data the zone had reported missing. The registry won't choose it for a
+      restore until the zone has found the data and registered them again.
     """
 
     standing: Standing

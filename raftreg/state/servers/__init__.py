@@ -1,10 +1,13 @@
 """Tracks Nova servers: which images are their backups, which copies are retained, and whether each can be restored.
 
-The registry knows a server by its backups, and by the *finding* of its zone's last backup run. Each write of either
-updates its row, two indexes and the sums, so no report reads all servers. Its *key* is a hash of its ID and project.
-A *group* is the servers with the same zone, state and zones of their copy; a *scope* is all servers, or a project's.
+The registry knows a server by its backups, and by its *finding*: its result in the zone's last backup run. A change of
+either updates the server's row, two indexes and the totals, so no report reads all servers.
 
-| `Y`, then | value |
+A server's *key* is a hash of its ID and project, and its *copy* is the recovery point that would restore it. A *group*
+is the servers with the same zone, state and zones of their copy. A *scope* is either all servers or one project's. A
+user *gives up* a server by deleting all its backups on purpose, which releases its last copies.
+
+| row key, after the prefix `Y` | value |
 |---|---|
 | `s`, key | numbers of its backups; its last copies; its group and the time of its copy; its last drill, if any |
 | `f`, key | its finding, with the zone |

@@ -1,7 +1,8 @@
 """Decides whether an image is accepted as a server's backup, and records the decision in its field `backup_of`.
 
-Users can edit properties. So an image that has data keeps its server, and a user can't add backups to another
-project's, or declare a server deleted. `raftreg.model.recovery_points` reads the result.
+The properties that name the server can't be trusted, since users can edit them. So an accepted backup never moves to
+another server, and a tenant can neither add backups to another project's server nor declare a server deleted.
+`raftreg.model.recovery_points` reads the result.
 """
 
 from __future__ import annotations

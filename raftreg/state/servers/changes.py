@@ -132,10 +132,11 @@ def record_deletion(ctx: Context, command: DeleteImage, image: Image) -> bool:
 
 
 def _is_leftover(ctx: Context, row: Row, image: Image) -> bool:
-    """Return whether a deleted backup was only part of a never completed recovery point, while an earlier one matters.
+    """Return whether deleting this backup only cleans up a recovery point that never got all its disks, while the
+    server may still depend on an earlier one.
 
-    Such a delete does not give up the server. The first delete in a complete point is recorded here, since the point
-    looks incomplete at the later deletes.
+    Such a delete must not release the server's last copies. The first delete in a complete recovery point is recorded
+    here, since that point looks incomplete at the later deletes.
     """
     _, count = disk_of(image)
     if count == 1 or order(image)[0] <= (ctx.row(rows.ENDED + row.key) or 0):
@@ -165,7 +166,7 @@ def _add_last(ctx: Context, row: Row, zone: str, copy: Image) -> None:
 
 
 def record_retained_copy(ctx: Context, zone: str, copy: Image) -> None:
-    """Record a zone's copy of a deleted image. It becomes a last copy if the zone has no better one."""
+    """Record a zone's copy of a deleted image as retained, and as a last copy if its server still needs it."""
     number = copy["number"]
     server = server_of(copy)
     if (last := retained_copies.last_copy(ctx.view, zone, number)) is not None:
@@ -186,7 +187,7 @@ def record_retained_copy(ctx: Context, zone: str, copy: Image) -> None:
 def _could_be_read(view: View, command: DeleteImage, image: Image) -> bool:
     """Return whether a deleted backup had readable data, in a live zone or in the zone that deleted it.
 
-    Deleting an empty or lost backup is only a clean-up, and does not give up the server.
+    Deleting an empty or lost backup is only a clean-up, and must not release the server's last copies.
     """
     sender_zone = (command.get("actor") or {}).get("zone")
     for name in holders(image):
@@ -261,7 +262,9 @@ def _save_alone(ctx: Context, row: Row) -> None:
 
 
 def _index_and_sum_keys(row: Row) -> tuple[list[bytes], list[bytes]]:
-    """Return the server's keys in the index by age, and the keys of the totals that count it."""
+    """Return the server's row keys in the index of servers by recovery point age, and the keys of the report's totals
+    that count it.
+    """
     scopes = rows.in_scopes(row.key)
     made_s = int.from_bytes(row.place[GROUP_BYTES:], "big")
     sums = [GROUPS + scope + row.place[:GROUP_BYTES] for scope, _ in scopes]
@@ -483,7 +486,9 @@ def has_work(view: View) -> bool:
 
 
 def run_work_step(ctx: Context) -> None:
-    """Take one step of pending work: re-evaluate a batch of servers, or remove retained copies of a retired zone."""
+    """Take one step of pending work: re-evaluate a batch of servers, or delete records of a retired zone's retained
+    copies.
+    """
     job, position = next(ctx.view.scan(WORK, prefix_end(WORK)), (b"", b""))
     scope = job.removeprefix(WORK)
     if not scope:

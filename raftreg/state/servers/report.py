@@ -216,8 +216,9 @@ class Report:
         return servers, after if heads else None
 
     def with_id(self, server: str) -> list[ServerReport]:
-        """Return the servers with this ID, each with all its backups. There are several only if projects claim the same
-        ID.
+        """Return the reports of the servers with this ID, each with its list of backups.
+
+        There are several, up to `_NAMESAKES_MAX`, only if projects claim the same ID.
         """
         prefix = ROWS + rows.id_key(server)
         reports = []

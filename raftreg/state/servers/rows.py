@@ -35,9 +35,13 @@ GROUP_BYTES = 6
 TIME_BYTES = 5
 _PROJECT_BYTES = 6
 SEARCHED_MAX = 16
-"""How many of a server's newest recovery points are searched for a copy's successor, or for a trusted backup."""
+"""How many of a server's newest recovery points `Row.recent` reads. This bounds searches, such as for a backup that
+replaces a last copy.
+"""
 NOT_COMPARED = "it has not compared its copies with the restored registry; see `zonegw status` there"
-"""The problem that is shown for each zone from the start of an epoch until the zone sends its health report."""
+"""The problem that the server report shows for a zone after a restore of the registry, until the zone sends a new
+health report.
+"""
 NO_DOUBTS: Doubts = {"problem": None, "owners": [], "kept": []}
 
 
@@ -55,7 +59,9 @@ def key_of(server: Server) -> bytes:
 
 
 def in_scopes(key: bytes) -> tuple[tuple[bytes, bytes], ...]:
-    """Return the two index scopes of a server (all servers, and its project), each with the suffix of its index key."""
+    """Return the (scope, suffix) of a server's two index keys: one in the index of all servers, and one in that of its
+    project.
+    """
     return (ALL, key), (b"p" + key[ID_BYTES:], key[:ID_BYTES])
 
 
@@ -142,7 +148,7 @@ class Row:
             yield image
 
     def last_in(self, view: View, zone: str) -> list[Image]:
-        """Return the zone's last copies, the newest first."""
+        """Return this server's last copies (deleted backups that must still be retained) in `zone`, newest first."""
         copies = (retained_copies.last_copy(view, zone, number) for number in self.last.get(zone, ()))
         return sorted(filter(None, copies), key=order, reverse=True)
 

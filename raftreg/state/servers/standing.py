@@ -1,7 +1,7 @@
 """Determines the *standing* of a zone's copy: the registry's evidence on whether the zone may delete it.
 
 The registry or the zone may have been rolled back. So the standing follows from the server's present backups, and not
-only from what was recorded at the delete. A copy without a record is `unrecorded`, never free.
+only from what was recorded at the delete. A missing record of a backup's copy is by itself no reason to delete it.
 """
 
 from __future__ import annotations

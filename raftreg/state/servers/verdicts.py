@@ -91,7 +91,9 @@ class Verdict(NamedTuple):
 
     @property
     def was_missed(self) -> bool:
-        """Whether the last backup run has missed the server, and no complete backup was made since."""
+        """Whether the last backup run skipped the server, failed for it or didn't find it, and no complete backup was
+        made since.
+        """
         if self.finding is None or self.finding["result"] not in ("skipped", "failed", "unknown"):
             return False
         return self.newest is None or self.is_unfinished or self.newest["created_at"] < self.finding["time"]
@@ -105,8 +107,8 @@ def protected_holders(image: Image) -> list[str]:
 def successors(view: View, level: int, row: Row, images: list[Image], zone: str) -> list[list[Image]]:
     """Return the recovery points among `images`, a server's backups, that can replace older copies in the zone.
 
-    A point that contains a last copy only needs to be complete. Otherwise a server whose points all have a flaw would
-    retain every one of them.
+    A point must be restorable there. If it contains a last copy, having all disks is enough; otherwise a server with
+    only unusable points would retain all of them.
     """
 
     def is_usable(point: list[Image]) -> bool:

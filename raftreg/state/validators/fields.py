@@ -119,7 +119,11 @@ _base_images = _list_of(check_number, "a number", public_images.IMAGES_MAX)
 
 
 def holdings_check(*, has_verdicts: bool) -> Check:
-    """Return the check of a zone's holdings, as of `public_images.VERDICTS_LEVEL` or before it."""
+    """Return the validator for a zone's report of the public images that it holds and lacks.
+
+    With `has_verdicts`, it also accepts the field `verdicts` and the reason `withdrawn`
+    (`public_images.VERDICTS_LEVEL`).
+    """
     reasons = [why for why in get_args(public_images.Why) if has_verdicts or why != "withdrawn"]
     required: dict[str, Check] = {
         "prefetches": boolean,

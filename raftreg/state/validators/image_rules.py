@@ -39,7 +39,7 @@ LISTING_ZONES_MAX = 128
 TIME_US_MAX = 253_402_300_799 * 1_000_000
 
 WIDE_LEVEL = feature_levels.WIDE_IMAGES
-"""The feature level from which the larger image limits of `WIDE` replace the limits defined below."""
+"""The feature level from which the larger image limits of `WIDE` replace those of `NARROW`."""
 # The defaults of Glance.
 TAGS_MAX = PROPERTIES_MAX = MEMBERS_MAX = 128
 # Properties and tags of one image together: changes, results and listings contain whole images.

@@ -14,7 +14,7 @@ IDENTIFIER_CHARS_MAX = 63
 
 
 class Invalid(Exception):
-    """The command is not valid; the message has the field and the remedy."""
+    """A command is malformed or exceeds a limit; the message names the problem."""
 
 
 Check = Callable[[Any, str], None]
@@ -29,11 +29,11 @@ SHOWN_CHARS_MAX = 60
 def short_repr(value: Any) -> str:
     """Return a truncated `repr` of the value for an error message. The result is the same on all peers.
 
-    All characters beyond ASCII are escaped: which of them `repr` escapes depends on the Unicode tables of the release
-    of Python. Objects that msgpack makes of its extension types are not shown: their notation is the library's.
+    Non-ASCII characters are always escaped, since `repr` treats them differently between releases of Python. Values of
+    msgpack's extension types are hidden, since their notation depends on the library.
 
-    `repr` of deeply nested values fails at a depth that depends on the caller's stack. Every level and every item has
-    at least one character, so what is left out here is beyond the limit.
+    Lists and maps are pruned first, since `repr` fails at a nesting depth that depends on the caller's stack. Only
+    parts beyond the truncation point are pruned.
     """
     return ascii(_beginning(value, SHOWN_CHARS_MAX))[:SHOWN_CHARS_MAX]
 

@@ -1,9 +1,9 @@
 """Retires a zone: removes it permanently, and makes another zone the home of its images.
 
 The first `retire_zone` marks the zone, removes its endpoints and fences its sessions. From then on no command can name
-the zone as a home or as the place of a copy. Each further one reads a bounded part of all images, by number, and takes
-the zone out of them. No index would do: none has the copies that are missing (`pending`). The position is in the
-zone's row, so any caller can continue.
+the zone as a home or as the place of a copy. Each further `retire_zone` reads the next batch of images, by number, and
+removes the zone from them. All images are read, since the index `data_zone` omits missing (`pending`) copies. The
+position is in the zone's row, so any caller can continue.
 
 An image without a copy elsewhere keeps its status and has no location any more; `lost_with` names the zone. Tombstones
 stay as they are: queries leave a retired zone out of their `holders`.
@@ -37,7 +37,11 @@ def retire_zone(ctx: Context, command: RetireZone) -> ZoneRetiring:
 
 
 def check(view: View, name: str, new_home: str) -> Zone:
-    """Return the zone `name`. Raises Refused unless it can be retired in favour of `new_home`, or already has been."""
+    """Return the zone `name` after checking that it may be, or has been, retired in favour of `new_home`. Raises
+    Refused.
+
+    Whether the zone is still live is not checked here.
+    """
     zone = get_zone(view, name)
     if zone is None:
         raise Refused("zone_not_found", f"zone {name} is not registered; `raftreg zone list` has all zones", zone=name)

@@ -1,7 +1,8 @@
 """The command that revokes certificates. One row has all revocations, since every process needs all of them.
 
-The API has checked the authority's signature, and so does each process that acts on one (`raftreg.credentials`).
-Apply can't, so it doesn't compare times either: a stolen voter could forge a late one to prevent its own revocation.
+The API checks the authority's signature, and so does each process that acts on a revocation (`raftreg.credentials`).
+Apply can't check it. So a new revocation always replaces the stored one for its role and name, whatever their times.
+Otherwise a compromised voter could block its own revocation by forging one with a later time.
 """
 
 from __future__ import annotations

@@ -126,8 +126,8 @@ def _find_session(ctx: Context, command: OpenSession) -> Session | None:
 def _create_session(ctx: Context, command: OpenSession, older_epoch: bool) -> Session | None:
     """Create a session, fence the gateway's previous session, and return the new one.
 
-    Return None if the gateway claims acknowledged operations that are unknown here and were not lost with an older
-    epoch.
+    Return None if the gateway claims acknowledged operations for this unknown session, unless they can only have been
+    lost with an older epoch.
 
     A session that was lost with an older epoch takes over the ID blocks of the session before it: its gateway has used
     their numbers.
@@ -228,7 +228,7 @@ def _contradicts(ctx: Context, session: Session, command: OpenSession, older_epo
     """Return whether the gateway's state contradicts its session, so that the session must be fenced.
 
     It does if the hashes differ, or if the gateway has acknowledgements for operations that were not applied, unless
-    they are from an older epoch. A gateway that lacks applied operations contradicts only below feature level 2, since
+    they are from an older epoch. From feature level 2 on, a gateway that lacks applied operations is not fenced, since
     its request may be a delayed duplicate. If its database was really rolled back, the gateway learns that from the
     response, and its next session ends this one.
     """
@@ -290,10 +290,10 @@ def window(session: Session) -> range:
 
 
 def session_operation(ctx: Context, command: SessionOperation, validate: Validate) -> OperationApplied:
-    """Apply the next operation, or return the result of an older one.
+    """Apply a gateway session's next operation, or return the stored result of a repeated one.
 
-    The refusal `session_diverged` fences the session, unless the operation may just be late; no other refusal writes to
-    the state.
+    An operation that contradicts the session fences it, unless it may just be late or was sent `ahead`. In all other
+    cases in which this raises Refused, the state is unchanged.
     """
     session = live_session(ctx, command["session"], command["gateway"])
     sequence = command["sequence"]
@@ -327,7 +327,10 @@ def _replay(ctx: Context, command: SessionOperation, session: Session) -> Operat
 
 
 def _handle_divergence(ctx: Context, command: SessionOperation, session: Session) -> Refused:
-    """Fence a session that an operation contradicts, unless the operation was sent `ahead`. Return the refusal."""
+    """Return the refusal for an operation that contradicts its session, and fence the session.
+
+    An operation that was sent before earlier batches were acknowledged (`ahead`) is only refused.
+    """
     if command.get("ahead"):
         return Refused(
             "sequence_gap",

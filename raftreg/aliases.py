@@ -334,7 +334,7 @@ class Settings:
             value = self.table(table).get(name)
             if isinstance(value, int | float) and most < value < float("inf"):
                 self.table(table)[name] = most
-                warn(f"{key} counts as {most}, not {value}: the registry supports no more")
+                warn(f"{key} counts as {most}, not {value}: the registry supports no higher value")
 
 
 def settings(document: Mapping[str, Any]) -> Settings:

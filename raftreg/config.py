@@ -565,8 +565,8 @@ def find(path: Path) -> Path:
         raise ConfigError(f"{path} holds several peers ({names}); name one of their directories")
     raise ConfigError(
         f"there is no {FILE_NAME} in {path}: name the directory of a peer. `raftreg init` makes one for a new cluster "
-        f"only; if the peer's disk was replaced, copy {FILE_NAME} and tls from the machine with ca.key, or add "
-        "it again with `raftreg peer replace`"
+        f"only; if the peer's disk was replaced, copy {FILE_NAME} and tls/ from the machine with ca.key, or add "
+        "the peer again with `raftreg peer replace`"
     )
 
 

@@ -329,7 +329,7 @@ def _metrics_of(peer: Peer, failed: FailedCommands) -> Iterator[Metric]:
         ("oldest_reader_seconds", "Age of the oldest read transaction of any process.", peer.readers.oldest_s),
         (
             "db_soft_limit_bytes",
-            "Used bytes beyond which writes are refused.",
+            "Used bytes of the database beyond which this peer counts as full.",
             limits.db_soft_limit_bytes,
         ),
         (
@@ -338,5 +338,5 @@ def _metrics_of(peer: Peer, failed: FailedCommands) -> Iterator[Metric]:
             peer.forecast.full().in_s,
         ),
         ("disk_free_bytes", "Free bytes on the disk of the database.", peer.store.free_disk_bytes()),
-        ("disk_reserve_bytes", "Free bytes below which writes are refused.", limits.disk_reserve_bytes),
+        ("disk_reserve_bytes", "Free disk bytes below which this peer counts as full.", limits.disk_reserve_bytes),
     )

@@ -66,7 +66,10 @@ class Authority:
 def check_name(name: str, what: str = "name") -> str:
     """Return `name` if it is valid in certificates, file names and TOML keys. Raises ValueError."""
     if not _NAME.fullmatch(name):
-        raise ValueError(f"{what} {name!r}: use up to 63 letters, digits, dots, dashes and underscores")
+        raise ValueError(
+            f"{what} {name!r}: use up to 63 letters, digits, dots, dashes and underscores, "
+            "and begin and end with a letter or digit"
+        )
     return name
 
 
@@ -368,7 +371,7 @@ def _configure(context: ssl.SSLContext, tls: PemFiles) -> ssl.SSLContext:
         try:
             file.read_bytes()
         except OSError as error:
-            raise ConfigError(f"a certificate can't be read: {cause_of(error)}") from None
+            raise ConfigError(f"a certificate or key can't be read: {cause_of(error)}") from None
     try:
         context.load_verify_locations(cafile=str(tls.ca))
     except ssl.SSLError:

@@ -278,7 +278,7 @@ class CertificateHolder:
             self._check_successor(loaded)
             new_contexts = [(context, context.make()) for context in self._contexts.values()]
         except (ConfigError, ValueError) as error:
-            self._reload_problem = f"the changed files of {self._files.cert} are not used: {error}"
+            self._reload_problem = f"the changes to {self._files.cert}, its key or its CA file are not used: {error}"
             logger.warning("%s", self._reload_problem)
             return
         if self._stamps_now() != stamps:  # they are being written

@@ -66,7 +66,9 @@ def check(pem: bytes, own: x509.Certificate, authorities: Sequence[x509.Certific
     origin = lineage.origin_of(own, authorities)
     authority = lineage.signer_of(issuer, authorities)
     if authority is not None and not lineage.signs_certificates(authority, through_voters=True):
-        raise ValueError("this machine's ca.pem does not allow renewals: copy the one of `raftreg certificate extend`")
+        raise ValueError(
+            "this machine's ca.pem does not allow renewals: replace it by the ca.pem from `raftreg certificate extend`"
+        )
     if not (
         authority is not None
         # OpenSSL would also read blocks that the parser has skipped.

@@ -198,8 +198,12 @@ def formatted(name: str, message: str) -> str:
 
 def add_options(parser: argparse.ArgumentParser) -> None:
     """Add the options that override the table [log]."""
-    parser.add_argument("--log-level", choices=get_args(Level), help="default: log.level of the configuration")
-    parser.add_argument("--log-format", choices=get_args(Format), help="default: log.format of the configuration")
+    parser.add_argument(
+        "--log-level", choices=get_args(Level), help="lowest level to log; default: log.level of the configuration"
+    )
+    parser.add_argument(
+        "--log-format", choices=get_args(Format), help="format of log lines; default: log.format of the configuration"
+    )
 
 
 def with_options(rules: LogRules, arguments: argparse.Namespace) -> LogRules:

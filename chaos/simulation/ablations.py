@@ -45,7 +45,7 @@ def _forget_the_hidden_tail(journal: Journal) -> None:
     journal._stash = []
 
 
-async def _no_barrier(*_: object) -> None:
+async def _no_barrier(*_: object, **_options: object) -> None:
     return None
 
 
@@ -98,9 +98,9 @@ def _votes_at_once(*arguments: Any) -> Any:
     return dataclasses.replace(decision, recovering=False) if isinstance(decision, Join) else decision
 
 
-def _ignores_silence(name: str, own: Any, responses: dict[str, Any], program: Any) -> Any:
+def _ignores_silence(name: str, own: Any, responses: dict[str, Any], *arguments: Any) -> Any:
     heard = {other: response for other, response in responses.items() if not isinstance(response, str)}
-    return decide(name, own, heard if 2 * len(heard) >= len(responses) else responses, program)
+    return decide(name, own, heard if 2 * len(heard) >= len(responses) else responses, *arguments)
 
 
 RULES: dict[str, Callable[[], Patches]] = {

@@ -122,6 +122,7 @@ def test_without_a_rule_a_schedule_ends_in_a_violation(tmp_path: Path, rule: str
     cluster = ("--peers", voters, *ONLY_UNDER.get(rule, ()))
     done = simulate(tmp_path, "--seeds", SEARCHED, "--base", seed, *cluster, "--without", rule)
     assert done.stdout.splitlines()[-1].endswith("needed to find a violation: PASS"), done.stdout
+    assert not re.search("TypeError|AttributeError", done.stdout), "the ablation no longer fits the code"
     found = re.search(r"make sim SEEDS=1 BASE=(\d+)", done.stdout)
     assert found is not None
     assert simulate(tmp_path, "--seeds", 1, "--base", found[1], *cluster).returncode == 0

@@ -91,7 +91,7 @@ class Bench:
         self._tls: TlsFiles = certificates.issue(authority, Subject("simulated", "peer"), self.directory / "tls")
         holder = CertificateHolder(self._tls)
         self._patches = contextlib.ExitStack()
-        shared = [(module, "Holder", lambda _tls: holder) for module in (peer, replica, declared)]
+        shared = [(module, "CertificateHolder", lambda _tls: holder) for module in (peer, replica, declared)]
         self._patches.enter_context(
             replaced([*shared, (peer, "Connections", Connections), (durable, "_sync", lambda _path: None)])
         )

@@ -46,7 +46,14 @@ _BLANK: Any = _Blank()
 
 def page() -> Iterator[str]:
     yield "## Registry metrics"
-    readers = [function for name, function in vars(peer).items() if name.startswith("of_")]
+    readers: tuple[Any, ...] = (
+        peer.status_metrics,
+        peer.id_metrics,
+        peer.census_metrics,
+        peer.server_metrics,
+        peer.base_image_metrics,
+        peer.rule_metrics,
+    )
     read = [reader(*[_BLANK] * reader.__code__.co_argcount) for reader in (*readers, main._metrics_of, app._metrics_of)]
     yield _table("raftreg", peer.PeerMetrics().registry, *read)
     yield "## Gateway metrics"

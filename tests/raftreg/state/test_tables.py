@@ -43,7 +43,7 @@ def test_rows_have_the_bytes_that_every_release_writes(value: Any) -> None:
 @pytest.mark.parametrize("rest", ["\x00", "\x00\x00", "\x00\x01name"])
 def test_a_text_that_is_looked_up_never_reaches_into_the_rows_of_a_shorter_one(rest: str) -> None:
     """Stored texts have no U+0000, but those of a query may."""
-    assert not tables.scope_value("a" + rest).startswith(index_definitions.scope_value("a"))
+    assert not tables.scope_value("a" + rest).startswith(tables.scope_value("a"))
 
 
 def test_a_scan_yields_rows_from_start_inclusive_to_end_exclusive_in_both_directions(tmp_path: Path) -> None:
@@ -79,7 +79,7 @@ def test_short_names_sort_by_code_point(first: str, second: str) -> None:
 @given(NAMES, NAMES)
 def test_different_scopes_never_share_a_prefix(first: str, second: str) -> None:
     if first != second:
-        ours, other = tables.scope_value(first), index_definitions.scope_value(second)
+        ours, other = tables.scope_value(first), tables.scope_value(second)
         assert not ours.startswith(other)
         assert not other.startswith(ours)
 

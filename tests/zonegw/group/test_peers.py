@@ -49,7 +49,7 @@ async def test_a_single_gateway_becomes_a_group_with_its_session_queue_numbers_a
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("step", ["_create_directory", "fill", "_remove_zone_rows"])
+@pytest.mark.parametrize("step", ["_create_directory", "write_initial_state", "_remove_zone_rows"])
 async def test_founding_is_completed_after_an_interruption(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:

@@ -18,7 +18,7 @@ class Keystone:
         limits = [row | {"resource_name": COUNT} for row in [*3 * [{"service_id": "other"}], *rows]]
         self.lists = {"services": [{"id": "i", "type": "image"}], "registered_limits": limits, "limits": []}
 
-    async def as_system(self, *paths):
+    async def get_as_system(self, *paths):
         return [self.answer(*path.partition("?")[::2]) for path in paths]
 
     def answer(self, name, query):

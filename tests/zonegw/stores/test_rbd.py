@@ -235,7 +235,8 @@ async def test_with_a_stopped_osd_requests_get_503_and_other_stores_go_on(ceph, 
                 yield SMALL
 
             status, text, _ = await put(zone, cut, body())
-            assert (status, "store default can" in text) == (503, True)
+            assert status == 503
+            assert "store default is unavailable" in text or "store default can't be reached" in text
             downloads = asyncio.gather(*(zone.status("GET", f"{image['self']}/file") for _ in range(40)))
             assert (await put(zone, cut, SMALL, **{"X-Image-Meta-Store": "fra.files"}))[0] == 204
             assert await zone.data(cut) == SMALL

@@ -6,7 +6,9 @@ import dataclasses
 import shutil
 import zlib
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import msgpack
@@ -289,3 +291,26 @@ def test_a_bar_is_shown_to_a_terminal_alone_and_on_stderr(
     out, err = capsys.readouterr()
     assert out == ""
     assert "reading x" in err
+
+
+def test_a_backup_waits_until_a_follower_has_applied_its_committed_entries(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A follower writes the commit index before it applies, but a restore knows only the applied index."""
+    settings = made(tmp_path / "registry", images=1)
+    entry = entry_of(image(1))
+    with closing(Store(settings.data_dir, map_size_bytes=1 << 30)) as store:
+        store.delete_log(3, 3)
+        store.put_log(3, 3, regular_entry(entry))
+        store.put_commit_index(3)
+        store.commit()
+
+    def apply_meanwhile(_seconds: float) -> None:
+        with closing(Store(settings.data_dir, map_size_bytes=1 << 30)) as store:
+            machine.apply(store.view(), 3, entry)
+            store.commit()
+
+    monkeypatch.setattr(backup, "in_use", lambda _data_dir: True)
+    monkeypatch.setattr(backup, "time", SimpleNamespace(monotonic=lambda: 0.0, sleep=apply_meanwhile))
+    label = backup.create(settings, tmp_path / "registry.backup", now_us=1)
+    assert (label.log_index, label.images) == (3, 2)

@@ -75,7 +75,7 @@ class Deletions(Handlers):
             raise errors.TooLarge(f"a request must list 1 to {context.limits.fates_max} images, not {len(images)}")
         refs = [_reference(image) for image in images]
         view = await context.view(request)
-        return context.respond(request, {"fates": [queries.deletion_status(view, ref) for ref in refs]})
+        return context.respond(request, {"fates": queries.deletion_statuses(view, refs)})
 
     async def by_data(self, request: web.Request) -> web.Response:
         """Respond with the image that owns each requested data key.

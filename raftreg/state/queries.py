@@ -5,7 +5,7 @@ Each call reads a bounded number of rows, so that it does not block the event lo
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from raftreg.state.encoding.image_rows import unpack_image
@@ -109,24 +109,32 @@ def unconfirmed_holders(view: View, tombstone: Tombstone) -> list[str]:
     return names
 
 
-def deletion_status(view: View, ref: ImageRef) -> DeletionStatus:
-    """Return whether the image with this number and UUID is `live`, `deleted` or `unknown`.
+def deletion_statuses(view: View, refs: Iterable[ImageRef]) -> list[DeletionStatus]:
+    """Return for each pair of number and UUID whether the image is `live`, `deleted` or `unknown`.
 
     It is also `unknown` if number and UUID belong to different images.
     """
-    image = get_image(view, {"number": ref["number"]})
-    if image is None:
-        remains = archived.find(view, ref)
-        if remains and remains.revision:
-            return {"fate": "deleted", "revision": remains.revision}
-    if image is None or image["uuid"] != ref["uuid"]:
-        return {"fate": "unknown"}
-    if "deleted" not in image:
-        return {"fate": "live"}
-    status: DeletionStatus = {"fate": "deleted", "revision": image["revision"]}
-    if last_in := [zone for zone in image["holders"] if retained_copies.is_last(view, zone, image["number"])]:
-        status["last_in"] = last_in
-    return status
+    statuses = []
+    of_archived: dict[int, DeletionStatus] = {}
+    for ref in refs:
+        number = ref["number"]
+        image = get_image(view, {"number": number})
+        status: DeletionStatus
+        if image is None and (remains := archived.find(view, ref)) and remains.revision:
+            status = of_archived.setdefault(number, {"fate": "deleted", "revision": remains.revision})
+        elif image is None or image["uuid"] != ref["uuid"]:
+            status = {"fate": "unknown"}
+        elif "deleted" not in image:
+            status = {"fate": "live"}
+        else:
+            status = {"fate": "deleted", "revision": image["revision"]}
+            if last_in := [zone for zone in image["holders"] if retained_copies.is_last(view, zone, number)]:
+                status["last_in"] = last_in
+        statuses.append(status)
+    if of_archived:  # no tombstone lists their holders, but a zone may have offered a copy since they were archived
+        for zone, number in retained_copies.find_last(view, sorted(of_archived)):
+            of_archived[number].setdefault("last_in", []).append(zone)
+    return statuses
 
 
 def image_with_data(view: View, key: str) -> DataOwner | None:

@@ -7,6 +7,9 @@ has not started.
 
 from __future__ import annotations
 
+from bisect import bisect_right
+from collections.abc import Iterator
+
 from raftreg.state.context import Context
 from raftreg.state.encoding.image_rows import compact_row, unpack_image
 from raftreg.state.encoding.tables import SERVERS, View, prefix_end, u64
@@ -50,6 +53,23 @@ def get(view: View, zone: str, number: int) -> Image | None:
 def last_copy(view: View, zone: str, number: int) -> Image | None:
     row = view.get(prefix(zone) + u64(number)) or b""
     return unpack_image(row[1:]) if row.startswith(_LAST) else None
+
+
+def find_last(view: View, numbers: list[int]) -> Iterator[tuple[str, int]]:
+    """Yield the zone and image number of each last copy of the images `numbers`, which must be sorted.
+
+    This visits each zone that has retained copies, and skips the rows between the numbers.
+    """
+    start = KEPT
+    while found := next(view.scan(start, prefix_end(KEPT)), None):
+        key, row = found
+        zone, _, packed_number = key.removeprefix(KEPT).partition(b"\x00")
+        number = int.from_bytes(packed_number, "big")
+        following = bisect_right(numbers, number)
+        if following and numbers[following - 1] == number and row.startswith(_LAST):
+            yield zone.decode(), number
+        of_zone = key.removesuffix(packed_number)
+        start = of_zone + u64(numbers[following]) if following < len(numbers) else prefix_end(of_zone)
 
 
 def last_keys(view: View) -> list[bytes]:

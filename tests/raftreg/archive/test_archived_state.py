@@ -45,7 +45,7 @@ def test_deletions_of_earlier_levels_are_archived_and_their_numbers_and_uuids_st
 
     def answers():
         codes = [result["error"]["code"] for result in life.do(*commands, create("a"), imported("b"))]
-        return codes, [queries.deletion_status(life.view, ref) for ref in refs], gateway.send(create("c", number=2))
+        return codes, queries.deletion_statuses(life.view, refs), gateway.send(create("c", number=2))
 
     before = answers()
     archive_all(life, directory)

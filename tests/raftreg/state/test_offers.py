@@ -1,7 +1,12 @@
 """Offers and standings in apply. After each entry, `Life` validates the whole state."""
 
+from itertools import product
+
 import pytest
 
+from ops.bench.archive import archive_all
+from raftreg.archive.directory import Directory
+from raftreg.state import queries
 from raftreg.state.servers.standing import standing_of
 from tests.harness.state_life import RAISES, Gateway, Life, a_state, create, delete, location, update, uuid_of
 from tests.raftreg.state.test_rules import copy, joining, retire, rule, settle
@@ -178,3 +183,25 @@ def test_no_server_is_safe_after_a_restore_until_the_zone_of_its_copy_has_report
     assert (the_server(state)["state"], the_server(state)["restorable"]) == ("unreadable", False)
     doubts(state)
     assert the_server(state)["state"] == "safe"
+
+
+def test_the_deletion_status_of_archived_images_names_the_zones_with_last_copies(state, tmp_path):
+    images = [state.image(backup(state)) for _ in range(3)]
+    for image in images:
+        state.ok(delete(image["number"], rotated=True))
+    state.ok({"op": "confirm_deletions", "zone": "fra", "numbers": [image["number"] for image in images]})
+    backup(state)
+    state.ok({"op": "compact_changes", "floor": 1000})
+    (tmp_path / "store").mkdir()
+    archive_all(state, Directory(tmp_path))
+    assert queries.counts(state.view)["tombstones"] == 0
+
+    monday, tuesday, wednesday = images
+    for image, zone in ((monday, "ams"), (wednesday, "ams"), (tuesday, "lon")):
+        state.ok(offer(image, zone))
+    assert standing(state, wednesday) == "last"
+    cases = [(monday, None), (tuesday, ["lon"]), (wednesday, ["ams"]), (wednesday | {"uuid": monday["uuid"]}, None)]
+    for request in product(cases, repeat=3):
+        refs, expected = zip(*request, strict=True)
+        statuses = queries.deletion_statuses(state.view, refs)
+        assert tuple(status.get("last_in") for status in statuses) == expected

@@ -272,6 +272,7 @@ class CertificateHolder:
         """
         stamps = self._stamps_now()
         if stamps == self._stamps:
+            self._reload_problem = None  # a symlink may point to the files in use again
             return
         try:
             loaded = LoadedCertificates.read(self._files)

@@ -430,3 +430,18 @@ async def test_a_revocation_covers_later_renewals_and_can_be_neither_forged_nor_
         await greet(honest.server_context(), thief.client_context())
     # What the voter has renewed stays valid: the authority has issued its origin.
     assert (await greet(honest.server_context(), certificates.client_context(gateway)))[0] == GATEWAY
+
+
+async def test_renewal_resumes_when_a_symlink_returns_to_the_files_in_use(authority: Authority, tmp_path: Path) -> None:
+    files = aged(authority, tmp_path, VOTER, days_left=10)
+    original = files.cert.rename(tmp_path / "original.pem")
+    files.cert.symlink_to(original)
+    voter = CertificateHolder(files)
+    before = voter.expiry_times()
+    for target in (tmp_path / "missing.pem", original):
+        files.cert.unlink()
+        files.cert.symlink_to(target)
+        voter.reload()
+        assert ("are not used" in (voter.problem() or "")) == (target != original)
+    async with running(voter):
+        await until(lambda: voter.expiry_times() > before, "the renewal")

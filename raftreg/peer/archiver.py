@@ -155,7 +155,7 @@ class Archiver:
 
 
 class GuardedVoterChanges(VoterChanges):
-    """Membership changes that don't remove a connected voter while the leader may need its archive files.
+    """Membership changes that don't remove a connected voter or learner while the leader may need its archive files.
 
     New voters have the log long before the archive, and replacing all voters in a row must not lose it.
     """
@@ -165,12 +165,13 @@ class GuardedVoterChanges(VoterChanges):
         self._keeper = keeper
 
     async def remove(self, name: str) -> None:
-        """Remove a voter or learner from the cluster. Raise Conflict for a connected voter that may have archive files
-        which this leader lacks.
+        """Remove a voter or learner from the cluster. Raise Conflict if it is connected and may have archive files
+        that this leader lacks.
         """
         raft = self._raft
         for _ in range(_REMOVAL_CHECKS):
-            can_give = raft.is_leader and name != raft.name and raft.is_connected(name)
+            is_other_peer = name != raft.name and name in raft.members.effect.members
+            can_give = raft.is_leader and is_other_peer and raft.status.is_linked(name)
             count = await self._keeper.needed_from(name) if can_give else 0
             if not count:
                 return await super().remove(name)

@@ -130,6 +130,31 @@ async def test_rows_wait_for_the_copies_and_every_peer_gets_or_reaches_them(tmp_
         directory(cluster, leader).path.touch()
         with pytest.raises(errors.Conflict, match="lacks 1 archive files"):
             await client.remove_voter(second)
+        with pytest.raises(errors.NotFound):
+            await client.remove_voter("o")
+
+
+async def test_a_learner_with_the_only_copy_of_a_file_stays_until_the_leader_has_fetched_it(tmp_path):
+    async with registry(tmp_path, limits=LIMITS) as cluster, cluster.client() as client:
+        await delete_one(cluster, client)
+        await shows(cluster, "a", images=1)
+        raft, api = (f"127.0.0.1:{port}" for port in free_ports(2))
+        adding = ("peer", "add", "d", "--raft", raft, "--api", api, "--config", cluster.directory)
+        token = json.loads(await restoring.command(*adding, "--no-wait", "--json"))["token"]
+        await restoring.command("join", token, tmp_path / "d")
+        cluster.configs["d"] = dataclasses.replace(config.load(tmp_path / "d"), timing=STEADY)
+        await cluster.start("d")
+        await shows(cluster, "d", images=1, missing=0)
+        assert "d" in cluster.peers["a"].raft.members.effect.learners
+
+        shutil.rmtree(directory(cluster, "a").path)
+        directory(cluster, "a").path.touch()  # so it can store no file
+        with pytest.raises(errors.Conflict, match="lacks 1 archive files that d may have"):
+            await client.remove_voter("d")
+        directory(cluster, "a").path.unlink()
+        await shows(cluster, "a", missing=0)
+        await cluster.stop("d")
+        await client.remove_voter("d")
 
 
 async def test_a_backup_brings_back_a_lost_archive_which_expires_later(tmp_path):

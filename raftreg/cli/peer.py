@@ -130,7 +130,7 @@ def _list(arguments: argparse.Namespace) -> int:
         for row in rows:
             if row["note"]:
                 note = "no response" if row["note"] == _NO_RESPONSE else row["note"]
-                print(f"{row['name']}: {note}")
+                print(f"{row['name'] or row['api']}: {note}")
     return DONE if any(row["role"] for row in rows) else FAILED
 
 

@@ -355,3 +355,10 @@ def test_a_single_peer_can_not_rejoin(directory: Path) -> None:
     raftreg("init", directory, *peer_arguments("a"))
     shutil.rmtree(directory / "a" / "store")
     assert "`raftreg restore` starts it from a backup" in raftreg("rejoin", directory / "a", status=1)
+
+
+@pytest.mark.slow
+def test_the_list_names_the_urls_if_no_peer_responds(directory: Path) -> None:
+    with new_registry(directory, "a"):
+        url = listed("--config", directory)["a"]["api"]
+    assert f"{url}: no response\n" in raftreg("peer", "list", "--config", directory, status=1)

@@ -111,11 +111,11 @@ class RegistryTime:
         later_s = (self._state_us() - self.now_us()) / 1e6
         if later_s > 2 * CLOCK_SKEW_MAX_S:
             return [
-                f"the registry's last entry has a date that is {_ahead(later_s)} of the voters' clocks: they were "
+                f"the registry's last entry has a date that is {_ahead_of(later_s)} the voters' clocks: they were "
                 "wrong then, or are now. The next entry follows them; check that NTP sets them"
             ]
         return [
-            f"the clock of {voter} is {_ahead(skew.ahead_s)} of the majority's, more than {CLOCK_SKEW_MAX_S:g} s; "
+            f"the clock of {voter} is {_ahead_of(skew.ahead_s)} the majority's, more than {CLOCK_SKEW_MAX_S:g} s; "
             f"{voter} leads only if no other voter can. Let NTP set it"
             for voter, skew in self._clocks.wrong().items()
         ]
@@ -137,3 +137,7 @@ class RegistryTime:
 def _ahead(seconds: float) -> str:
     size, unit = next(((size, unit) for size, unit in _UNITS if abs(seconds) >= size), _UNITS[-1])
     return f"{abs(seconds) / size:.1f} {unit} {'ahead' if seconds >= 0 else 'behind'}"
+
+
+def _ahead_of(seconds: float) -> str:
+    return f"{_ahead(seconds)} of" if seconds >= 0 else _ahead(seconds)

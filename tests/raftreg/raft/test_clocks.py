@@ -203,3 +203,11 @@ def test_a_voter_with_a_wrong_clock_leads_only_if_no_other_can(make_cluster: Mak
     cluster.connect("B", "C")
     cluster.settle(times=int(10 * LONG_AFTER))
     assert cluster.nodes["B"].is_leader
+
+
+@pytest.mark.parametrize(("days", "direction"), [(3, "ahead of"), (-3, "behind")])
+def test_the_error_gives_the_direction_of_a_wrong_clock(make_cluster: MakeCluster, days: int, direction: str) -> None:
+    cluster = make_cluster("ABC", compares_clocks=True)
+    cluster.ahead_s = {"B": days * DAY_S}
+    cluster.settle()
+    assert f"3.0 days {direction} the majority's" in time_of(cluster, "A").errors()[0]

@@ -153,7 +153,7 @@ class FrameProtocol(asyncio.Protocol):
         if self.transport is None or self.transport.is_closing():
             return
         if self.buffered > buffer_bytes_max:
-            logger.warning("closing the link to %s: its send buffer exceeds transport_buffer_max_bytes", self.peer)
+            logger.warning("closing the link to %s: its send buffer exceeds %d bytes", self.peer, buffer_bytes_max)
             self.abort()
             return
         frame = encode_frame(message)

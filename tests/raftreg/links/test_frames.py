@@ -89,3 +89,10 @@ def test_unreadable_packets_keep_a_link_but_acknowledgements_for_a_paused_proces
 def test_a_complete_ping_is_no_frame_in_progress(connection):
     connection.link.data_received(encode_frame(PING))
     assert not connection.link.is_receiving_frame(connection.link.heard_at)
+
+
+def test_a_full_send_buffer_is_logged_with_the_limit_of_that_connection(connection, caplog):
+    connection.transport.get_write_buffer_size = lambda: 101
+    connection.link.send(PING, 100)
+    connection.transport.write.assert_not_called()
+    assert "its send buffer exceeds 100 bytes" in caplog.text

@@ -12,6 +12,7 @@ from raftreg.state.schema import (
     LevelChange,
     MetadefChange,
     ProjectChange,
+    RevocationChange,
     RuleChange,
     SessionChange,
     ZoneChange,
@@ -54,6 +55,11 @@ class LevelChanged(LevelChange):
 
 
 class MetadefChanged(MetadefChange):
+    type: Literal["change"]
+    cursor: str
+
+
+class RevocationChanged(RevocationChange):
     type: Literal["change"]
     cursor: str
 
@@ -119,6 +125,7 @@ Changed = (
     | ProjectChanged
     | LevelChanged
     | MetadefChanged
+    | RevocationChanged
     | RuleChanged
 )
 FeedMessage = Changed | ImageGone | OwnRun | Heartbeat | ImageAdded | Filled

@@ -402,6 +402,14 @@ class MetadefChange(_Change):
     metadef: Metadef | None
 
 
+class RevocationChange(_Change):
+    """The changefeed record of a revocation of the certificates with this role and name."""
+
+    kind: Literal["revocation"]
+    role: str
+    name: str
+
+
 class RuleChange(_Change):
     """The changefeed record of a replication rule. `rule` is None if it was deleted."""
 
@@ -419,6 +427,7 @@ Change = (
     | ProjectChange
     | LevelChange
     | MetadefChange
+    | RevocationChange
     | RuleChange
 )
 ChangeKind = Literal["image", "zone", "session", "block", "epoch", "project", "level", "metadef", "revocation", "rule"]

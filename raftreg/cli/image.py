@@ -154,7 +154,7 @@ def _add_update(verbs: Commands) -> None:
     update.add_argument(
         "--force",
         action="store_true",
-        help="not needed: operators can change an image even if its home zone is unreachable",
+        help="has no effect: operators and clients can change an image even if its home zone is unreachable",
     )
 
 
@@ -196,7 +196,7 @@ def _add_delete(verbs: Commands) -> None:
     delete.add_argument(
         "--force",
         action="store_true",
-        help="not needed: operators can delete an image even if its home zone is unreachable",
+        help="has no effect: operators and clients can delete an image even if its home zone is unreachable",
     )
     add_key(delete)
 

@@ -83,3 +83,19 @@ async def test_an_image_is_found_by_its_data_while_it_exists(client: Client) -> 
 )
 async def test_what_is_malformed_is_refused(http: Http, path: str, body: dict[str, Any], status: int) -> None:
     assert (await http("POST", path, body)).status == status
+
+
+@pytest.mark.parametrize("force", [False, True])
+async def test_force_changes_nothing_for_any_role_while_the_home_zone_is_unreachable(
+    tmp_path: Path, force: bool
+) -> None:
+    async with registry(tmp_path) as cluster, cluster.client() as operator:
+        for zone in ("ams", "fra"):
+            await operator.register_zone(zone)
+        for who, status in (("operator", 200), ("app", 200), ("ams-1", 503)):
+            image = await operator.create_image(home_zone="fra")
+            path = f"images/{image['number']}"
+            async with cluster.http(who) as http:
+                updated = await http("PATCH", path, {"set": {"name": "new"}, "force": force})
+                deleted = await http("DELETE", f"{path}?force={str(force).lower()}")
+            assert (updated.status, deleted.status) == (status, status)

@@ -7,7 +7,7 @@ at `repair_bytes_per_s`, and are checked against their SHA-512 on the way.
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing
 from dataclasses import dataclass
 from itertools import islice, product
@@ -17,19 +17,21 @@ from raftreg.service.backoff import Backoff
 from zonegw.blobs.dedup.layout import id_of
 from zonegw.blobs.dedup.manifest import Manifest
 from zonegw.blobs.dedup.pack_store import Copy, PackStore
-from zonegw.blobs.ledger import owners
+from zonegw.blobs.ledger import owners, received_uploads
 from zonegw.blobs.ledger.garbage import COPIES_TABLE, Garbage, copy_of
 from zonegw.blobs.remote.bandwidth import Bandwidth
 from zonegw.blobs.remote.expected import Expected
 from zonegw.config.group import GroupRules
 from zonegw.database import adoption
-from zonegw.database.catalogue import Catalogue
+from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Store, unpack
+from zonegw.database.write_queue import WriteQueue
 from zonegw.errors import DataUnavailable, GatewayError
 from zonegw.group.copies import ReplicatedStores, placement_order
 from zonegw.group.peers import Peers
 from zonegw.group.places import AtGateway
+from zonegw.records import Location
 from zonegw.stores.interface import KEY_CHARS, is_container, is_key
 
 logger = logging.getLogger(__name__)
@@ -201,39 +203,42 @@ class Repair:
                         yield file
 
     async def is_needed(self, store: Store, gateway: str) -> bool:
-        """Return whether removing `gateway` could lose staged data or a live image's data, which no other connected
-        gateway has.
+        """Return whether removing `gateway` could lose data of which no other connected gateway has a complete copy.
 
-        Data in the trash are not considered. `gateway` itself may be unreachable. Raises DataUnavailable.
+        This covers staged data and all data that have an owner (`_recorded_copies`). Only sizes are compared, not
+        hashes. `gateway` itself may be unreachable. Raises DataUnavailable.
         """
         others = [name for name in (self._peers.name, *self._peers.linked()) if name != gateway]
         chunked = filter(self._stores.may_have_manifests, self._stores.replicated) if others else ()
         pack_stores = [PackStore.at(*self._stores.places(name, without=gateway)) for name in chunked]
         async for wanted in self._wanted(store):
-            elsewhere: set[str] = set()
+            largest: dict[str, int] = {}
             for name, other in product(self._stores.replicated, others):
                 sizes = await self._stores.sizes_at(other, name, list(wanted))
-                elsewhere.update(key for key, size in zip(wanted, sizes, strict=True) if size is not None)
-            for key in wanted.keys() - elsewhere:
-                if self._is_in_replicated_store(store, key) and not await _is_in_packs(pack_stores, key):
+                for key, size in zip(wanted, sizes, strict=True):
+                    if size is not None:
+                        largest[key] = max(size, largest.get(key, 0))
+            for key in wanted:
+                required = self._required_size(store, key)
+                if required is None or (key in largest and largest[key] >= required):
+                    continue
+                if not await _is_in_packs(pack_stores, key):
                     return True
         return False
 
-    def _is_in_replicated_store(self, store: Store, key: str) -> bool:
-        """Return whether the data belong in a replicated data store, as staged data or as an image's active
-        location.
+    def _required_size(self, store: Store, key: str) -> int | None:
+        """Return the size of a complete copy of the data, or 0 if it is not recorded.
+
+        Return None if the data don't belong in a replicated data store, or are already known to be lost.
         """
         read = store.committed()
         uuid = owners.owner(read, key)
-        if uuid is None:
-            return self._stores.local.name in self._stores.replicated and not _is_gone(store, key)
-        image = Catalogue().get(read, uuid)
-        active = (
-            location
-            for location in (image["locations"] if image else ())
-            if location["key"] == key and location["status"] == "active"
-        )
-        return any(location["store"] in self._stores.replicated for location in active)
+        if uuid is not None:
+            copies = _recorded_copies(store, uuid, key)
+            return next((size for name, size in copies if name is None or name in self._stores.replicated), None)
+        if self._stores.local.name not in self._stores.replicated or _is_gone(store, key):
+            return None
+        return next((unpack(packed)["size"] for _, packed in read.scan("staged") if key.encode() in packed), 0)
 
     async def _wanted(self, store: Store) -> AsyncIterator[Wanted]:
         """Yield the keys and SHA-512 hashes of this zone's data that are staged for an import or belong to an image, in
@@ -340,6 +345,35 @@ class Repair:
                     await store.pause()
                 else:
                     after = gateway.encode() + b"\x01"  # its other copies wait too
+
+
+def _recorded_copies(store: Store, uuid: str, key: str) -> Iterator[tuple[str | None, int]]:
+    """Yield data store and size from each active location or remote upload that has the data `key` of image `uuid`.
+
+    An unknown data store is None, and an unknown size is 0.
+    """
+    for location in _locations(store, uuid):
+        if location["key"] == key and location["status"] == "active":
+            yield location["store"], location["size"] or 0
+    if upload := store.committed().row(received_uploads.TABLE, key.encode()):
+        yield upload.get("store"), upload.get("size", 0)
+
+
+def _locations(store: Store, uuid: str) -> Iterator[Location]:
+    """Yield the image's locations from the catalogue, the trash, the unseen images and the parked writes."""
+    read = store.committed()
+    catalogue = Catalogue()
+    # The registry may refuse a pending delete.
+    if image := catalogue.get(read, uuid) or catalogue.registered(read, uuid):
+        yield from image["locations"]
+    if trashed := read.row("graves", key_of(uuid)):
+        yield from trashed["locations"]
+    if unseen := read.row("unseen", key_of(uuid)):
+        yield from unseen["image"]["locations"]
+    for parked in WriteQueue(store.limits).parked_of(read, uuid):
+        command = parked["write"]["command"]
+        if command["op"] == "update_image":
+            yield from command.get("add_locations", ())
 
 
 async def _is_in_packs(pack_stores: list[PackStore], key: str) -> bool:

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import msgspec
 
 from zonegw.database.quarantine import skip_bad_record
-from zonegw.database.store import Txn
+from zonegw.database.store import Txn, unpack
 from zonegw.records import Metadef, MetadefChange
 
 _COMPLETE = b"metadefs.complete"
@@ -88,15 +88,24 @@ def begin_bootstrap(txn: Txn) -> None:
 
 
 def replace_all(txn: Txn, namespaces: list[Metadef]) -> None:
-    """Replace all stored namespaces by the registry's list, and mark them as complete. Invalid namespaces are
-    skipped.
+    """Replace all stored namespaces by the registry's list, and mark them as complete.
+
+    A namespace that is invalid in the list keeps its last good version, if it has one.
     """
-    for key, _ in list(txn.scan("metadefs")):
+    stored = dict(txn.scan("metadefs"))
+    for key in stored:
         txn.delete("metadefs", key)
     for metadef in namespaces:
         with skip_bad_record("a namespace of metadata definitions"):
-            msgspec.convert(metadef, _Metadef)
-            txn.put_row("metadefs", metadef["namespace"].encode(), metadef)
+            key = metadef["namespace"].encode()
+            try:
+                msgspec.convert(metadef, _Metadef)
+            except msgspec.ValidationError:
+                if key in stored:
+                    # Any change must replace this version, even from a restored registry with lower revisions.
+                    txn.put_row("metadefs", key, unpack(stored[key]) | {"revision": 0})
+                raise
+            txn.put_row("metadefs", key, metadef)
     txn.put("meta", _COMPLETE, b"")
 
 

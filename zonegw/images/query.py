@@ -238,10 +238,10 @@ def _home_zone(query: ListQuery, name: str, value: str, limits: Limits) -> None:
 
 def _store(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     """Add a filter for images with data in a store. `value` is ZONE.STORE, or ZONE for the store named `default`."""
-    zone, _, store = value.partition(".")
-    wanted = (zone, store or "default")
+    zone, _, store = value.rpartition(".")  # a zone's name may contain dots, but a store's name may not
+    wanted = {(value, "default"), (zone, store or "default")}
     query.predicates.append(
-        lambda image: any((location["zone"], location["store"]) == wanted for location in image["locations"])
+        lambda image: any((location["zone"], location["store"]) in wanted for location in image["locations"])
     )
 
 

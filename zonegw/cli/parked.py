@@ -11,7 +11,7 @@ import lmdb
 from raftreg.service import mapped_file
 from raftreg.service.printing import PlainTable
 from zonegw.cli.connection import Commands, add_noun, add_verb, call_gateway, format_time, load_config, show
-from zonegw.cli.queue import add_page
+from zonegw.cli.queue import add_page, fetch_rows
 from zonegw.database.local_store import refuse_empty
 from zonegw.database.store import u64, unpack
 from zonegw.errors import ConfigError
@@ -73,7 +73,7 @@ def _list(arguments: argparse.Namespace) -> int:
     if chosen.group is None:
         rows = _rows(chosen.data_dir / "store", arguments.after, arguments.limit)
     else:
-        rows = call_gateway(arguments, "GET", f"/parked?after={arguments.after}&limit={arguments.limit}")["parked"]
+        rows = fetch_rows(arguments, "/parked", "parked", lambda row: row["write"]["position"])
     more = [f"more: --after {rows[-1]['write']['position']}"] if len(rows) == arguments.limit else []
     return show(arguments, rows, _table(rows), *more)
 

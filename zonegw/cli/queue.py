@@ -49,8 +49,23 @@ def add_page(verb: argparse.ArgumentParser) -> None:
     )
 
 
+def fetch_rows(arguments: argparse.Namespace, path: str, field: str, position_of: Callable[[Any], int]) -> list[Any]:
+    """Return the rows that `--after` and `--limit` select, from the list `field` of the gateway's responses at `path`.
+
+    The gateway limits the rows per response, so this may take several requests.
+    """
+    rows: list[Any] = []
+    while len(rows) < arguments.limit:
+        after = position_of(rows[-1]) if rows else arguments.after
+        page = call_gateway(arguments, "GET", f"{path}?after={after}&limit={arguments.limit - len(rows)}")[field]
+        if not page:
+            break
+        rows += page
+    return rows
+
+
 def _list(arguments: argparse.Namespace) -> int:
-    page = call_gateway(arguments, "GET", f"/queue?after={arguments.after}&limit={arguments.limit}")
+    page = {"pending": fetch_rows(arguments, "/queue", "pending", lambda write: write["position"])}
     table = PlainTable("position", "image", "operation", "acknowledged at", "sequence", title="pending writes")
     for write in page["pending"]:
         sequence = "" if write["sequence"] is None else str(write["sequence"])

@@ -180,6 +180,13 @@ def _status(arguments: argparse.Namespace) -> int:
     except (KeyError, TypeError):
         print(f"zonegw: {endpoint} responds, but not as a gateway", file=sys.stderr)
         return EXIT_FAILED
+    except urllib.error.HTTPError as error:
+        error.close()
+        message = f"zonegw: {endpoint} returned HTTP {error.code} ({error.reason})"
+        if error.code in (401, 403):
+            message += ": run this command on the gateway's machine, or set --endpoint to its monitoring.listen address"
+        print(message, file=sys.stderr)
+        return EXIT_FAILED
     except (urllib.error.URLError, http.client.HTTPException, ValueError, TimeoutError) as error:
         reason = getattr(error, "reason", error)
         cause = cause_of(reason) if isinstance(reason, Exception) else reason
@@ -232,7 +239,7 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
     if first := document.get("full_first"):
         rows["full"] = forecast.format_forecast(first, document["full_in_s"])
     rows |= {
-        "images lacking data": str(document.get("images_lacking_data", "unknown")),
+        "copies lacking data": str(document.get("images_lacking_data", "unknown")),
         **_public_images(document),
         "signatures": _signatures(document),
         **_empty_start(document.get("began_empty")),

@@ -171,6 +171,8 @@ class KeystoneTokens:
             return await self._identify_user(credentials, frozenset())
         try:
             service = await self._validate(credentials.service_token, credentials.sender, by_service=False)
+        except Unauthenticated as error:
+            raise Unauthenticated("the X-Service-Token is not valid") from error
         except Unavailable as outage:
             # The user's own token may be good, and known here.
             try:

@@ -129,6 +129,8 @@ class Zones:
         others = sorted({name for name, gateway in gateways.items() if not gateway.get("revoked")} - {self._gateway})
         if self._gateway in gateways and others != self._other_gateways:
             self._other_gateways = others
+            if not others:
+                return
             logger.warning(
                 "zone %s has had other gateways: %s. If one of them still runs, don't balance clients across it and "
                 "this gateway, since they share neither write queue nor image data; `zonegw group init` creates a "

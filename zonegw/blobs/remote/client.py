@@ -199,7 +199,8 @@ class InterzoneClient:
             raise kind(f"the other gateway returned HTTP {response.status}: {text}")
         if response.status not in (200, 206) or (offset and response.status != 206):
             response.release()
-            raise NotThere(f"zone {zone} has no such data", cause=f"{endpoint} returned HTTP {response.status}")
+            problem = "has no such data" if response.status == 404 else "did not serve the request"
+            raise NotThere(f"zone {zone} {problem}", cause=f"{endpoint} returned HTTP {response.status}")
         return response
 
     # Uploads to other zones.

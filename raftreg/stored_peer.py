@@ -70,7 +70,7 @@ def require_readable(store: Store) -> Store:
         read_head(store.view())
     except UnknownLevel as unknown:
         store.close()
-        raise StoreError(f"{store.path} is of another release: {unknown}") from None
+        raise StoreError(f"{store.path} needs another release: {unknown}") from None
     except DamagedHead:
         pass  # `Store.check_log` reports it, and so does every reader of the state
     return store

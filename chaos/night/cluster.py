@@ -103,7 +103,7 @@ class NightCluster(ClusterUnderTest):
             return terms.keys() == views.keys()
 
         if not wait_until(all_respond, config.RECOVERY_MAX_S, config.POLL_S):
-            raise ClusterError(f"no status from {', '.join(self.not_ready())}; see {self.base / 'logs'}")
+            raise ClusterError(f"a peer returns no status; not ready: {self.not_ready()}; see {self.base / 'logs'}")
         return terms
 
     def gateways_of_failed_uploads(self) -> dict[str, str]:

@@ -94,7 +94,8 @@ def _parser() -> argparse.ArgumentParser:
         nargs="*",
         default=[],
         metavar="KIND",
-        help="draw the faults from these kinds; a registry's schedule adds others if too few kinds occur",
+        help="draw the faults from these kinds; without --groups, other kinds are added if fewer than three have "
+        "occurred halfway through a seed's run",
     )
     parser.add_argument(
         "--without",

@@ -132,7 +132,7 @@ class Changes(Handlers):
             )
         except TimeoutError:
             context.metrics.feed_cut_off.inc()
-            logger.warning("a feed consumer read too slowly for %.1f s; disconnected", limits.feed_stall_max_s)
+            logger.warning("a feed consumer read too slowly for at least %.1f s; disconnected", limits.feed_stall_max_s)
         except ConnectionError:
             pass  # The consumer disconnected, which is how a feed ends.
         return response

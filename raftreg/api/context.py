@@ -330,7 +330,7 @@ class Context:
         self.release_body_memory(request)
         caller = self.caller(request).subject.key
         if not self._bodies.free_for(caller, size):
-            raise errors.TooManyRequests("this client has too many large requests at once (limits.bodies_max_bytes)")
+            raise errors.TooManyRequests("too many large requests at once (limits.bodies_max_bytes); try again later")
         self._bodies.take(caller, size)
         request._state[_BODY_MEMORY] = caller, size
 

@@ -57,14 +57,14 @@ def add(commands: Commands) -> None:
         action="append",
         default=[],
         metavar="PROJECT",
-        help="only images that this project owns or sees, and its quota; may be repeated",
+        help="only images that this project owns or sees, and its quota; other kinds are not filtered; may be repeated",
     )
     tail.add_argument(
         "--visibility",
         action="append",
         default=[],
         choices=VISIBILITIES,
-        help="only images with this visibility; may be repeated",
+        help="only images with this visibility; other kinds are not filtered; may be repeated",
     )
 
 

@@ -98,4 +98,4 @@ async def _listen(runner: web.AppRunner, host: str, port: int) -> None:
     try:
         await web.TCPSite(runner, host, port).start()
     except OSError as error:
-        raise config.ConfigError(f"{error.strerror}; choose another port with --listen") from None
+        raise config.ConfigError(f"{error.strerror}; choose another port or address with --listen") from None

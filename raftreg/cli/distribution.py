@@ -75,7 +75,7 @@ def add(verbs: Commands) -> None:
         const=WAIT_S,
         type=_wait_s,
         metavar="DURATION",
-        help="wait at most this long until all zones have the images; default 1h",
+        help="wait at most this long until all zones have the images; --wait alone means 1h",
     )
 
 

@@ -83,7 +83,7 @@ def _add_list(verbs: Commands) -> None:
         type=pair,
         metavar="NAME=VALUE",
         help=f"filter by an exact value of {', '.join(EQUAL)} or properties.NAME; or a bound, NAME_min or NAME_max, of "
-        f"{', '.join(BETWEEN)}; may be repeated",
+        f"{', '.join(BETWEEN)} (times in microseconds since 1970); may be repeated",
     )
     listing.add_argument(
         "--sort", default="created_at:desc", metavar="KEY[:asc|:desc]", help=f"sort by one of {', '.join(SORT_KEYS)}"
@@ -115,7 +115,7 @@ def _add_update(verbs: Commands) -> None:
         "change attributes of an image",
         _update,
         description="With --base-version, and for changes of tags, the command fails if the same attribute was changed "
-        "since: show the image again first.",
+        "since: show the image again first. --deactivate and a narrower --visibility are exempt.",
     )
     update.add_argument("image", metavar="IMAGE", help="the image's number or UUID")
     _add_attributes(update)
@@ -149,7 +149,8 @@ def _add_update(verbs: Commands) -> None:
         "--base-version",
         type=count,
         metavar="VERSION",
-        help="fail if an attribute to change was changed after this version of the image",
+        help="fail if an attribute to change was changed after this version of the image; --deactivate and a narrower "
+        "--visibility are exempt",
     )
     update.add_argument(
         "--force",

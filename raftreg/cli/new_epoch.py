@@ -29,7 +29,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         "--id-floor",
         type=int,
         metavar="N",
-        help="continue image numbers at N, or up to 16,777,216 above it. N must be above every number that was ever "
+        help="continue image numbers at N, or up to about 34 million above it. N must be above every number ever "
         "issued; see the last value of the metric raftreg_ids_next. By default the new epoch has a range of its own, "
         "with numbers of 13 digits or more",
     )

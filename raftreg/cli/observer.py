@@ -46,7 +46,11 @@ def add(commands: Commands) -> None:
         metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT",
         help="a voter's name and addresses; once for each voter",
     )
-    adding.add_argument("--offline", action="store_true", help="don't check that the address is unused")
+    adding.add_argument(
+        "--offline",
+        action="store_true",
+        help="don't check that the address is unused, and don't ask the registry for its current voters",
+    )
 
 
 def _add(arguments: argparse.Namespace) -> int:

@@ -41,7 +41,12 @@ def add(commands: Commands) -> None:
         connected=False,
     )
     source = recover.add_mutually_exclusive_group(required=True)
-    source.add_argument("--from-survivor", type=Path, metavar="DIR", help="directory of the voter with the longest log")
+    source.add_argument(
+        "--from-survivor",
+        type=Path,
+        metavar="DIR",
+        help="directory of the surviving voter with the highest (term, index) in `raftreg peer list --offline`",
+    )
     source.add_argument("--from-backup", type=Path, metavar="FILE", help="the backup file to restore")
     recover.add_argument(
         "directory", metavar="DIR", type=Path, nargs="?", help="directory of the peer that gets the backup's state"

@@ -63,7 +63,7 @@ def add(commands: Commands) -> None:
         default=[],
         type=pair,
         metavar="NAME=VALUE",
-        help="a capability of the zone; may be repeated",
+        help="a capability of the zone; may be repeated; replaces all existing capabilities",
     )
     add_key(adding)
     retirement.add(verbs)

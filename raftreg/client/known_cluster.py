@@ -45,7 +45,7 @@ class KnownCluster:
             self.went_back_in_epoch = self.epoch
         if self.went_back_in_epoch == self.epoch:
             raise errors.IdsWentBack(
-                f"the registry's IDs went back in epoch {self.epoch}: this client had received {self.highest_id}. Its "
-                "disks were rolled back, or a restore began too low. Stop all peers and run `raftreg recover "
+                f"the registry's IDs went back in epoch {self.epoch}: this client had received {self.highest_id}. The "
+                "peers' disks were rolled back, or a restore began too low. Stop all peers and run `raftreg recover "
                 "--from-survivor DIR`; if the lower IDs are intended, restart this program"
             )

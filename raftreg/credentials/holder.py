@@ -260,7 +260,9 @@ class CertificateHolder:
                 renewal.check_handshake(pem, self._files, target.parent)
             _replace(target, pem)
         except OSError as error:
-            raise ValueError(f"the certificate's directory must be writable ({cause_of(error)})") from None
+            raise ValueError(
+                f"the certificate's directory must be writable, with free space ({cause_of(error)})"
+            ) from None
         self.reload()
 
     # -- files ----------------------------------------------------------------------------------------------------

@@ -85,7 +85,7 @@ def check(pem: bytes, own: x509.Certificate, authorities: Sequence[x509.Certific
     if renewed.not_valid_after_utc <= own.not_valid_after_utc:
         raise ValueError(
             "the renewed certificate expires no later than the current one: "
-            "compare the clocks of this machine and the registry"
+            "compare the clocks of this machine and the registry, and check when the voter's issuing certificate ends"
         )
 
 

@@ -497,7 +497,7 @@ class Connections:
         """Log that `accept` failed, as for lack of descriptors, and close an unauthenticated or else an idle
         connection.
         """
-        logger.error("a connection can't be accepted: %s; closing the least recently used one", error.strerror)
+        logger.error("a connection can't be accepted: %s; closing an unauthenticated or idle one", error.strerror)
         self._cut_longest_unused("open_files")
 
     def _report(self, owner: str) -> None:

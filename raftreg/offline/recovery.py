@@ -150,7 +150,10 @@ def read_survivor(configured: Configured) -> StoredPeer:
             f"{configured.settings.data_dir} has no store, so nothing can be recovered from it. Look for a backup"
         )
     if stored_peer.in_use(configured.settings.data_dir):
-        raise InitError(f"{configured.settings.name} is running on {configured.settings.data_dir}; stop it first")
+        raise InitError(
+            f"{configured.settings.name} is running on {configured.settings.data_dir}, or another process has its "
+            "database open; stop it first"
+        )
     stored = stored_peer.read(configured)
     if stored.last[1] == 0:
         raise InitError(f"{configured.settings.data_dir} has never been started: it holds no data")

@@ -46,7 +46,10 @@ def rejoin(configured: Configured, *, replace: bool = False) -> tuple[str, Path 
             "`raftreg serve` starts it. If its disk was rolled back or is corrupt, --replace moves it aside"
         )
     if running:
-        raise InitError(f"{settings.name} is running on {settings.data_dir}; stop it first")
+        raise InitError(
+            f"{settings.name} is running on {settings.data_dir}, or another process has its database open; "
+            "stop it first"
+        )
     answers = _query_other_peers(settings)
     status = _newest(settings, answers)
     _check(configured, status)
@@ -115,7 +118,7 @@ def _newest(settings: PeerConfig, answers: dict[str, Status | errors.RegistryErr
         raise InitError(
             f"no other peer of {settings.name}'s cluster responds ({why}). If voters have moved or were replaced, put "
             "the addresses that `raftreg peer list` shows elsewhere into raft.peers and api.peers. Otherwise start "
-            "them; only if they are lost for good, `raftreg recover`"
+            "them; only if they are lost for good, use `raftreg recover`"
         )
     clusters = sorted({str(status["cluster_id"]) for status in received})
     if len(clusters) > 1:

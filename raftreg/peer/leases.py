@@ -135,7 +135,9 @@ class LeaseKeeper:
         """
         value = self._reads.view().get(tables.zone_key(zone))
         if value is None:
-            raise errors.NotFound(f"zone {zone!r} is not registered; PUT it first", code="zone_not_found", zone=zone)
+            raise errors.NotFound(
+                f"zone {zone!r} is not registered; register it with a PUT request", code="zone_not_found", zone=zone
+            )
         head = self._read_head()
         if level < head.format:
             raise errors.GatewayTooOld(

@@ -148,7 +148,7 @@ class Proposer:
         key or session sequence.
         """
         if self._commands_waiting + len(commands) > self._limits.propose_queue_max:
-            raise errors.Overloaded(f"{self._commands_waiting} commands wait already; try again later")
+            raise errors.Overloaded(f"{self._commands_waiting} commands are already waiting; try again later")
         deadline = self._clock() + deadline_s
         self._commands_waiting += len(commands)
         try:
@@ -187,7 +187,7 @@ class Proposer:
         weight = sum(map(weight_of, commands))
         if size > self._limits.entry_bytes_max or weight > self._limits.entry_commands_max:
             raise errors.TooLarge(
-                f"the request has {weight} commands of {size} bytes; one request holds at most "
+                f"the request has {weight} commands and {size} bytes; one request holds at most "
                 f"{self._limits.entry_commands_max} commands and {self._limits.entry_bytes_max} bytes"
             )
         future: asyncio.Future[list[Result]] = asyncio.get_running_loop().create_future()

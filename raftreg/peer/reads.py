@@ -85,7 +85,7 @@ class Reads:
 
     async def _linearizable(self) -> None:
         if self._waiting >= self._waiting_max:
-            raise errors.Overloaded(f"{self._waiting} reads wait already; try again later")
+            raise errors.Overloaded(f"{self._waiting} reads are already waiting; try again later")
         self._waiting += 1
         try:
             deadline = self._clock() + max(self._deadline_s, self._raft.pace.path_stall_s)

@@ -265,7 +265,7 @@ class VoterChanges:
                 remedy = f"{away} has to restart at its new address. " + (f"Start {others} first" if others else alone)
             raise errors.Conflict(
                 f"the {self._program.whole} would stop: {needed} of {', '.join(sorted(wanted.voters))} must be "
-                f"connected and up to date then. {remedy}",
+                f"connected and up to date after this change. {remedy}",
                 code="quorum_needed",
             )
         return able

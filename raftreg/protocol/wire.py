@@ -124,7 +124,7 @@ def unpack(data: bytes) -> Any:
         return msgpack.unpackb(data, strict_map_key=True)
     except (ValueError, msgpack.exceptions.UnpackException, RecursionError, UnicodeDecodeError) as error:
         raise errors.BadRequest(
-            f"the body is not msgpack: {error or type(error).__name__}", code="bad_msgpack"
+            f"the body is not msgpack: {str(error) or type(error).__name__}", code="bad_msgpack"
         ) from None
 
 

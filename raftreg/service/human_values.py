@@ -37,7 +37,7 @@ def duration_s(text: str) -> int:
         raise ValueError(f"{text!r} could mean minutes or months: write min or months")
     units = [_UNITS_S.get(re.sub("(?<=..)s$", "", unit.lower()), 0) for _, unit in parts]
     if not units or 0 in units:
-        raise ValueError(f"{text!r} is not an age; write it like 90m, 12h, 7d, 1.5d, 1d12h or '2 weeks'")
+        raise ValueError(f"{text!r} is not a duration; write it like 90m, 12h, 7d, 1.5d, 1d12h or '2 weeks'")
     return math.ceil(sum(Fraction(number) * unit for (number, _), unit in zip(parts, units, strict=True)))
 
 

@@ -61,7 +61,11 @@ class Readers:
             os.kill(process, signal.SIGKILL)
         except OSError as error:
             return f"{what}; it can't be ended: {error}"
-        logger.error("%s, and the limit is %g s (limits.snapshot_reader_max_s): killed", what, self._reader_max_s)
+        logger.error(
+            "%s; it was killed, as the limit is %g s (in the registry, limits.snapshot_reader_max_s)",
+            what,
+            self._reader_max_s,
+        )
         return None
 
     def _is_ours(self, process: int) -> bool:

@@ -162,7 +162,7 @@ def page(
     """
     limit = query.get("limit") or str(default)
     if not (limit.isascii() and limit.isdigit()) or len(limit) > 9:
-        raise BadRequest(f"limit must be a whole number, not {limit!r:.60}")
+        raise BadRequest(f"limit must be a whole number of at most 9 digits, not {limit!r:.60}")
     if marker := query.get("marker"):
         names = [name(row) for row in rows]
         if marker not in names:

@@ -61,7 +61,7 @@ def requested_range(request: web.Request, size: int) -> tuple[int, int] | None:
     start = int(first) if first else max(0, size - int(last))
     end = min(int(last) + 1, size) if first and last else size
     if start >= end:
-        raise RangeUnsatisfiable(f"the range lies outside the {size} bytes of the image", size=size)
+        raise RangeUnsatisfiable(f"the range is empty, or lies outside the {size} bytes of the image", size=size)
     return start, end
 
 

@@ -172,7 +172,7 @@ class InterzoneHandlers:
                 body = await read_body(request, self._limits.fetch_idle_max_s, self._limits.transfer_bytes_per_s_min)
                 wanted = msgspec.msgpack.decode(body, type=list[Range])
             except (TimeoutError, msgspec.DecodeError):
-                raise BadRequest("the body must be a list of [START, END] in MessagePack") from None
+                raise BadRequest("the body must be a list of [START, END] in MessagePack, and arrive in time") from None
             self._traffic.received[request[CALLER]] += len(body)
             ranges.check(wanted, data.size)
             response = await self._send_frames(request, self._ranges(data, wanted), 200)

@@ -112,7 +112,7 @@ class ImagesV1:
         image = await self._image(request)
         source = partial(self.data.open_download, identity(request), image["uuid"])
         if (response := await self.downloads.send(request, source, self._data_headers)) is None:
-            raise NotFound(f"Image {image['number']} has no data yet: its status is {image['status']}")
+            raise NotFound(f"Image {image['number']} has no data: its status is {image['status']}")
         return response
 
     @in_steps(Body.DATA_OR_NONE)
@@ -267,5 +267,5 @@ def _can_share(member: Any) -> bool | None:
 
 def _object(value: Any) -> dict[str, Any]:
     if not isinstance(value, dict):
-        raise BadRequest("the body must be a JSON object")
+        raise BadRequest("the body, and each member or membership in it, must be a JSON object")
     return value

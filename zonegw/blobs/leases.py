@@ -139,7 +139,9 @@ class Leases:
         self._jobs.reassign(txn, holder, self._holder)
         if keys and gateway_of(holder):
             logger.warning(
-                "%d uploads are discarded: their process at gateway %s is gone", len(keys), gateway_of(holder)
+                "%d uploads are discarded: their process at gateway %s is gone or unreachable",
+                len(keys),
+                gateway_of(holder),
             )
 
     async def drop_receipts(self) -> None:

@@ -171,7 +171,9 @@ class OwnStores:
         Raises BadRequest if no such store accepts new data.
         """
         if name is not None and name not in self.offered:
-            raise BadRequest(f"zone {self.zone} has no store {name!r:.80}; there are: {', '.join(self.offered)}")
+            raise BadRequest(
+                f"zone {self.zone} has no store {name!r:.80} for new data; there are: {', '.join(self.offered)}"
+            )
         return self._stores[name or self.default]
 
     def follow(self, rows: Callable[[], Txn]) -> None:

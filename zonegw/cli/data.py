@@ -104,7 +104,9 @@ def _add_deleted(verbs: Commands) -> None:
         _release,
     )
     release.add_argument(
-        "--yes", action="store_true", help=f"also remove data that may be the only copy; the risk is that {_RISK}"
+        "--yes",
+        action="store_true",
+        help=f"also remove data that may be the only copy, or that a replication rule protects; one risk: {_RISK}",
     )
 
 

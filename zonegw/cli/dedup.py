@@ -57,7 +57,7 @@ def add(verbs: Commands) -> None:
     )
     extract.add_argument("--output", type=Path, metavar="FILE", help="the file to write; it must not exist")
     source = extract.add_mutually_exclusive_group(required=True)
-    source.add_argument("--store", metavar="NAME", help="a data store in the configuration")
+    source.add_argument("--store", metavar="NAME", help="a data store in [[stores]]; ZONE.NAME if it sets `zone`")
     text = "the directory of a store; repeat it for the disks of a group"
     source.add_argument("--directory", type=Path, action="append", metavar="DIR", help=text)
 

@@ -24,7 +24,7 @@ def add(verbs: Commands) -> None:
     text = "save pending and parked writes, and data that only this zone has"
     export = add_verb(verbs, "export", text, _export, description=_DESCRIPTION)
     export.add_argument("directory", metavar="DIR", type=Path, help="the output directory; it is created if needed")
-    export.add_argument("--all", action="store_true", help="also export images whose data have a copy in another zone")
+    export.add_argument("--all", action="store_true", help="also export images with data both here and in another zone")
 
 
 def _export(arguments: argparse.Namespace) -> int:

@@ -80,7 +80,9 @@ def add(commands: Commands) -> None:
         commands, "join", "prepare this machine to join a group, with the token from `zonegw peer add`", _join
     )
     joining.add_argument(
-        "token", metavar="TOKEN", help="use - to read the token from standard input, so that `ps` doesn't show it"
+        "token",
+        metavar="TOKEN",
+        help="the join token; use - to read it from standard input, so that `ps` doesn't show it",
     )
     add_witness(joining)
     add_witness(
@@ -93,7 +95,7 @@ def add(commands: Commands) -> None:
         _recover,
     )
     recovering.add_argument(
-        "--yes", action="store_true", help="carry out the recovery; without --yes, only show what the gateway holds"
+        "--yes", action="store_true", help="carry out the recovery; without --yes, only show the log position and peers"
     )
 
 

@@ -96,8 +96,8 @@ def add(commands: Commands) -> None:
         "--listen",
         metavar="HOST:PORT",
         type=_listen,
-        help=f"listen address of the Images API; default: port {IMAGES_PORT} of --address. With a loopback address, a "
-        "proxy on this machine is trusted",
+        help=f"listen address of the Images API; default: port {IMAGES_PORT} of --address, or of all addresses if "
+        "--address is not local. If you give a loopback address here, a proxy on this machine is trusted",
     )
     init.add_argument(
         "--interzone-port",
@@ -123,8 +123,8 @@ def add(commands: Commands) -> None:
         "--data-dir",
         metavar="DIR",
         type=Path,
-        help="the gateway's data directory; default: /var/lib/zonegw, or `data` beside a configuration that is not in "
-        "etc/zonegw",
+        help="the gateway's data directory; default: [PREFIX]/var/lib/zonegw for a configuration in "
+        "[PREFIX]/etc/zonegw, otherwise `data` beside the configuration",
     )
     init.add_argument(
         "--keystone",

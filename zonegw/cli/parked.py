@@ -88,7 +88,7 @@ def _rows(directory: Path, after: int, limit: int) -> list[ParkedRow]:
             str(directory), readonly=True, max_dbs=64, map_size=mapped_file.reader_map_bytes(directory)
         )
     except lmdb.Error as error:
-        raise ConfigError(f"{directory} is not the store of a gateway: {error}") from error
+        raise ConfigError(f"{directory} can't be opened as a gateway's database: {error}") from error
     with environment:
         mapped_file.pad_truncated(environment, directory)
         table = environment.open_db(b"parked", create=False)

@@ -45,7 +45,7 @@ def add_page(verb: argparse.ArgumentParser) -> None:
         "--limit",
         type=_integer_at_least(1),
         default=ROWS_DEFAULT,
-        help=f"list at most this many writes; default: {ROWS_DEFAULT}",
+        help=f"list at most this many writes; default: {ROWS_DEFAULT}, the most that a gateway returns per request",
     )
 
 

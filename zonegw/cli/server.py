@@ -47,7 +47,7 @@ _EXAMPLES = """\
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "server", "back up this zone's servers, or restore those of another zone", _EXAMPLES)
     add = _verb(verbs, "backup", "back up the servers, and delete their oldest backups; it can be repeated", _backup)
-    add("--volumes", action="store_true", help="also back up the servers' Cinder volumes, boot and attached")
+    add("--volumes", action="store_true", help="also back up unencrypted Cinder volumes, boot and attached")
     add("--tag", action="append", default=[], help="only servers with this tag; if repeated, all tags must match")
     text = "only servers with this metadata; if repeated, all pairs must match"
     add("--metadata", action="append", default=[], type=_pair, metavar="KEY=VALUE", help=text)
@@ -73,7 +73,7 @@ def add(commands: Commands) -> None:
     text = "skip a server whose last backup of this type is younger than AGE; default: 12h"
     add("--min-age", default="12h", type=_duration, metavar="AGE", help=text)
     add("--per-host", default=2, type=_count, metavar="N", help="concurrent backups per compute host; default: 2")
-    add("--timeout", default="6h", type=_timeout, metavar="TIME", help="time limit for one server; default: 6h")
+    add("--timeout", default="6h", type=_timeout, metavar="TIME", help="time limit per server and step; default: 6h")
     add("--deadline", default="20h", type=_timeout, metavar="TIME", help="time limit for all servers; default: 20h")
     add("--dry-run", action="store_true", help="only show what would be backed up, kept and deleted, and why")
 
@@ -88,7 +88,8 @@ def add(commands: Commands) -> None:
         "--map",
         type=Path,
         metavar="FILE",
-        help="TOML file that maps the old names of flavors, networks, groups and volume types to this zone's",
+        help="TOML file that maps the old names of flavors, networks, security groups, server groups and volume types "
+        "to this zone's",
     )
     text = "create the networks, subnets, routers, security groups and server groups that this zone lacks"
     add("--create-networks", action="store_true", help=text)
@@ -104,7 +105,8 @@ def add(commands: Commands) -> None:
     add(
         "--flavor",
         metavar="NAME",
-        help="flavor for servers whose backups don't record it; default: the smallest that fits",
+        help="flavor for servers whose backups don't record it; default: the smallest that fits, preferably without "
+        "extra specs",
     )
     add(
         "--network", metavar="NAME", help="network for servers whose backups don't record their networks; default: none"
@@ -121,7 +123,7 @@ def add(commands: Commands) -> None:
     add("--count", type=_count, metavar="N", help=text)
     text = "with --drill: console text that proves a boot; '' trusts Nova's ACTIVE; default: login:"
     add("--expect", type=_pattern, metavar="REGEX", help=text)
-    add("--timeout", type=_timeout, metavar="TIME", help="time limit for one server; default: 2h, in a drill 30m")
+    add("--timeout", type=_timeout, metavar="TIME", help="time limit per server and step; default: 2h, in a drill 30m")
 
 
 def _verb(verbs: Commands, name: str, text: str, run: Callable[[argparse.Namespace], int]) -> Callable[..., object]:
@@ -244,7 +246,9 @@ def _backup(arguments: argparse.Namespace) -> int:
     rows = [outcome for outcome in run.outcomes if wanted.is_dry or outcome.result not in (DONE, RECENT)]
     status = _report(arguments, cloud, run.outcomes, rows, run.remarks())
     if not run.jobs:
-        raise RuntimeError(f"nothing was backed up: {cloud.zone} has no server that matches the options")
+        raise RuntimeError(
+            f"nothing was backed up: {cloud.zone} has no server that matches the options and is not excluded"
+        )
     return 1 if run.problems or run.findings.has_failed else status
 
 

@@ -25,8 +25,8 @@ def server_context(cert: Path, key: Path | None) -> ssl.SSLContext:
         context.load_cert_chain(cert, key, password="")  # without a password, OpenSSL would prompt for one
     except ssl.SSLError as error:
         raise ConfigError(
-            f"images.tls_cert: {cert} must have a certificate in PEM format, and {key or 'it or images.tls_key'} the "
-            f"matching key without a passphrase ({error.reason or 'no such PEM block'})"
+            f"images.tls_cert: {cert} must have a certificate in PEM format, and {key or 'it or images.tls_key'} must "
+            f"have the matching key without a passphrase ({error.reason or 'no such PEM block'})"
         ) from None
     except OSError as error:
         raise ConfigError(f"images.tls_cert or images.tls_key can't be read: {cause_of(error)}") from None

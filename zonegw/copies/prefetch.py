@@ -415,7 +415,9 @@ class Prefetch:
         known = self._cached.get(uuid)
         if target.place is Place.CACHE:
             if not ((known and known.asked) or self._cache.has_free_space(size)):
-                raise StorageFull("the data cache has no free space for the image (limits.data_cache_max_bytes)")
+                raise StorageFull(
+                    "the data cache has no free space for the image (limits.data_cache_max_bytes, or its disk)"
+                )
         elif not self._cached.is_pinned(uuid):
             self._pins.unpin_superseded(size, [] if self._is_superseded(uuid) else self._superseded)
             try:

@@ -189,7 +189,7 @@ class RemoteUploads:
 
     def _full(self, zone: str) -> StorageFull:
         logger.warning(
-            "refused an upload from zone %s: it has too much data here that no image owns "
+            "refused an upload from zone %s: it would have too much data here that no image owns "
             "(limits.remote_uploads_max_bytes, limits.remote_uploads_max)",
             zone,
         )

@@ -37,7 +37,7 @@ class Seeding:
         if (image := self._cached.find(uuid)) is None:
             raise NotFound(f"no image has the UUID {uuid} in this zone: publish it first, and wait until it is listed")
         if image["size"] is None or not (sha512_of(image) or image["checksum"]):
-            raise Conflict(f"image {uuid} has no hash yet, so a file can't be verified")
+            raise Conflict(f"image {uuid} has no hash or no size yet, so a file can't be verified")
         if size not in (None, image["size"]):
             raise BadRequest(f"the file has {size} bytes, but image {uuid} has {image['size']}; {_EXACT}")
         is_stored = await self._is_stored(image)

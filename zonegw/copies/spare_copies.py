@@ -130,7 +130,8 @@ class SpareCopies:
                     self._copies(self._superseded, [name]), missing_bytes
                 )
             if not is_admitted:
-                bound = "half of the available space" if has_files else "limits.data_pinned_max_bytes"
+                is_disk_bound = has_files and missing_bytes > 0
+                bound = "half of the available space" if is_disk_bound else "limits.data_pinned_max_bytes"
                 raise StorageFull(f"prefetched images would take more than {bound} in store {name}")
             yield
         finally:

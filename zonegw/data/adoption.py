@@ -75,5 +75,6 @@ def _check(image: Image) -> None:
     if image["disk_format"] != "raw" or image["container_format"] is None:
         raise BadRequest(
             "data that stay in place are not inspected, so their image needs a container_format and the disk_format "
-            f"raw, not {image['disk_format']}; in nova.conf, leave out snapshot_image_format"
+            f"raw (it has {image['container_format']} and {image['disk_format']}); "
+            "in nova.conf, leave out snapshot_image_format"
         )

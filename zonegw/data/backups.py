@@ -140,7 +140,7 @@ class Backups:
                 or recovery_points.server_of(trashed["image"]) is None
                 or not images.may_list(who, trashed["image"])
             ):
-                raise NotFound(f"this zone has no retained copy of a deleted backup {uuid:.60}")
+                raise NotFound(f"this zone has no retained copy of a deleted backup {uuid:.60} that you may use")
             require_owner(_RULE, who, trashed["image"])
             trash.grant_temporary_access(txn, trashed, images.catalogue.now_us() + _LENT_US)
         await images.store.durable()

@@ -163,7 +163,7 @@ class ImageData:
         """
         store, name = await self._resolve_rbd_url(url)
         if not request.who.is_service:
-            raise Forbidden("only a service adds a location in Ceph: set send_service_user_token in nova.conf")
+            raise Forbidden("only a service may add a location in Ceph: set send_service_user_token in nova.conf")
         await self.adopt(
             request,
             uuid.lower(),
@@ -259,7 +259,7 @@ class ImageData:
                 )
             others = [location for location in image["locations"] if location["key"] not in removed]
             if not any(location["status"] == "active" and location["key"] not in lost for location in others):
-                raise Forbidden(f"Store {store} holds the only copy of image {uuid}: delete the image instead")
+                raise Forbidden(f"No store but {store} has a usable copy of image {uuid}: delete the image instead")
             if not any(prefetched.is_permanent(image, location) for location in others):
                 raise Forbidden(
                     f"Store {store} holds the only permanent copy of image {uuid}: first make a prefetched one "

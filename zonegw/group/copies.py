@@ -309,7 +309,7 @@ class ReplicatedStores(OwnStores):
         Raises DataUnavailable if the data store's disk is not mounted. An empty `keys` only tests that.
         """
         if self.replicated[store].is_absent or not (keys or await self.replicated[store].reachable()):
-            raise DataUnavailable(f"the disk of data store {store} is not mounted")
+            raise DataUnavailable(f"the disk of data store {store} is not mounted, hangs or has failed")
         return await self.replicated[store].sizes(keys)
 
     async def containers_at(self, gateway: str, store: str, digit: str) -> list[tuple[str, int, float]]:

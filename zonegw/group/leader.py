@@ -92,7 +92,7 @@ async def retry_until_decided(step: Step[Result], attempt: Callable[[], Awaitabl
                 if error.definite:
                     raise error from None
                 raise Unavailable(
-                    "the leading gateway of this zone has changed; try again", cause=error.cause
+                    "the leading gateway of this zone has changed or failed; try again", cause=error.cause
                 ) from None
         await asyncio.sleep(_RETRY_S)
     if verdict.refusal is None:

@@ -380,7 +380,7 @@ class Peers:
                 response = await self._request(self._bulk, name, "GET", path, headers=headers)
             async with response:
                 if response.status == NotFound.http_status:
-                    raise NotFound("the image's data no longer exist at the gateway that had them")
+                    raise NotFound("the image's data are gone or unusable at the gateway that had them")
                 if response.status != (206 if headers else 200):
                     raise PeerAway(name, f"it responded with HTTP status {response.status}")
                 while True:

@@ -244,7 +244,7 @@ class Roles:
         meanwhile, and the errors of `work`.
         """
         if not self.accepts_write(is_long=is_long):
-            raise NotLeader("this gateway does not lead its zone now; try again")
+            raise NotLeader("this gateway does not lead its zone now, or is transferring leadership; try again")
         role = self.current
         written = self.current.store.written
         self._busy[is_long] += 1

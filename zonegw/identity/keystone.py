@@ -205,7 +205,7 @@ class Keystone:
                 return self._parse_token(await whole_body(response))
             if response.status == 403 and _RULE in await whole_body(response):
                 raise ConnectionError(
-                    f"Keystone responded with 403: the account of [auth.keystone] needs the right {_RULE.decode()}"
+                    f"Keystone responded with 403: the account of [auth.keystone] needs the permission {_RULE.decode()}"
                 )
             return response.status
 

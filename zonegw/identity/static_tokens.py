@@ -98,7 +98,7 @@ class TokenFile:
             self._is_usable = False
             if isinstance(error, OSError):  # the file may reappear unchanged
                 self._stamp = None
-            logger.error("the token file can't be read, its earlier tokens stay valid: %s", cause_of(error))
+            logger.error("the token file can't be used, so its earlier tokens stay valid: %s", cause_of(error))
 
 
 def digest(token: str) -> str:
@@ -181,7 +181,7 @@ def _digest_in(row: dict[str, Any]) -> str:
 
 def _check_string(text: Any, key: str) -> None:
     if not isinstance(text, str) or len(text) > NAME_CHARS_MAX or re.search("[\x00\ud800-\udfff]", text):
-        raise ConfigError(f"{key}: {text!r:.60} is not a string of at most {NAME_CHARS_MAX} characters")
+        raise ConfigError(f"{key}: {text!r:.60} is not a string of at most {NAME_CHARS_MAX} printable characters")
 
 
 def _roles(written: Any, key: str) -> list[str]:

@@ -175,7 +175,9 @@ class Metadefs:
         try:
             revision = await self._registry.set_metadef(namespace, definition, before["revision"] if before else 0)
         except RegistryAway as error:
-            raise OutcomeUnknown("the registry did not respond in time: read the namespace to see its state") from error
+            raise OutcomeUnknown(
+                "the registry did not confirm the change: read the namespace to see its state"
+            ) from error
         except RegistryRefused as refused:
             if refused.code == "conflict":
                 raise Overtaken(f"Namespace {namespace} exists already, or has just been changed") from refused

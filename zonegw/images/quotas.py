@@ -79,7 +79,7 @@ class Quotas:
     def _check(self, txn: Txn, project: str | None, name: str, more: int) -> None:
         if project is not None and self._store.is_scarce and usage.has_most(txn, project):
             raise StorageFull(
-                f"this zone is low on space, and project {project} has more than half of all images: "
+                f"this zone is low on space, and project {project} has more than half of all images or image data: "
                 "delete some of them"
             )
         remaining = self._remaining(txn, project, name)

@@ -124,7 +124,9 @@ def _context(rules: NotificationRules) -> ssl.SSLContext:
         if rules.cert_file is not None:
             context.load_cert_chain(rules.cert_file, rules.key_file, password="")
     except OSError as error:
-        raise ConfigError(f"notifications: ca_file, cert_file and key_file must be PEM files: {error}") from None
+        raise ConfigError(
+            f"notifications: ca_file, cert_file and key_file must be PEM files, and the key unencrypted: {error}"
+        ) from None
     return context
 
 

@@ -397,7 +397,7 @@ class FilesystemStore:
                 raise StorageFull("the data store's disk is full; nothing was kept of this upload") from error
             if error.errno in _UNREACHABLE:
                 raise StoreAway(f"data store {self.name} is unavailable", cause=error) from error
-            logger.error("the disk of data store %s failed during an upload: %s", self.name, error)
+            logger.error("writing to data store %s failed: %s", self.name, error)
             message = f"the disk of data store {self.name} failed, nothing was kept of this upload; see the log"
             raise DataUnavailable(message, cause=error) from error
 

@@ -62,7 +62,7 @@ class V1:
         config = self._config
         headers = {"X-Auth-User": config.user, "X-Auth-Key": read_secret(config.password_file)}
         async with http.get(config.auth_url, headers=headers, allow_redirects=False) as response:
-            _check(response, "the login")
+            _check(response, "Swift's login service")
             url = response.headers.get("X-Storage-Url")
             token = response.headers.get("X-Auth-Token")
             if url is None or token is None:
@@ -98,7 +98,8 @@ class V3:
             for row in service["endpoints"]:
                 if row["interface"] == config.interface and config.region in (None, row.get("region_id")):
                     return str(row["url"]).rstrip("/")
-        wanted = f"{config.interface} endpoint of an object-store for region {config.region}"
+        region = "" if config.region is None else f" for region {config.region}"
+        wanted = f"{config.interface} endpoint of an object-store{region}"
         raise DataUnavailable(REFUSED, cause=f"Keystone's catalogue names no {wanted}")
 
 

@@ -151,7 +151,9 @@ class FeedConsumer:
                 while self._state.complete_to is None or self._state.complete_to < called_at:
                     await self._moved.wait()
         except TimeoutError:
-            raise Degraded("this operation needs the registry, which is unreachable: try again later") from None
+            raise Degraded(
+                "this operation needs the registry, which is unreachable or ahead of this zone: try again later"
+            ) from None
 
     def _silence_max_s(self) -> float:
         return self._source.paths.extend_deadline(self._limits.feed_silence_max_s + 2 * self._source.slack_s)

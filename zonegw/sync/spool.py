@@ -51,7 +51,7 @@ class Spool:
                 os.fsync(file.fileno())
             sync_directory(self._directory)
         except OSError as error:
-            raise StorageFull(f"{self._directory} can't be written ({error.strerror}); free space there") from error
+            raise StorageFull(f"{self._directory} can't be written ({error.strerror}); check its disk") from error
 
     def merged(self, runs: int) -> Iterator[list[bytes]]:
         """Merge the first `runs` runs, and yield their records in order, some megabytes at a time. Raises SpoolLost."""

@@ -136,7 +136,7 @@ class Zones:
                 "this gateway, since they share neither write queue nor image data; `zonegw group init` creates a "
                 "group that shares both",
                 zone,
-                ", ".join(others),
+                ", ".join(others) or "all are revoked now",
             )
 
     def apply_change(self, txn: Txn, zone: Any) -> None:

@@ -82,7 +82,7 @@ class Glance:
             raise GlanceError(f"{self.url} is a gateway: give the address of Glance itself with --endpoint")
         if not self._is_administrator():
             raise GlanceError(
-                "Glance would hide images from this user: log in as one whom `context_is_admin` of its policy accepts"
+                "Glance would hide images from this user: log in as a user who passes its rule `context_is_admin`"
             )
 
     def _is_administrator(self) -> bool:
@@ -255,7 +255,7 @@ class Glance:
             with response:
                 yield from self.until_closed(response.iter_content(PIECE_BYTES))
         except requests.RequestException:
-            raise GlanceRefused(502, "Glance aborted the download: see its log") from None
+            raise GlanceRefused(502, "the download from Glance failed: check its log and the network") from None
 
     def until_closed(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
         """Yield the pieces, but raise GlanceError after `close`, so that Ctrl-C ends all threads' transfers."""

@@ -139,7 +139,7 @@ class ReadOnlyStore(OfOneGateway):
         cluster.small_disks.make_writable(self._directory(cluster))
         if not wait_until(has_cleared, config.RECOVERY_MAX_S, config.POLL_S):
             raise ClusterError(
-                f"{self._victim} still reports an error of its data store "
+                f"{self._victim} returns no status, or still reports an error of its data store, "
                 f"{config.RECOVERY_MAX_S:.0f} s after the store became writable"
             )
 

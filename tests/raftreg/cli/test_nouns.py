@@ -175,7 +175,7 @@ def test_a_write_without_an_answer_exits_with_3_and_prints_its_key() -> None:
         (("image", "update", "1", "--protected", "--unprotected"), "not allowed with"),
         (("id", "allocate", "--count", "0"), "whole number of 1 or more"),
         (("compact",), "--floor"),
-        (("compact", "--age", "soon"), "is not an age"),
+        (("compact", "--age", "soon"), "is not a duration"),
         (("block", "seal"), "--gateway"),
     ],
 )

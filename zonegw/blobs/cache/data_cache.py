@@ -142,7 +142,8 @@ class DataCache:
             return source
         if not wanted:
             raise DataUnavailable(
-                "the data cache has no free space for the image: see limits.data_cache_max_bytes and its disk"
+                "the data cache has no free space for the image (see limits.data_cache_max_bytes and its disk), "
+                "its disk has failed, or an earlier fetch of the image is still running"
             )
         return UncachedDownload(expected, self._receiver, self._passing, partial(self.begin, expected), self._report)
 
@@ -159,7 +160,7 @@ class DataCache:
         try:
             fetch = self._running_fetch(expected) or self._start(expected)
         except OSError as error:
-            logger.error("the disk of the data cache failed: %s", error)
+            logger.error("the data cache can't be written: %s", error)
             return None
         if fetch is not None and wanted:
             fetch.progress.wanted = True

@@ -62,7 +62,7 @@ class Expected(msgspec.Struct, frozen=True):
         has_digest = sha512 == self.sha512 if self.sha512 else self.md5 in (None, md5)
         if size != self.size or not has_digest:
             raise WrongData(
-                f"the source's bytes do not match their {'sha512' if self.sha512 else 'md5'} and were discarded"
+                f"the source's bytes do not match their {'sha512' if self.sha512 else 'md5'} or size and were discarded"
             )
 
     async def verified(self, body: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:

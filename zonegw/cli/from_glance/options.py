@@ -140,7 +140,7 @@ class Options:
             return str(conf[assignment.section]["asked"])
         except (cfg.Error, RecursionError):
             raise assignment.error(
-                "refers to an option that has no value: write the value, or $$ for a dollar sign"
+                "refers to itself, or to an option that has no value: write the value, or $$ for a dollar sign"
             ) from None
 
     def section(self, *names: str) -> "Section":

@@ -121,7 +121,7 @@ class ReadIndex:
     # -- messages and links ---------------------------------------------------------------------------------------
 
     def heard_leader(self, message: AppendEntries) -> None:
-        """Record how fresh the state will be once it has applied the commit index in the leader's message."""
+        """Record the leader's commit index and a time at which it was current, which bounds the staleness of reads."""
         # A frame may be delayed, so count from the reading of our own clock that the leader had before it sent this.
         age = message.get(CONFIRMED_AGE)
         sent_after = message.get(CLOCK)

@@ -17,7 +17,7 @@ def sha512_of(image: Image) -> str | None:
 def strongest(image: Image) -> tuple[str, str] | None:
     """Return the algorithm and value of the hash with which to verify the image; None if it has no usable hash.
 
-    The order of preference is sha512, the image's `os_hash_algo` if every Python supports it, and md5.
+    The order of preference is sha512, the image's `os_hash_algo` if it is supported here, and md5.
     """
     algorithm = image["os_hash_algo"] or ""
     value = image["os_hash_value"]

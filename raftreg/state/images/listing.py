@@ -71,10 +71,10 @@ Matches = Callable[[Image], bool]
 
 @dataclass(frozen=True, slots=True)
 class _Path:
-    """An access path: a way to read images in the requested order.
+    """An access path: a range of keys from which images can be read in the requested order.
 
     `source` is a listing index, or the prefix of a table. `place` returns an image's position in the source. `ranks`
-    are the positions in EQUAL of the filters that the path covers.
+    identify the equality filters that the path covers, by their order in the tuple `EQUAL`.
     """
 
     source: Index | bytes

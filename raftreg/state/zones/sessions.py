@@ -126,11 +126,11 @@ def _find_session(ctx: Context, command: OpenSession) -> Session | None:
 def _create_session(ctx: Context, command: OpenSession, older_epoch: bool) -> Session | None:
     """Create a session, fence the gateway's previous session, and return the new one.
 
-    Return None if the gateway claims acknowledged operations for this unknown session, unless they can only have been
-    lost with an older epoch.
+    With `older_epoch`, the session dates from before a restore of the registry. It then inherits the previous session's
+    ID blocks, because the gateway has used their numbers.
 
-    A session that was lost with an older epoch takes over the ID blocks of the session before it: its gateway has used
-    their numbers.
+    Return None if the gateway reports acknowledged operations in this unknown session, and a restore is not the only
+    explanation: there was none, or the registry has pruned old sessions of this gateway.
     """
     gateway = ensure_gateway(ctx, command, command["gateway"], command["zone"])
     has_past = command["acked_sequence"] > 0 or command["acked_hash"] != CHAIN_START

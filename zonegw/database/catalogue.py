@@ -154,7 +154,9 @@ class Catalogue(CatalogueWrites):
         return [location for location in known["locations"] if location["key"] not in kept]
 
     def put_bootstrapped(self, txn: Txn, image: Image) -> None:
-        """Store an image read during a bootstrap, unless the catalogue has a newer version."""
+        """Store an image that was read from the registry in bulk, as in a bootstrap, unless the catalogue has a newer
+        version.
+        """
         key = key_of(image["uuid"])
         before = self.get(txn, image["uuid"])
         self._put_newer(txn, key, self._registered(txn, key), image)
@@ -235,17 +237,22 @@ class Catalogue(CatalogueWrites):
         return is_from_earlier_pass and current_pass == txn.row("meta", _EPOCH_PASS)
 
     def begin_bootstrap(self, txn: Txn) -> None:
-        """Start a new bootstrap pass. `find_unseen` later finds the images that this pass did not store again."""
+        """Start a new bootstrap pass, which reads all images from the registry. `find_unseen` later finds the images
+        that this pass did not store again.
+        """
         txn.put_row("meta", _PASS, self._pass(txn) + 1)
         if self.position(txn) is None:  # what an unfinished pass has left may be of any epoch
             txn.put_row("meta", _EPOCH_PASS, self._pass(txn))
 
     def present_pass(self, txn: Txn) -> int:
-        """Return the number of the latest bootstrap pass. Each catalogue row is stored as [pass number, image]."""
+        """Return the number of the latest bootstrap pass, which is a full read of the registry's images. Each catalogue
+        row is stored as [pass number, image].
+        """
         return self._pass(txn)
 
     def find_unseen(self, txn: Txn, after: bytes, rows: int) -> tuple[list[bytes], bytes | None]:
-        """Find the images among the next `rows` that the current bootstrap pass has not stored.
+        """Find the images among the next `rows` catalogue rows that the current full read of the registry's images
+        (bootstrap pass) has not stored.
 
         Returns their keys, and the key at which to continue or None at the end.
         """
@@ -277,7 +284,8 @@ class Catalogue(CatalogueWrites):
         return [] if known is None else [known]
 
     def find_acked_only(self, txn: Txn, after: bytes, rows: int) -> tuple[list[Image], bytes | None]:
-        """Find the images among the next `rows` overlay rows that are known from acks but have no catalogue row.
+        """Find the images among the next `rows` overlay rows that have no catalogue row, and are known only from the
+        registry's responses to this zone's writes.
 
         Returns the images, and the key at which to continue or None at the end.
         """

@@ -163,7 +163,8 @@ class CatalogueReads:
         return overlay.base_version(registered, own, base, attributes, overlay.own_run(row))
 
     def is_settled(self, txn: Txn, uuid: str) -> bool:
-        """Return whether this zone has no pending write to the image, and the changefeed has reached all its acks.
+        """Return whether this zone has no pending write to the image, and the changefeed has caught up with this zone's
+        applied writes to it.
 
         The result is always True once the registry is known to have deleted the image.
         """
@@ -228,11 +229,13 @@ class CatalogueReads:
     # The feed position.
 
     def position(self, txn: Txn) -> Position | None:
-        """Return the feed position up to which the catalogue contains every change; None before the first bootstrap."""
+        """Return the changefeed position up to which every change is applied or quarantined; None until the catalogue
+        was first loaded.
+        """
         row = txn.row("meta", POSITION_ROW)
         return None if row is None else (row[0], row[1])
 
     def epoch(self, txn: Txn) -> int:
-        """Return the registry epoch that the catalogue follows; 0 before the first bootstrap."""
+        """Return the registry epoch that the catalogue follows; 0 until the catalogue was first loaded."""
         position = self.position(txn)
         return 0 if position is None else position[0]

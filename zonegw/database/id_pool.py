@@ -1,6 +1,6 @@
 """This gateway's pool of image numbers, which it issues in ascending order from ID blocks that the registry granted.
 
-`take` is part of the create's transaction, so a number is used exactly if its create is acknowledged. New blocks are
+`take` is part of the create's transaction, so a number is used exactly if its create is committed. New blocks are
 requested long before the last one ends, with a size that follows the rate of creates. If few numbers are left anyway,
 as in a zone without an uplink, log, status and metrics report it. A block is sealed when its numbers may be issued
 elsewhere too, as after the database was copied, the session was lost or a new epoch began; no number is taken from it
@@ -25,7 +25,7 @@ POOL_ROW = b"ids"
 
 
 class _State(TypedDict):
-    """The stored state of the pool: its ID blocks, and the highest number that was issued or sealed."""
+    """The stored state of the ID pool: its ID blocks, and the highest image number that was issued or given up."""
 
     highest: int
     blocks: list[IdBlock]
@@ -156,13 +156,15 @@ class IdPool:
         return _count_free(self._state(txn))
 
     def covers(self, txn: Txn, number: int) -> bool:
-        """Return whether `number` lies in an ID block of the pool that is not sealed."""
+        """Return whether `number` lies in an ID block of the pool that is not sealed, that is, closed to further
+        use.
+        """
         return any(
             not block["sealed"] and block["first"] <= number <= block["last"] for block in self._state(txn)["blocks"]
         )
 
     def blocks(self, txn: Txn) -> list[IdBlock]:
-        """Return the pool's ID blocks, including sealed blocks, lowest numbers first."""
+        """Return the pool's ID blocks, lowest numbers first, including those that `seal` has closed to further use."""
         return self._state(txn)["blocks"]
 
     def wanted_block_size(self, txn: Txn, *, waiting: int = 0) -> int | None:
@@ -215,5 +217,5 @@ class IdPool:
 
 
 def _count_free(state: _State) -> int:
-    """Return how many image numbers are free in the unsealed blocks."""
+    """Return how many image numbers the pool can still issue."""
     return sum(block["last"] - block["next"] + 1 for block in state["blocks"] if not block["sealed"])

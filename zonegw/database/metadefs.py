@@ -80,7 +80,8 @@ def are_complete(txn: Txn) -> bool:
 
 
 def begin_bootstrap(txn: Txn) -> None:
-    """Mark the namespaces as incomplete, because a bootstrap skips their changes.
+    """Mark the metadata definitions as incomplete, because a reload of the catalogue (bootstrap) skips their changes in
+    the changefeed.
 
     Readers see the stored namespaces until `replace_all`.
     """

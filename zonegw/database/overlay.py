@@ -243,7 +243,9 @@ def park(row: OverlayRow, position: int) -> None:
 
 
 def remove(row: OverlayRow, position: int) -> None:
-    """Remove the write at `position` from the row. In a folded patch, it must be the oldest write."""
+    """Remove the write at the queue position `position` from the overlay row. If its patch merges several updates, the
+    write must be the oldest of them.
+    """
     patch = _patch_with(row, position)
     if patch is None:
         return

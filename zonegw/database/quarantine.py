@@ -38,7 +38,9 @@ class QuarantineRow(TypedDict):
 
 
 def is_fatal(error: BaseException) -> bool:
-    """Return whether the error must end the process: an LMDB failure, lack of memory, or a non-`Exception`."""
+    """Return whether the error must end the process: an LMDB error other than a bad key size, lack of memory, or a
+    non-`Exception`.
+    """
     if isinstance(error, BaseExceptionGroup):
         return any(map(is_fatal, error.exceptions))
     if isinstance(error, lmdb.BadValsizeError):
@@ -78,10 +80,11 @@ class Quarantine:
     # Adding records.
 
     def put(self, txn: Txn, source: str, key: bytes, data: bytes | None, error: BaseException) -> bool:
-        """Quarantine a record, and return whether its data fitted within the limits.
+        """Quarantine a record, and return whether its encoded form, `data`, fitted within the limits.
 
-        Above `quarantine_max_bytes`, the entry is stored without data. At `quarantine_records_max`, no entry is stored,
-        and an image is only counted (`dropped`). An image without data must be fetched from the registry again.
+        Above `quarantine_max_bytes`, the entry is stored without `data`. At `quarantine_records_max`, no entry is
+        stored, and an image is only counted (`dropped`). An image whose record was not kept must be fetched from the
+        registry again.
         """
         self.resolve(txn, source, key)
         reason = f"{type(error).__name__}: {error}"[: self._limits.quarantine_reason_max_chars]
@@ -139,7 +142,7 @@ class Quarantine:
     def readable(self, table: str, form: type[Row]) -> Iterator[tuple[bytes, Row]]:
         """Yield the keys and decoded rows of `table` that match the type `form`, for loading a table at start.
 
-        The leader quarantines the other rows; a follower skips them.
+        A follower skips the other rows. The leader quarantines them, or raises their error if the quarantine is full.
         """
         for key, data in list(self._store.read().scan(table)):
             decoded: list[Row] = []
@@ -170,7 +173,10 @@ class Quarantine:
             txn.put_row("meta", _BYTES, int(txn.row("meta", _BYTES) or 0) - len(row["data"] or b""))
 
     def put_back(self) -> int:
-        """Move the quarantined table rows whose data were kept back into their tables, and return their number."""
+        """Move the quarantined table rows whose data were kept back into their tables, and return their number.
+
+        A row that its table has replaced meanwhile is discarded, but counted too.
+        """
         rows = [row for row in self.listed(self._store.read()) if row["source"] != REGISTRY and row["data"] is not None]
         with self._store.transaction() as txn:
             for row in rows:

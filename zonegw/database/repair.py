@@ -30,7 +30,9 @@ Read = Callable[[Txn, str], Image | None]
 
 
 def note_dropped(txn: Txn, key: bytes) -> None:
-    """Schedule a repair for an image whose rows were dropped while its index entries and usage stayed."""
+    """Schedule a repair of the listing index and the project usage, which still include an image whose rows were
+    dropped.
+    """
     txn.put("meta", _WAITING + key, b"")
 
 

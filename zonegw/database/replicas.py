@@ -96,7 +96,9 @@ def _hashed(value: Any) -> bytes:
 
 
 def first(txn: Txn, prefix: bytes, after: bytes | None = None) -> bytes | None:
-    """Return the first backlog key that starts with `prefix`, skipping past all keys that start with `after`."""
+    """Return the first key of the replication backlog that starts with `prefix`, skipping past all keys that start with
+    `after`.
+    """
     start = prefix if after is None else prefix_end(after)
     end = prefix_end(prefix)
     return next((key for key, _ in txn.scan("meta", start, end)), None)

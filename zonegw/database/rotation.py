@@ -44,7 +44,8 @@ def with_order(txn: Txn, properties: dict[str, str], now_us: int) -> dict[str, s
     """Return a new image's properties, with the property ORDER added if a backup needs it to sort after earlier
     backups.
 
-    That happens after the clock was set back.
+    That happens after the clock was set back. ORDER is not added if the image has ITEMS_MAX properties already, or the
+    registry's feature level is too low.
     """
     if not recovery_points.names_server({"properties": properties}) or len(properties) >= ITEMS_MAX:
         return properties

@@ -6,8 +6,8 @@
   seen.
 - Work that must wait for the commit is registered with `after_commit` of its transaction.
 - Tasks and requests that use `read` or `transaction` run as a `writer`, so that a slow commit suspends only them.
-- Writes that need space are refused once the quota is used up. The changefeed may use a reserve, and deletes always
-  work, also on a full disk (`ballast`).
+- Writes that need space are refused once the quota is used up. The changefeed may use a reserve. Deletes are exempt,
+  and `ballast` reserves disk space for them.
 
 A single gateway commits to its own disk (`local_store`), a group of gateways to its log (`zonegw.group.store`).
 """
@@ -145,8 +145,10 @@ class Txn(ABC):
             self.put(table, key, value)
 
     def after_commit(self, callback: Callable[[], None]) -> None:
-        """Call `callback` once the rows of this transaction are on the disk; never if the transaction fails. It is
-        called once per commit, however often it was registered, and may write to the database.
+        """Call `callback` once the rows of this transaction are on the disk.
+
+        It is called once per commit, however often it was registered, and may write to the database. It is not called
+        if the transaction fails, or if this gateway loses leadership first, even if the next leader commits the rows.
         """
         if self._callbacks is None:
             raise AssertionError("after_commit needs a write transaction, but this is a read view")
@@ -276,7 +278,8 @@ class Store(ABC):
 
     @abstractmethod
     def was_copied(self, txn: Txn) -> bool:
-        """Return whether the database is a copy or a restored backup, whose original may still issue image numbers.
+        """Return whether the database is detected to be a copy or a restored backup, whose original may still issue
+        image numbers. A restored snapshot of the whole disk is not detected (`store_identity`).
 
         Call this at start. The next start won't report the copy again, so act on the result in `txn`.
         """

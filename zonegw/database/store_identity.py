@@ -74,7 +74,10 @@ def _file_system(directory: Path) -> int | None:
 
 
 def unchanged(txn: Txn, directory: Path) -> bool:
-    """Return whether the directory still has its recorded identity, and so is no copy. The first start records it."""
+    """Return whether the database file in `directory` still has its recorded `Identity`; False means that it is a copy.
+
+    The first start records the identity. A restored snapshot of the whole disk counts as unchanged.
+    """
     actual = current(directory)
     file_system = _file_system(directory)
     recorded: Identity | None = txn.row("meta", b"identity")

@@ -2,8 +2,8 @@
 
 - Durable: a write is in the queue once its transaction is committed.
 - First in, first out: the registry gets writes in the order in which the zone acknowledged them.
-- Reading does not remove. `ack`, `park`, `refuse` and `retract` do, in the transaction that records the registry's
-  response, and `withdraw` does for an image that is deleted before its create was sent.
+- Reading does not remove. A write leaves in the transaction that records the registry's response, or that parks or
+  quarantines it. `withdraw` removes the writes of an image that is deleted before its create was sent.
 - Positions only rise. The highest one survives restarts, also that of an empty queue.
 - A write gets its session sequence, its final payload and its previous hash in the transaction that marks it as sent.
   They don't change while the registry may have applied the write, because a retry must repeat it byte for byte.
@@ -11,7 +11,8 @@
   image. `refuse` drops a write that needs no operator, for example because its client gets the refusal.
 - No project can fill the queue: the last `scarce_part` of its slots and bytes is shared fairly (`queue_shares`).
 - Applied writes are retained for `queue_retain_h`, so that they can be sent again to a registry that was restored
-  (`zonegw.sync.rewind`). Of a refused write only its sequence and hash are retained.
+  (`zonegw.sync.rewind`). They are pruned earlier above `queue_retain_max_writes`, or when the metadata quota runs low.
+  Of a refused write only its sequence and hash are retained.
 """
 
 import time
@@ -118,7 +119,8 @@ class Session:
 
 
 class WriteQueue:
-    """The durable queue of this zone's writes to the registry, with the parked and the retained writes.
+    """The durable queue of this zone's writes to the registry. It also keeps the parked writes, and retains applied
+    writes in case a restored registry has lost them.
 
     Methods run in the caller's transaction.
     """
@@ -303,7 +305,9 @@ class WriteQueue:
     # Responses of the registry.
 
     def ack(self, txn: Txn, session: Session, write: PendingWrite, result: Ack) -> None:
-        """Move a write that the registry has applied from the queue to the retained writes."""
+        """Remove a write that the registry has applied from the queue, and retain it in case a restored registry loses
+        it.
+        """
         self.settle(txn, session, [(write, result)])
 
     def park(self, txn: Txn, session: Session, write: PendingWrite, reason: Refusal, behind: int | None = None) -> None:
@@ -465,7 +469,8 @@ class WriteQueue:
     # Retention.
 
     def _retention_clock_us(self, txn: Txn) -> int:
-        """Return the current time, in microseconds, on the clock by which retained writes expire.
+        """Return the current time, in microseconds, on the clock by which the applied writes in the table `retained`
+        expire.
 
         The clock starts at the newest retained write and advances only while the process runs. So a jump of the wall
         clock can't expire writes that a restored registry would lack.
@@ -482,7 +487,8 @@ class WriteQueue:
         return self._now_us()
 
     def prunable(self, txn: Txn, *, under_pressure: bool = False) -> list[bytes]:
-        """Return the keys of the oldest retained writes that exceed the age or count limit; at most `prune_batch_max`.
+        """Return the keys of the oldest completed writes in the table `retained` that exceed its age or count limit; at
+        most `prune_batch_max`.
 
         With `under_pressure`, every retained write qualifies.
         """
@@ -497,7 +503,9 @@ class WriteQueue:
         return keys
 
     def prune(self, txn: Txn, *, under_pressure: bool = False) -> int:
-        """Delete one batch of retained writes, as selected by `prunable`, and return their number."""
+        """Delete one batch of completed writes from the table `retained`, as selected by `prunable`, and return their
+        number.
+        """
         keys = self.prunable(txn, under_pressure=under_pressure)
         if keys:
             last = read_retained(txn, keys[-1], txn.get("retained", keys[-1]) or b"")

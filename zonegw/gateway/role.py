@@ -129,8 +129,8 @@ class Role:
                     raise
 
     def _recover(self, txn: Txn) -> None:
-        """Prepare the database for the first request: seal its ID blocks if it was copied, recover leases, and run
-        migrations.
+        """Prepare the database for the first request: give up its ID blocks if it was copied, recover the leases of
+        uploads, and run migrations.
         """
         if self.store.was_copied(txn):
             # The original of a copied or restored data directory may still issue numbers of the same blocks.

@@ -60,7 +60,7 @@ class GroupHandlers:
     async def add(self, request: web.Request) -> web.Response:
         """Add a peer as a learner, and respond with its join token. It votes once it has caught up.
 
-        Repeating the request issues a new token.
+        Until then, repeating the request issues a new token.
         """
         name = request.match_info["name"]
         (raft, api) = await _addresses(request)
@@ -133,8 +133,8 @@ class GroupHandlers:
         return json_response({"name": name})
 
     async def _resign_if_affected(self, name: str) -> None:
-        """Transfer leadership if `name` is this gateway, and raise NotLeader so that the successor moves or removes
-        it.
+        """Transfer leadership if the peer to move or remove, `name`, is this gateway. Then raise NotLeader, so that the
+        new leader carries out the request.
         """
         if name == self._replica.name:
             await self._roles.transfer_leadership()

@@ -304,9 +304,9 @@ class ReplicatedStores(OwnStores):
         return msgspec.json.decode(response.body, type=Sizes)
 
     async def sizes_here(self, store: str, keys: list[str]) -> Sizes:
-        """Return the size of each key's local copy, or None where there is none.
+        """Return the size of each key's local copy, or None where it is missing or `stat` fails.
 
-        Raises DataUnavailable if the data store's disk is not mounted. An empty `keys` only tests that.
+        Raises DataUnavailable if the data store's disk is not mounted or hangs. An empty `keys` only probes the disk.
         """
         if self.replicated[store].is_absent or not (keys or await self.replicated[store].reachable()):
             raise DataUnavailable(f"the disk of data store {store} is not mounted, hangs or has failed")

@@ -1,8 +1,9 @@
 """Repair: the leader creates missing copies of files, and repeats the deletes that an unreachable gateway missed.
 
-It compares all gateways' files with the database when it becomes leader, whenever a gateway connects or is removed,
-when a gateway has been unreachable for `repair_after_s`, and every `lost_data_check_s`. Copies are made one at a time,
-at `repair_bytes_per_s`, and are checked against their SHA-512 on the way.
+It compares the connected gateways' files with the database when it becomes leader, whenever a gateway connects, is
+removed or reports a missing copy, and every `lost_data_check_s`. If a gateway becomes unreachable, the next comparison
+waits until it returns or `repair_after_s` has passed. Copies are made one at a time, at `repair_bytes_per_s`, and are
+checked on the way against their SHA-512, if that is known.
 """
 
 import asyncio
@@ -360,7 +361,9 @@ def _recorded_copies(store: Store, uuid: str, key: str) -> Iterator[tuple[str | 
 
 
 def _locations(store: Store, uuid: str) -> Iterator[Location]:
-    """Yield the image's locations from the catalogue, the trash, the unseen images and the parked writes."""
+    """Yield the image's locations from the catalogue, the trash, the parked writes, and the table `unseen`, which has
+    the images and copies that the registry didn't list.
+    """
     read = store.committed()
     catalogue = Catalogue()
     # The registry may refuse a pending delete.

@@ -170,8 +170,8 @@ class Replica(Host):
         self._leave_listeners.append(listener)
 
     def require_of_gateways(self, works: Callable[[str], bool]) -> None:
-        """Add a condition, `works(name)`, that a gateway must meet before this peer promotes it or transfers leadership
-        to it.
+        """Add a condition, `works(name)`, that a gateway must meet before this peer makes that gateway a voter or the
+        leader.
         """
         self._requirements.append(works)
 

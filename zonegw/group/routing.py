@@ -446,7 +446,8 @@ def kind_in_images_api(method: str, path: str) -> Kind:
 def kind_for_zones(method: str, _path: str) -> Kind:
     """Classify a route of the interzone API: GET and POST are served locally, and other methods by the leader.
 
-    A POST either reads ranges or orders a copy, which sends its own steps to the leader.
+    A POST either reads byte ranges of image data, or asks this zone to copy an image; that transfer sends its own steps
+    to the leader.
     """
     return Kind.LOCAL if method in ("GET", "POST") else Kind.WRITE
 

@@ -292,7 +292,7 @@ class ReplicatedStore(Store):
 
     def _space_problem(self, reserve_bytes: int) -> str | None:
         """Return why there is no space for new metadata, at this gateway or at a majority of the group; None if there
-        is.
+        is enough space.
         """
         return super()._space_problem(reserve_bytes) or (
             self._log.refusal() if self._leads and not reserve_bytes else None

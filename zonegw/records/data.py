@@ -99,7 +99,8 @@ class CopyStanding(TypedDict):
 
 
 class TrashRow(TypedDict):
-    """The ledger row of a deleted image in the trash, whose data stay at least until `RunningClock` reaches `due_ms`.
+    """The ledger row of a deleted image in the trash. Its data stay at least until `RunningClock` reaches `due_ms`,
+    unless they are purged early, as by an operator or when a prefetched copy is evicted.
 
     While its status, `standing`, forbids deleting the copy, the retention period is suspended, and `delay_ms` is the
     remainder. `kept_bytes` count towards its project's limit on retained copies. Until `lent_until_us`, the project has

@@ -220,7 +220,8 @@ class RetainedOperation(TypedDict):
 class RetainedRow(RetainedOperation):
     """A completed session operation, retained so that its write can be sent again to a restored registry.
 
-    `result` and `write` are None if the registry refused it, or its response could not be parsed.
+    `result` and `write` are None if the registry refused it, or its response could not be parsed. `acked_us` is not
+    wall-clock time: its clock stops while no gateway runs.
     """
 
     hash: bytes
@@ -269,8 +270,8 @@ class EarlierSession(TypedDict):
 
 
 class HandshakeAnswer(TypedDict):
-    """The registry's response to opening a session: how many of its operations are applied. `follows` is the gateway's
-    previous session.
+    """The registry's response to opening a session, which shows how many of the session's operations are applied.
+    `follows` is the gateway's previous session.
     """
 
     last_sequence: int

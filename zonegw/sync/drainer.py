@@ -152,7 +152,8 @@ class Drainer:
         """Wait until the registry has applied the queued write at `position`, or raise its refusal.
 
         A write that is refused during the wait is normally dropped instead of parked, unless later writes depend on it.
-        Raises OutcomeUnknown after `wait_s`, or if the write is parked meanwhile without a refusal of its own.
+        Raises OutcomeUnknown after `wait_s`, or if the write is parked meanwhile without a refusal of its own. Returns
+        at once if the write is neither pending nor parked, even if it was refused and dropped before the call.
         """
         read = self._store.read()
         if (row := self._queue.parked_at(read, position)) is not None:
@@ -280,7 +281,7 @@ class Drainer:
         return has_sent
 
     async def _refill_pipeline(self, session: Session) -> None:
-        """Do the work between two responses: delete expired retained writes, run parking jobs, refill the ID pool, and
+        """Do the work between two responses: prune old drained writes, finish parking writes, refill the ID pool, and
         send more batches.
         """
         self.last_error = None
@@ -291,7 +292,9 @@ class Drainer:
         await self._check_caught_up()
 
     async def _park(self) -> None:
-        """Run the outstanding parking jobs, and notify the clients that wait for the parked writes."""
+        """Park the writes that are scheduled for parking, as after a lost session, and notify the clients that wait for
+        them.
+        """
         while (parked := self._sessions.parking.step()) is not None:
             self._notify_parked(parked)
             await self._store.durable()

@@ -53,7 +53,9 @@ class Session(Protocol):
 
 
 class FeedConsumer:
-    """Bootstraps the catalogue, follows the changefeed, and resyncs if it can't continue."""
+    """The background task that loads the catalogue from the registry and follows the changefeed. If the feed can't
+    continue at the catalogue's position, it reads the images again.
+    """
 
     def __init__(
         self,
@@ -105,7 +107,11 @@ class FeedConsumer:
         learning.on_work(self._interrupt)
 
     def staleness_s(self) -> float | None:
-        """Return an upper bound of the catalogue's staleness in seconds; None if it was never known to be complete."""
+        """Return an upper bound of the catalogue's staleness in seconds.
+
+        Returns None if the catalogue was never known to be complete, or the time stored before a restart is missing or
+        unusable.
+        """
         return self._last_contact.age_s() if self._state.complete_to is None else self.measured_staleness_s()
 
     def measured_staleness_s(self) -> float | None:
@@ -204,15 +210,17 @@ class FeedConsumer:
             await asyncio.sleep(self._backoff.next_s())
 
     async def remove_copied_files(self) -> None:
-        """Delete the files of a bulk copy once the catalogue is complete, then idle. Runs at every gateway of a
-        group.
+        """Delete the temporary files of the catalogue's initial load (`BulkCopy`) once the catalogue is complete, then
+        idle. Runs at every gateway of a group.
         """
         await self.wait_for_position((0, 1))
         await self._copy.remove_files()
         await asyncio.Event().wait()
 
     async def _make_complete(self) -> None:
-        """Run any bulk copy, catch-up or bootstrap that the catalogue needs before it can follow the changefeed."""
+        """Read from the registry the images that the catalogue lacks before it can follow the changefeed: all images,
+        only the changed images, or none.
+        """
         if start := await self._copy.complete(self._is_copy_wanted):
             await self._finish_resync(start, {})
         while self._has_lost:
@@ -407,8 +415,8 @@ class FeedConsumer:
             self._data.image_missing(txn, image)
 
     async def _bootstrap(self) -> None:
-        """Read the zone's images from the registry and merge them by version; then drop the images that it didn't
-        send.
+        """Read the zone's images from the registry and merge them by version; then drop the images that the registry
+        didn't send.
         """
         with self._store.transaction() as txn:
             self._catalogue.begin_bootstrap(txn)

@@ -68,7 +68,8 @@ class HeldProjects:
     async def require_owned(self, project: str) -> None:
         """Wait until readers see all images that the project owns.
 
-        A project that owns no image is not added to the catalogue, because its ID may be mistyped.
+        If the registry confirms that the project owns no image, the project is not added to the catalogue, because its
+        ID may be mistyped.
         """
         if self._missing_projects([project]) and not await self._run_at_leader(OwnsNothing(project)):
             await self.require([project])

@@ -164,8 +164,8 @@ class RegistryCalls:
     async def report_copy_health(
         self, problem: str | None, owners: list[str], kept: list[int], verified: dict[str, int]
     ) -> None:
-        """Replace this zone's health report on its copies in the registry, with the times its data stores were
-        verified.
+        """Replace this zone's health report on its copies in the registry. `verified` has the times at which the zone's
+        data stores were verified.
         """
         with translated_errors():
             await self._client.set_doubts(

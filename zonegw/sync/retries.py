@@ -76,8 +76,9 @@ class Retries:
     async def retry(self, head: ParkedRow, uuid: str, also: Callable[[Txn], None] | None = None) -> int:
         """Requeue the parked write `head` and its dependents for the image `uuid`, and return their number.
 
-        They override what other clients have changed since. `also` runs in the same transaction. Raises Conflict while
-        writes are being parked.
+        They override the other clients' changes that the catalogue already has. `also` runs in the same transaction.
+        Raises Conflict while writes are being parked or more dependents may yet be, and StorageFull if the queue is
+        full.
         """
         with self.store.transaction() as txn:
             parking.check_complete(txn, self.queue, self.catalogue, head)
@@ -254,8 +255,8 @@ class Retries:
                 yield row
 
     def _is_harmless(self, txn: Txn, head: ParkedRow) -> bool:
-        """Return whether retrying a parked write and its dependents can't overwrite any change made since it was
-        parked.
+        """Return whether retrying a parked write and its dependents can't overwrite a change that the catalogue has
+        received since the write was parked.
 
         The registry refuses most such overwrites as conflicts, but not all.
         """

@@ -19,7 +19,8 @@ _KEY = b"revocations"
 LEADER_EVERY_PERIODS = 20
 """The interval, in multiples of `zones_refresh_s`, at which revocations are fetched from the registry's leader too.
 
-In between, only other peers are queried, as long as they respond and nothing changes.
+In between, the leader is skipped as long as the link is up, nothing changes, and two other configured peers respond
+with a current state.
 """
 
 

@@ -74,7 +74,7 @@ class Rewind:
         return txn.get("meta", _STATE) is not None
 
     def begin(self, txn: Txn, session: Session, response: HandshakeAnswer) -> None:
-        """Start a rewind if the handshake's response shows that the registry has lost operations.
+        """Start to requeue this zone's writes if the handshake's response shows that a restored registry has lost them.
 
         `session` is then reset to the registry's last operation.
         """

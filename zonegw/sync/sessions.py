@@ -84,7 +84,11 @@ class Sessions:
         return None if session is None or session.epoch == 0 else (session.epoch, session.entered_revision)
 
     async def open(self) -> Session:
-        """Return the current session, after any due handshake, rewind and refill of the ID pool. Raises SessionLost."""
+        """Return the current session, ready for sending. Raises SessionLost.
+
+        As far as needed, this first performs the handshake, requeues the writes that a restored registry has lost, and
+        refills the ID pool.
+        """
         await self._history.verify()
         session = self._session()
         if not self._opened:

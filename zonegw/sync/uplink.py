@@ -198,8 +198,8 @@ class Uplink(RegistryCalls):
         return self._failures < self._limits.heartbeat_failures_max
 
     def unanswered_s(self) -> float:
-        """Return for how many seconds heartbeats have gone without a successful response; 0 if the last one
-        succeeded.
+        """Return the seconds since the first heartbeat after the last successful one was sent; 0 if none was sent
+        since.
         """
         return 0.0 if self._unanswered_since is None else age_now() - self._unanswered_since
 
@@ -425,8 +425,8 @@ class Uplink(RegistryCalls):
         return self._client.feed_progress
 
     def set_feed_filter(self, learnt: frozenset[str] | None) -> None:
-        """Set the filter of the next changefeed to the `learnt` projects' images, this zone's, and those that every
-        zone needs.
+        """Set the filter of the next changefeed to the images of the projects loaded on demand (`learnt`), this zone's
+        images, and the images that every zone needs.
 
         None selects all images.
         """

@@ -346,7 +346,9 @@ class GroupSchedule:
     # -- for faults -----------------------------------------------------------------------------------------------
 
     def later(self, seconds: float, action: Callable[[], None]) -> None:
-        """Schedule `action` to run after `seconds` of simulated time, or at the final healing if that comes first."""
+        """Schedule `action` to run after `seconds` of simulated time, or when all faults are healed if that comes
+        first.
+        """
         self._planned += 1
         heapq.heappush(self._agenda, (self.world.now + seconds, self._planned, action))
 

@@ -12,7 +12,7 @@ from chaos.faults.fault import Aim, Fault
 
 
 class Disturbance(Fault):
-    """The base class of faults that the preloaded library injects into one voter, observer or gateway."""
+    """The base class of disk and clock faults, which an LD_PRELOAD library injects into one peer or gateway."""
 
     _victim = ""
     _parameters: dict[str, Any]

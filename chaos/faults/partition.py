@@ -87,7 +87,8 @@ class OneWay(Fault):
 class ZoneAlone(Partition):
     """A fault that partitions a zone from the registry and from the other zones.
 
-    If the zone has a packet-level link, the mode `blackhole` drops the packets there instead of in the proxy.
+    A cut in the proxy also separates the other zones from each other. If the zone has a packet-level link, the mode
+    `blackhole` drops the packets there instead.
     """
 
     name = "partition-zone"

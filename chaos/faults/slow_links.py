@@ -51,7 +51,10 @@ class FarZone(Latency):
 
 
 def links_at(cluster: ClusterUnderTest, name: str) -> tuple[str, ...]:
-    """Return the names of the links that begin or end at a peer, observer or gateway."""
+    """Return the names of the proxied links that begin or end at a peer, observer or gateway.
+
+    Of the links between zones, only a gateway's incoming link is included.
+    """
     return tuple(link for link in cluster.links.addresses() if _is_end(link, name))
 
 
@@ -61,7 +64,7 @@ def _is_end(link: str, name: str) -> bool:
 
 
 class Bandwidth(Fault):
-    """A fault that throttles all links of one peer or gateway, so that data pile up."""
+    """A fault that throttles the proxied links of one voter or gateway, so that data pile up."""
 
     name = "bandwidth"
     _links: tuple[str, ...] = ()

@@ -120,9 +120,10 @@ class Copier:
     ) -> None:
         """Ensure that the image has a verified copy in `store`, or in this zone's default store if `store` is None.
 
-        With a client's `request`, which the caller must have authorized, the copy has priority for bandwidth and is
-        bound by the quota. Copying continues if the caller is cancelled. Raises NotFound, Conflict for an image without
-        data, BadRequest for an unknown store, StorageFull, QuotaExceeded, OutcomeUnknown, or Unavailable, after which
+        With a client's `request`, which the caller must have authorized, the copy has priority for bandwidth. A copy
+        that the request starts or makes permanent is bound by the quota. Copying continues if the caller is cancelled.
+        Raises NotFound, Conflict for an image without data, BadRequest for an unknown store, BodyTooLarge if the image
+        has no space for another location, StorageFull, QuotaExceeded, OutcomeUnknown, or Unavailable, after which
         another call resumes the copy.
         """
         copying = self._copying

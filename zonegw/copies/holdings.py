@@ -68,7 +68,10 @@ class HeldImages:
         }
 
     def document(self) -> dict[str, int]:
-        """Return the counts of held and missing public images. The status is public, so it names no image."""
+        """Count the held and missing base images among the newest `IMAGES_MAX`, for the status.
+
+        The status is public, so it names no image.
+        """
         return {
             "public_images_held": sum(build.lack is None for build in self._base_images()),
             "public_images_lacking": sum(why != "superseded" for _, why, _ in self._lacking()),
@@ -108,7 +111,7 @@ class HeldImages:
         }
 
     def _decisions(self) -> list[dict[str, Any]]:
-        """Describe, whether each replaced build of a public image is served in place of its successor, and why.
+        """Describe whether each replaced build of a public image is served in place of its successor, and why.
 
         Each image appears once, even if it has lost two names: first its usual name, and then its dated name by
         deletion.

@@ -222,7 +222,9 @@ class DataLifecycle:
                 txn.after_commit(partial(listener, image))
 
     def image_changed(self, txn: Txn, image: Image) -> None:
-        """Pass a new version of the image from the changefeed to prefetch and to `LastCopies`."""
+        """Notify prefetch and the tracking of last copies that the changefeed has delivered a new version of the
+        image.
+        """
         txn.after_commit(partial(self.prefetch.image_changed, image))
         self._last_copies.backup_changed(txn, image)
 

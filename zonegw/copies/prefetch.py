@@ -137,7 +137,7 @@ class Prefetch:
             self.scan()
 
     def follow(self, uuid: str) -> None:
-        """Request a new scan if another gateway's change of this image may affect this gateway's cache."""
+        """Request a prefetch scan if another gateway's change of this image may affect this gateway's cache."""
         if self._cached.get(uuid) is not None:
             self.scan()
         elif self._fills_caches() and (image := self._catalogue.get(self._store.read(), uuid)) is not None:

@@ -196,16 +196,17 @@ class RemoteUploads:
         return StorageFull(_FULL)
 
     async def run(self) -> None:
-        """Periodically check with the registry which remote uploads belong to an image. Runs until cancelled."""
+        """Periodically query the registry for the images that own other zones' uploads. Runs until cancelled."""
         while True:
             await asyncio.sleep(self._limits.fates_ask_s)
             with suppress(RegistryAway, RegistryRefused):
                 await self.query_owners()
 
     async def query_owners(self) -> None:
-        """Query the registry for the image that owns each remote upload, and record the results.
+        """Query the registry for the image that owns each upload from another zone, and record the results.
 
-        The data of a deleted image are kept as long as data in the trash, and then removed.
+        The data of a deleted image become garbage after the longer of `delay_h` and `strangers_delay_h` in
+        `[deletion]`.
         """
         after = b""
         while rows := list(islice(self._store.read().scan("deposits", after), self._limits.deletions_batch_max)):
@@ -241,7 +242,7 @@ class RemoteUploads:
             received_uploads.note_image(txn, key, changed["number"], changed["gone_us"], changed.get("epoch"))
 
     def withdraw(self, zone: str, key: str) -> None:
-        """Discard a remote upload at the request of its sender `zone`.
+        """Discard the data that `zone` has uploaded to this zone under `key`, at that zone's request.
 
         Raises NotFound, Forbidden, DataUnavailable while the upload still runs, or Conflict once an image owns the
         data.
@@ -275,7 +276,7 @@ class RemoteUploads:
         return NotFound("no such remote upload here")
 
     def forget_owned(self) -> None:
-        """Stop tracking the remote uploads that an image now owns. Each call checks a bounded number of rows."""
+        """Stop tracking other zones' uploads that an image now owns. Each call checks a bounded number of rows."""
         batch = self._limits.prune_batch_max
         keys = [key for key, _ in islice(self._store.read().scan("deposits", self._next), batch)]
         self._next = keys[-1] + b"\x00" if len(keys) == batch else b""

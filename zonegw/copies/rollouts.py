@@ -75,7 +75,8 @@ class Rollouts:
     async def _is_awaited(self, successor: Image) -> bool:
         """Return whether tenants should keep getting the previous build until the data of `successor` arrive.
 
-        They shouldn't if prefetch won't fetch the data, while the registry and a zone that has the data are reachable.
+        The result is False only if prefetch won't fetch those data, and both the registry and a zone that has them are
+        reachable.
         """
         if not self._link.up or self._is_coming(successor["uuid"]):
             return True

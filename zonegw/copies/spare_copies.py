@@ -1,8 +1,8 @@
 """Manages prefetched copies at the zone's leader: admits them, registers them, and evicts them to free space.
 
-In a file system store they take at most half of the space that other data leave. Other stores don't report their free
-space, so `data_pinned_max_bytes` is the limit there. Superseded builds are evicted for current builds, and current
-builds too are evicted for uploads.
+A file system store admits them up to half of the space that other data leave. Other stores don't report their free
+space, so `data_pinned_max_bytes` is the limit there. A new build may exceed the limit by the size of the build that it
+replaces. Superseded builds are evicted for current builds, and current builds too are evicted for uploads.
 """
 
 import asyncio

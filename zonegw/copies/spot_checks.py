@@ -162,7 +162,10 @@ class SpotChecks:
         return {store: why for (store, is_foreign), (_, why) in sorted(failed.items()) if is_foreign}
 
     def _choose_sample(self, group: _Group) -> tuple[_Sample, Location] | None:
-        """Return the sample to probe and its location: the group's last failed sample, or else its next one."""
+        """Choose the next copy to probe in a data store, and return it with its location; None if no sample is left.
+
+        A copy whose last probe failed comes first.
+        """
         samples = (*self._failed.get(group, ())[:1], *self._samples[group])
         return next(((sample, location) for sample in samples if (location := self._location(sample))), None)
 

@@ -73,7 +73,7 @@ class FinishCopy(Step[None]):
 class MakePermanent(Step[None]):
     """The step that turns a prefetched copy into a permanent one at a client's request.
 
-    It then counts towards the quota.
+    The copy then counts towards the quota of the image's owner.
     """
 
     changes_image: ClassVar[bool] = True

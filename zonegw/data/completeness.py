@@ -89,10 +89,10 @@ def check_stated_size(image: Image, size: int | None) -> None:
 
 
 def check_not_shorter(earlier: Attempt, size: int | None) -> None:
-    """Raise Conflict if an upload of `size` bytes may be a truncated retry of the failed attempt `earlier`.
+    """Raise Conflict if an upload of `size` bytes may lack the part of the file that the attempt `earlier` has read.
 
-    That is so if it is shorter than that attempt, or if that attempt's length is unknown. `size` is None while it is
-    not known yet.
+    That is so if the upload is shorter than that failed attempt, or if that attempt's length is unknown. `size` is None
+    while it is not known yet.
     """
     if earlier.size is None or (size is not None and size < earlier.size):
         raise MaybeARest

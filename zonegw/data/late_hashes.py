@@ -53,7 +53,7 @@ class LateHashes:
         self._backlog: set[str] = set()
 
     async def run(self) -> None:
-        """Find adopted data that lack hashes, and compute the hashes. Runs until cancelled."""
+        """Compute the missing hashes of objects that became image data without an upload. Runs until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._search())
             group.create_task(self._admit())
@@ -149,7 +149,8 @@ class LateHashes:
     async def _compute_hashes(self, image: Image, location: Location, *, is_paced: bool) -> dict[str, str] | None:
         """Read the data at `location`, and return their hashes by algorithm.
 
-        Stops and returns None if the image is deleted meanwhile, because a reader would delay the removal of the data.
+        Stops and returns None if the data lose their owner in the ledger meanwhile, because a reader would delay their
+        removal.
         """
         key = location["key"]
         known = hashes.strongest(image)

@@ -38,7 +38,7 @@ class StoreNames:
     def names(self) -> list[str]:
         """Return the API names of all stores: the default store, this zone's other stores, then other zones'.
 
-        Each other zone is always listed under its own name, even if its stores are not known.
+        Each other zone that serves image data is listed under its own name, even if its stores are not known.
         """
         return self._here() + [name for zone in self._other_zones() for name in self._names_of(zone)]
 
@@ -136,7 +136,7 @@ class StoreNames:
     async def properties(self, name: str) -> dict[str, Any]:
         """Return a store's details for administrators.
 
-        They are empty if it is unreachable or belongs to another zone.
+        The result is empty if the store is unreachable or belongs to another zone.
         """
         store = self._store(name)
         if store is None or not await self._reaches(name):

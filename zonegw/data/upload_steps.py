@@ -60,7 +60,9 @@ class Upload(msgspec.Struct):
 
     @property
     def may_be_truncated(self) -> bool:
-        """Whether this upload could be a truncated retry that no checksum or stated file size would expose."""
+        """Whether this upload could be a retry that lacks the file's beginning, with no checksum or size to expose
+        it.
+        """
         return self.new is None and self.md5 is None and not (self.is_measured and self.size)
 
     @property

@@ -27,7 +27,10 @@ class _Rule(NamedTuple):
 
 
 def matches(rule: str, path: str) -> bool:
-    """Return whether `path` matches `rule`, in which `*` and {name} stand for one segment and `**` for any number."""
+    """Return whether `path` matches `rule`, in which `*` and {name} stand for one segment and `**` for any number.
+
+    A path longer than `_PATH_CHARS_MAX` matches no rule.
+    """
     if len(path) > _PATH_CHARS_MAX:
         return False
     parts, characters, segments, anything = _parsed(rule)

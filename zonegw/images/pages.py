@@ -1,9 +1,9 @@
 """Reads one page of the list of images that a client may see.
 
-The catalogue's indexes yield candidates in order. A page ends when it is full or `list_scan_max` rows were read, and
-has a marker for the next page. Other requests can run after each batch of rows, so each batch is read from a new view
-of the catalogue. An image's *place* is its position in an index. A *scope* is a section of an index, such as the public
-images or those of one owner.
+The catalogue's indexes yield candidates in order. A page ends when it is full, and may end early if it has an image and
+`list_scan_max` rows were read. It then has a marker for the next page. Other requests can run after each batch of rows,
+so each batch is read from a new view of the catalogue. An image's *place* is its position in an index. A *scope* is a
+section of an index, such as the public images or those of one owner.
 """
 
 from collections.abc import AsyncIterator, Iterator
@@ -241,7 +241,7 @@ def _must_end_early(found: list[Image], scanned: int, limits: Limits) -> bool:
 
 
 def _size(image: Image) -> int:
-    """Estimate the image's size in bytes, in memory and in a response. Only properties and tags can be large."""
+    """Estimate the bytes that the image takes in memory and in a response, from its properties and tags."""
     properties = image["properties"]
     return 1024 + sum(map(len, [*properties, *properties.values(), *image["tags"]]))
 

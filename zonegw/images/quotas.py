@@ -1,7 +1,7 @@
 """Quotas: how much a project may create, upload and stage, according to this gateway's catalogue.
 
 Size quotas are checked when a request begins, so that it fails early, and again in the transaction that uses the quota,
-so that concurrent uploads can't exceed them together.
+so that concurrent uploads in this zone can't exceed them together.
 """
 
 from functools import partial

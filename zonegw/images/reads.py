@@ -51,7 +51,7 @@ class ImageReads:
         return self.readable(who, image)
 
     def show_numbered(self, who: Identity, number: int) -> Image:
-        """Return the image with this image number as `who` sees it. Raises NotFound if it is missing or hidden."""
+        """Return the image with this image number as `who` sees it. Raises NotFound if it is missing or invisible."""
         txn = self.store.committed()
         image = self.catalogue.by_number(txn, number) or self.predecessors.by_number(who, number)
         if image is None:
@@ -85,10 +85,10 @@ class ImageReads:
         return self.present(self._find_visible(self.store.committed(), who, uuid))
 
     def find_bootable(self, who: Identity, uuid: str) -> Image:
-        """Return the committed image, or its stand-in version if `who` gets it in place of a newer build.
+        """Return the committed image with this UUID, even a deleted build that is still served in place of a new one.
 
-        An earlier build of a public image stands in until the new build's data arrive in this zone. It is marked as
-        such, and is found even after its deletion.
+        An earlier build of a public image stands in until the new build's data arrive in this zone. If it does so for
+        `who`, the result is marked as a stand-in.
         """
         predecessor = self.predecessors.find(who, uuid.lower()) if is_uuid(uuid) else None
         return predecessor or self.find_committed(who, uuid)

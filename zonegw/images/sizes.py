@@ -14,7 +14,7 @@ from zonegw.records import Image
 # The largest size of an image's row in the registry.
 ROW_MAX_BYTES = 192 * KIB
 WIDE_ROW_MAX_BYTES = 512 * KIB
-# The part of the row that is reserved for about twenty locations, so that an upload can always finish.
+# The part of the row that is reserved for about twenty locations, so that large metadata don't block an upload.
 DATA_ROOM_BYTES = 8 * KIB
 # The total size of an image's member IDs: a little more than ITEMS_MAX of Keystone's longest IDs. Even with the largest
 # metadata they don't fill the row, so a client can't use them to measure properties that are hidden from it.
@@ -52,10 +52,11 @@ def check_locations(count: int) -> None:
 
 
 def row_bytes(image: Image) -> int:
-    """Return an upper bound, in bytes, of the size of the image's row in the registry.
+    """Estimate the size of the image's row in the registry, in bytes.
 
-    Names of properties and members count twice, because the registry stores them again with their versions. The result
-    does not depend on the status of the image, of a member or of a location.
+    The estimate is generous, but no upper bound: it doesn't measure `replication` and `backup_of`, which the registry
+    adds. Names of properties and members count twice, because the registry stores them again with their versions. The
+    result does not depend on the status of the image, of a member or of a location.
     """
     properties = image["properties"]
     members = [*image["members"]]

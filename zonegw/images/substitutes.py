@@ -39,7 +39,10 @@ def read(images: Images, txn: Txn, query: ListQuery, uuid: str) -> Image | None:
 def merged(
     entries: Entries, query: ListQuery, place_of: Callable[[Image], bytes], *, reverse: bool, after: bytes | None
 ) -> Entries:
-    """Merge the query's substitute images into the entries of an index, sorted as they are shown to the client."""
+    """Merge into an index's entries the earlier builds that the list shows in place of new builds.
+
+    They are sorted by the attributes that the client sees.
+    """
     if not query.substitutes:
         return entries
     places = ((place_of(image), uuid) for uuid, image in query.substitutes.items() if image is not None)

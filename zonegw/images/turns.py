@@ -62,7 +62,10 @@ class Turn:
         self._began: float | None = None
 
     async def begin(self) -> None:
-        """Start a time slice, after waiting for the project's running slice, its pause, and callers with less load."""
+        """Start a time slice for reading a list.
+
+        This first waits for the project's running slice and its pause, and lets clients that cause less load go first.
+        """
         await self._project.turn.acquire()
         self._began = self._clock()
         try:

@@ -43,7 +43,7 @@ from zonegw.records import (
 
 
 class WriteSender(Protocol):
-    """The part of the registry link that writes to images need."""
+    """The interface through which image writes check the registry link, wake its sender, and await their results."""
 
     def available(self) -> bool: ...
 
@@ -136,7 +136,7 @@ class ImageWrites(ImageReads):
     def writable(self, txn: Txn, who: Identity, uuid: str, action: str = "modify_image") -> Image:
         """Return the image after checking that `who` may perform `action` on it and that this zone can change it now.
 
-        Raises NotFound, Forbidden, Conflict or Degraded.
+        Raises NotFound, Forbidden, Conflict or Unavailable.
         """
         image = self.find(txn, who, uuid)
         self.policy.require(action, who, image)
@@ -292,7 +292,7 @@ class ImageWrites(ImageReads):
     def append_hashes(self, txn: Txn, image: Image, measured: Location) -> None:
         """Queue an update that adds the hashes in `measured` to that location, and to the image if it lacks them.
 
-        This update never conflicts with another zone's write.
+        Concurrent writes cause no version conflict, but the registry refuses hashes that contradict the image's.
         """
         self._check_own_create(txn, image)
         request = Request(Identity("zonegw", "", frozenset()))
@@ -383,7 +383,8 @@ class ImageWrites(ImageReads):
         """Wait until the write at queue position `position` can be acknowledged to the client.
 
         The write must be on this zone's disk. If the image belongs to another zone or the request has `wait_s`, the
-        registry must have accepted it too; a refusal is raised.
+        registry must have accepted it too, unless it bypassed the queue (position 0). Raises the registry's refusal, or
+        OutcomeUnknown if no result arrives in time.
         """
         await self.store.durable()
         wait_s = None if request is None else request.wait_s

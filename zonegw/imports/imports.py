@@ -122,8 +122,8 @@ class Imports:
         """Validate and record an import, which then runs in the background.
 
         `within_write` means that the call is part of a write that is already running at the leader. The certificate of
-        a signed image is read with `tokens`. Raises the errors that Glance would, or Unavailable if Barbican or all
-        target stores are unreachable.
+        a signed image is read with `tokens`. Raises the errors that Glance would, or Unavailable, for example if
+        Barbican is unreachable or all target stores are in unreachable zones.
         """
         holder = self._ingest.transfers.name
         step = StartImport(str(uuid4()), holder, request, uuid.lower(), wanted, self._certificates.is_enabled)
@@ -186,7 +186,7 @@ class Imports:
         return None if step.check and step.check["signature"] == signature else signature
 
     def _check_start(self, request: Request, uuid: str, wanted: ImportRequest) -> list[str]:
-        """Check that the client may start this import now, and return the target stores that still lack the data.
+        """Check that the client may start this import now, and return the stores to import into.
 
         The list is empty if a running import already makes the wanted copies.
         """
@@ -261,10 +261,11 @@ class Imports:
             quotas.check_uploading(read, image["owner"])
 
     def _targets(self, image: Image, wanted: ImportRequest) -> list[str]:
-        """Return the import's target stores that lack the data.
+        """Return the import's target stores in which the image has no location, not even a lost one.
 
-        This zone's come first, because they need no other zone. Raises Conflict for an unknown store, or BadRequest if
-        a store that the client named already has the image.
+        A single target with a prefetched copy of this zone is returned too, because that copy becomes permanent. This
+        zone's stores come first, because they need no other zone. Raises Conflict for an unknown store or, without
+        `all_stores`, BadRequest if a target already has the image.
         """
         try:
             names = self._stores.names() if wanted.all_stores else [self._stores.choose(s) for s in wanted.stores]

@@ -61,8 +61,8 @@ class Preparation:
     async def run(self, formats: Formats, *, may_change: bool) -> Prepared:
         """Inspect the staged data and, if `may_change`, unpack and convert them as the settings require.
 
-        Raises BadRequest for invalid or unsafe data, DataUnavailable if they were corrupted on the gateway's disk, and
-        the errors of `Workspace.run`.
+        Raises BadRequest for invalid or unsafe data, DataUnavailable if data to unpack or convert were corrupted on the
+        gateway's disk, Unavailable if `qemu-img` is needed but missing, and the errors of `Workspace.run`.
         """
         disk = str(formats[0])
         wanted = self._rules.convert_to

@@ -86,7 +86,7 @@ class Import:
         return self._dry_run or not self._replace
 
     def _offer(self, image: Document, members: list[Document]) -> Document:
-        """Build the first request (offer) that the gateway import this image, using only what Glance's list shows.
+        """Build the first import request (offer) for this image, using only what Glance's list shows.
 
         An empty list of locations counts as unknown, because Glance also shows that if its policy hides them.
         """
@@ -100,9 +100,9 @@ class Import:
         }
 
     def _with_urls(self, offer: Document) -> Document | None:
-        """Return the offer with the image's location URLs, or marked `hidden` if Glance doesn't show them all.
+        """Add the image's location URLs to its import request, or mark that `hidden` if Glance doesn't show them all.
 
-        `direct_url` may be only one of several locations. Returns None after reporting a refusal.
+        `direct_url` may be only one of several locations. Returns the new request, or None after reporting a refusal.
         """
         image, _ = self._found[offer["record"]["uuid"]]
         with self._report.catch_refusals(image["id"]):

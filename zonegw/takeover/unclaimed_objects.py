@@ -31,7 +31,8 @@ class UnclaimedObjects:
         )
 
     def check_with_glance(self, glance: Glance, survey: Survey, *, is_last: bool) -> None:
-        """Check each unclaimed object with Glance, and report it as a problem if it may be the only data of an image.
+        """Look up in Glance each stored object that no image here uses, and report those that may be an image's only
+        data.
 
         Call this after `survey.pages` has run.
         """

@@ -32,8 +32,8 @@ def _describe_cause(cause: BaseException) -> str:
 
 
 class GatewayError(Exception):
-    """The base class of the errors with which a gateway fails a request. `definite` errors guarantee that nothing was
-    changed.
+    """The base class of the errors with which a gateway fails a request. `definite` means that the failed operation
+    surely had no effect; earlier operations of the same request may have.
 
     Clients see `message`. `cause` is for operators, and may contain addresses, files and other services' responses.
     `str(error)` includes both.
@@ -93,7 +93,7 @@ class CopyNotNeeded(Conflict):
 
 
 class BodyTooLarge(GatewayError):
-    """The request's body exceeds a size limit."""
+    """The request's body, or the image's resulting data or metadata, would exceed a limit of size or number."""
 
     code = "body_too_large"
     http_status = 413
@@ -135,13 +135,15 @@ class Unavailable(GatewayError):
 
 
 class Degraded(Unavailable):
-    """The request needs the registry, which is unreachable or not yet in sync with this zone."""
+    """The request needs the registry or the image's home zone, but can't reach it, or the registry is not in sync
+    with this zone yet.
+    """
 
     code = "degraded"
 
 
 class NotLeader(Unavailable):
-    """This gateway does not lead its group, so it can't write."""
+    """This gateway can't write, because it does not lead its group or is transferring leadership."""
 
     code = "not_leader"
 
@@ -203,11 +205,13 @@ class GatewaysAway(DataUnavailable):
 
 
 class ZoneDown(DataUnavailable):
-    """None of the gateways of a remote zone can be reached."""
+    """A read from another zone has failed, and the last of its gateways that was tried is unreachable."""
 
 
 class ZoneAway(ZoneDown):
-    """Another zone did not respond in time. Other zones with a copy of the data are tried before it is retried."""
+    """Another zone did not respond in time. Before that zone is retried, the remaining zones with a copy of the data
+    are tried.
+    """
 
 
 class StorageFull(GatewayError):
@@ -254,4 +258,6 @@ class RegistryRefused(Exception):
 
 
 class FeedGone(Exception):
-    """The feed can't continue from this position, because it was compacted or a new epoch began: a resync is needed."""
+    """The changefeed can't continue from the gateway's position, for example because it was compacted or a new epoch
+    began. The catalogue must be copied again (a resync).
+    """

@@ -17,7 +17,7 @@ from zonegw.errors import Unavailable
 
 # The most waiters in one queue. One project may have half of them, which is several times its nightly backups.
 WAITING_MAX = 4096
-# The project whose request this task serves or was started by; None for the gateway's own work.
+# The project whose request this task serves or was started by; None if unknown, and for the gateway's own work.
 PROJECT: ContextVar[str | None] = ContextVar("project", default=None)
 _QUEUES: WeakSet["FairQueue"] = WeakSet()
 

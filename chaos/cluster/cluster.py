@@ -247,7 +247,7 @@ class Cluster:
         self.processes[name].stop()
 
     def stop(self) -> None:
-        """Stop everything, clients before servers, and remove the state file."""
+        """Stop all processes, gateways first and the proxy last, and remove the state file."""
         # Signal the gateways of groups together. Stopped in turn, each would wait for its balancer and transfer
         # leadership.
         for name in self.wiring.group_peers:
@@ -342,9 +342,10 @@ class Cluster:
         return self._links
 
     def isolate(self, name: str, mode: proxies.Mode = "blackhole") -> None:
-        """Partition a zone from the registry and other zones, or a voter or observer from the voters.
+        """Partition a zone from the registry (and all zones from each other), or a voter or observer from the voters.
 
-        Clients can still connect to it. A gateway of a group is partitioned from its group, but not from the registry.
+        Clients can still connect to `name`. A gateway of a group is partitioned from its group, but not from the
+        registry.
         """
         self.links.cut(self.wiring.links_of(name), mode=mode)
 

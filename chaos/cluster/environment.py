@@ -100,7 +100,7 @@ def _limits_to_try(soft: int, hard: int) -> list[tuple[int, int]]:
 
 
 def _utf8_locale() -> str:
-    """Return a UTF-8 locale of this system; "C" if it has none (PYTHONUTF8 is then enough)."""
+    """Return a common UTF-8 locale that this system has, or else "C" (PYTHONUTF8 is then enough)."""
     before = locale.setlocale(locale.LC_CTYPE)
     try:
         for name in ("C.UTF-8", "C.utf8", "en_US.UTF-8"):

@@ -154,7 +154,9 @@ class Links:
 
     @contextmanager
     def flap(self, name: str, *, down_s: float, up_s: float, mode: Mode = "reset") -> Iterator[None]:
-        """Cut and heal a link in turn for as long as the block lasts. Raises the error of a failed change."""
+        """Cut and heal a link in turn during the block, at most FLAP_CUTS_MAX times. Raises the error of a failed
+        change.
+        """
         self._require_links(name)
         ended = threading.Event()
         failures: list[Exception] = []

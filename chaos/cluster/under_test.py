@@ -126,7 +126,9 @@ class ClusterUnderTest(Cluster):
         super().start_process(name, {**self.disturbances.environment(name), **(extra_env or {})})
 
     def stop(self) -> None:
-        """Stop the cluster and the mock Keystone, and remove the small disks with their contents."""
+        """Stop the cluster and the mock Keystone, and delete the loop-mounted file systems of disk faults with their
+        contents.
+        """
         super().stop()
         if self._keystone is not None:
             self._keystone.close()

@@ -1,7 +1,7 @@
 """Authorization by Glance's policy rules, which oslo.policy evaluates.
 
-`visibility` is checked first: a client that may not see an image gets 404, whatever the policy allows. Changes must
-also pass the check in `ownership`.
+The rules of the module `visibility` come first: a client that may not see an image gets 404, whatever the policy
+allows. Changes must also pass the check in the module `ownership`.
 """
 
 from collections.abc import Mapping, Sequence

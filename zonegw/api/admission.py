@@ -163,8 +163,8 @@ class ImagesAdmission(Admission):
     # Authentication.
 
     def _known_client(self, request: web.Request) -> Client | None:
-        """Return the request's client if its token is static or was recently validated, and it has no service token.
-        After None, the caller must use `_authenticate`.
+        """Return the request's client if its token is static or was recently validated, and needs no further checks
+        (for a service token, access rules or a missing project). After None, the caller must use `_authenticate`.
 
         Also adds the client's address and global request ID to the request's log fields.
         """

@@ -53,8 +53,8 @@ def caller(request: web.Request) -> Request:
 
 
 def client_tokens(request: web.Request) -> ClientTokens | None:
-    """Return the client's Keystone tokens, with which the gateway calls Barbican on its behalf. Return None if it has
-    no token or a static one.
+    """Return the client's Keystone tokens, with which the gateway calls Barbican on the client's behalf. Return None if
+    the client has sent no token, or a static token.
     """
     who = identity(request)
     is_static = who.scope is not None and who.scope.user_domain_id is None

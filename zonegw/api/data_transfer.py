@@ -98,8 +98,8 @@ async def receive_upload(request: web.Request, limits: Limits) -> AsyncIterator[
 
 
 def admitted_callback(request: web.Request) -> Callable[[], None]:
-    """Return the `on_admitted` callback for `ImageData.upload`. It notes in the request that the zone has recorded this
-    upload attempt, so that `discard_refused_body` skips it.
+    """Return the `on_admitted` callback for `ImageData.upload`. The callback notes in the request that the zone has
+    recorded this upload attempt, so that `discard_refused_body` leaves the body unread.
     """
     return partial(request.__setitem__, _IS_ADMITTED, True)
 

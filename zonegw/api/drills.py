@@ -17,7 +17,7 @@ _USAGE = 'the body must be {"backup": "UUID", "failure": null}, with the reason 
 
 
 class DrillRecorder(Protocol):
-    """The part of the registry link that records the results of restore drills."""
+    """The part of the registry link that records the results of drills, which are test restores of servers."""
 
     @property
     def up(self) -> bool: ...
@@ -27,8 +27,8 @@ class DrillRecorder(Protocol):
 
 @dataclass(slots=True)
 class Drills:
-    """Handler of /zonegw/v1/drills, which sends a restore drill's result straight to the registry. The zone neither
-    queues nor stores it.
+    """Handler of /zonegw/v1/drills, which sends the result of a drill (a server's test restore) straight to the
+    registry. The zone neither queues nor stores the result.
     """
 
     registry: DrillRecorder

@@ -109,7 +109,9 @@ async def _errors_as_text(request: web.Request, handler: Handler) -> web.StreamR
 
 
 class InterzoneHandlers:
-    """Handlers by which other zones' gateways read this zone's image data, and start or withdraw remote uploads."""
+    """Handlers by which other zones' gateways read this zone's image data, upload data into its stores, and cancel such
+    uploads.
+    """
 
     def __init__(self, blobs: Blobs, uploads: RemoteUploads, orders: Orders) -> None:
         link = blobs.machine.link
@@ -219,8 +221,8 @@ class InterzoneHandlers:
         return web.Response(status=201, body=orjson.dumps(result), content_type="application/json")
 
     async def order(self, request: web.Request) -> web.StreamResponse:
-        """Accept a remote upload for which this zone fetches the data itself, instead of receiving them in the body as
-        `put` does. See `zonegw.copies.orders`.
+        """Store image data on behalf of another zone by fetching them, instead of receiving them in the body as `put`
+        does. See `zonegw.copies.orders`.
         """
         uuid = request.headers.get(IMAGE_HEADER, "")
         store = request.headers.get(STORE_HEADER)
@@ -241,7 +243,7 @@ class InterzoneHandlers:
             yield
 
     async def _receive_body(self, request: web.Request) -> AsyncIterator[bytes]:
-        """Yield the body of a remote upload in pieces, within the bandwidth limit.
+        """Yield the body of an upload from another zone in pieces, within the bandwidth limit.
 
         The sending gateway may itself be waiting for a slow client, so its idle timeout is longer than a client's.
         """

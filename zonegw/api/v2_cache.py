@@ -103,7 +103,7 @@ class CacheV2:
         return web.Response()
 
     async def prune(self, request: web.Request) -> web.Response:
-        """Evict files until the cache is within its size limit."""
+        """Evict unpinned files until the cache is within its size limit, for which pinned images don't count."""
         self._require(request, "cache_prune")
         files, size = self.cache.prune()
         return json_response({"total_files_pruned": files, "total_bytes_pruned": size})

@@ -279,7 +279,8 @@ def _already_exists_error(file: Path, detail: str) -> ConfigError:
 
 
 def _former_invitation(file: Path, token: str) -> GatewayInvitation | None:
-    """Reconstruct the registry's invitation, without certificate and key, from an existing gateway's files.
+    """Reconstruct from an existing gateway's files the setup data that the registry returned for its join token,
+    without certificate and key.
 
     Returns None unless the gateway belongs to the token's cluster, and was set up by an earlier release that wrote no
     `.initialised` file.
@@ -325,8 +326,8 @@ def _report_unchanged(arguments: argparse.Namespace, file: Path) -> int:
 def _values(
     arguments: argparse.Namespace, invitation: GatewayInvitation, directory: Path, carried: Carried
 ) -> dict[str, Any]:
-    """Build the settings for the new zonegw.toml from the command line, the registry's invitation and the settings
-    carried over from Glance.
+    """Build the settings for the new zonegw.toml from the command line, the registry's response to the join token
+    (`invitation`), and the settings carried over from Glance.
     """
     address = local = arguments.address or _own_address(invitation.endpoints)
     if bind_error((address, 0)) is not None:

@@ -136,8 +136,8 @@ def _data_problem(config: Config, change: _Change, search: _SearchResult) -> str
 
 
 def _is_known_directory(change: _Change) -> bool:
-    """Return whether the store is a filesystem store before and after the change, and the database has recorded its
-    directory's ID. Only `_directory_problem` can refuse the change of such a store.
+    """Return whether the store's new address, and its old address if known, are directories, and the database has
+    recorded the directory's ID. Only `_directory_problem` can refuse the change of such a store.
     """
     if not (change.identity and change.new):
         return False

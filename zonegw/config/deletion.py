@@ -12,8 +12,8 @@ class DeletionRules:
     """Settings for retaining the data of deleted images, so that an operator can undelete them."""
 
     delay_h: AmountOrZero = 0
-    """Minimum retention period for the data of a deleted image, in hours of the gateway's running time; 0: none. A
-    replication rule or `strangers_delay_h` may retain them longer.
+    """Retention period for the data of a deleted image, in hours of the gateway's running time; 0: none. A replication
+    rule or `strangers_delay_h` may retain them longer. An operator or `release_unconfirmed` may remove them earlier.
     """
     strangers_delay_h: AmountOrZero = 24
     """Retention period, in hours, for the data of an image that was deleted by anyone other than an operator, this zone
@@ -21,11 +21,12 @@ class DeletionRules:
     react before a stolen certificate or a wrong registry destroys data.
     """
     kept_max_bytes: CountOrZero = 0
-    """Maximum size in this zone of one project's deleted images that replication rules retain. Beyond it, the project's
-    new images are not replicated here. With 0, it is the project's size quota times (the rule's retention period in
-    days + 2), and at most 100 TiB.
+    """Size in this zone of one project's deleted images that replication rules retain, from which on the project's new
+    images are not replicated here. With 0, it is the project's size quota times (the rule's retention period in days +
+    2), and at most 100 TiB.
     """
     release_unconfirmed: bool = False
-    """Whether a partitioned zone that is low on free space removes even the only copy of a deleted image's data without
-    the registry's confirmation. If another zone has protected the image meanwhile, it reappears without its data.
+    """Whether a partitioned zone that is low on free space removes even the only copy of a deleted image's data,
+    without waiting for the registry's confirmation or the retention period. If another zone has protected the image
+    meanwhile, the image reappears without its data.
     """

@@ -261,8 +261,9 @@ class Config:
     fair queueing of token checks, and to recognize clients on this machine.
     """
     show_locations: Annotated[bool, Key("images.show_locations")] = False
-    """Whether images show where their data are (`locations`, `direct_url`) to clients whose policy allows it. Services
-    see the locations in this zone's Ceph regardless of this setting."""
+    """Whether images show where their data are (`locations`, `direct_url`) to clients whose policy allows it.
+    Regardless of this setting, services see the locations in this zone's Ceph of active images that they may download.
+    """
     v1: Annotated[bool, Key("images.v1")] = True
     """Whether the Images API v1 is served as well."""
     limits: Limits = field(default_factory=Limits)
@@ -272,8 +273,8 @@ class Config:
     log: LogRules = field(default_factory=LogRules)
     """Settings for the gateway's log."""
     stale_reads: Annotated[bool, Key("images.stale_reads")] = False
-    """Whether a gateway that can't reach a majority of its group still serves the active images that it has, so that
-    servers can boot. It does not know of later changes, including deletes and revoked shares.
+    """Whether a gateway that can't reach a majority of its group still serves reads of single active images, so that
+    servers can boot. It serves no lists then, and does not know of later changes, including deletes and revoked shares.
     """
     disk_formats: Annotated[tuple[Format, ...], Key("images.disk_formats")] = ()
     """Disk formats that clients may give to images in this zone; empty: Glance's standard formats. Other formats need
@@ -293,9 +294,9 @@ class Config:
     tls_key: Annotated[ExistingFile | None, Key("images.tls_key")] = None
     """Private key of `tls_cert`, unless that file contains the key too."""
     learn_tenants: Annotated[bool, Key("registry.learn_tenants")] = False
-    """Whether the catalogue holds a project's images only after that project's first request here, which suits small
+    """Whether the catalogue fetches a project's images only when a request here first needs them, which suits small
     zones. Images that everyone sees, and this zone's own, are always held. The projects in `tenants` are fetched in
-    advance. It needs feature level 4.
+    advance. This setting needs feature level 4.
     """
     hold_public: Annotated[
         bool | Literal["if-new"], Key("images.hold_public"), Meta(description='true, false or "if-new"')

@@ -61,7 +61,9 @@ class GroupRules:
     raft_listen: Address
     """Address at which this peer accepts Raft connections from the group's other peers."""
     api_listen: Address | None = None
-    """Address at which the other gateways forward writes and exchange image data. A witness has none."""
+    """Address at which this gateway accepts forwarded writes from the group's other gateways, and exchanges image data
+    with them. A witness has none.
+    """
     name: Name = ""
     """Name of this gateway in `raft_peers`. Together with `authority`, `raft_peers` and `api_peers`, it enables static
     membership: with an empty `data_dir`, the gateway bootstraps the group with the others, or catches up from them, and

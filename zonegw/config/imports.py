@@ -55,7 +55,7 @@ class WebRules:
     """
 
     allowed_schemes: tuple[Scheme, ...] = ("http", "https")
-    """Schemes that a `web-download` URL may have."""
+    """Schemes that a `web-download` URL may have; empty: both "http" and "https"."""
     disallowed_schemes: tuple[Annotated[str, parsed_text(lambda text: text.lower().rstrip(":/"))], ...] = ()
     """Schemes that a `web-download` URL must not have."""
     allowed_hosts: tuple[Host, ...] = ()
@@ -63,7 +63,7 @@ class WebRules:
     disallowed_hosts: tuple[Host, ...] = ()
     """Host names that a `web-download` URL must not have."""
     allowed_ports: tuple[int, ...] = (80, 443)
-    """Ports that a `web-download` URL may have."""
+    """Ports that a `web-download` URL may have; empty: any."""
     disallowed_ports: tuple[int, ...] = ()
     """Ports that a `web-download` URL must not have."""
     allow_internal: tuple[Network, ...] = ()
@@ -79,9 +79,13 @@ class ImportRules:
     web: Annotated[WebRules, Key("web_download")] = WebRules()
     """Filter for the URLs that `web-download` may fetch."""
     unpack: bool = False
-    """Unpack imported data that are compressed with gzip, xz, zstd, bzip2 or zip."""
+    """Unpack imported data that are compressed with gzip, xz, zstd, bzip2 or zip. Kernels, ramdisks, and container
+    formats other than `bare` and `ovf` stay packed.
+    """
     convert_to: Literal["raw", "qcow2", "vmdk"] | None = None
-    """Disk format to which `qemu-img` converts imported images. Ceph can clone only raw images."""
+    """Disk format to which `qemu-img` converts imported raw, qcow2, vmdk, vdi, vhd and vhdx images with the container
+    format `bare` or `ovf`. Ceph can clone only raw images.
+    """
     inject: dict[str, str] = field(default_factory=dict)
     """Properties that imported images get, for example { hw_disk_bus = "scsi" }."""
     inject_ignore_roles: tuple[str, ...] = ("admin",)

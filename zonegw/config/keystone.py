@@ -52,8 +52,8 @@ class KeystoneAuth:
     service_type: Text = "image"
     """Type of this service in the access rules of application credentials."""
     service_token_roles: tuple[Text, ...] = ("service",)
-    """Roles of which the sender of an X-Service-Token must have at least one. The user's token may then have expired,
-    and the sender's roles count for property protections.
+    """Roles that mark the sender of an X-Service-Token as a service; one is enough. The user's token may then have
+    expired, and the sender's roles count for property protections.
     """
     token_cache_max_s: Annotated[
         float, Meta(gt=0, le=CACHE_MAX_S, description=f"a number above 0 and at most {CACHE_MAX_S}")

@@ -50,7 +50,7 @@ class Limits(ListenerLimits):
     """
     store_soft_limit_bytes: Count = 8 * GIB
     """Size of the metadata store above which writes that add metadata are refused. If unset, it is the default or 33 %
-    of the disk (up to 256 GiB), whichever is larger.
+    of the disk (up to 256 GiB, and to half of `store_map_size_bytes`), whichever is larger.
     """
     store_reserve_bytes: Count = 64 * MIB
     """Extra space in the metadata store, above the soft limit, for writes that must still succeed, such as deletes, the
@@ -73,9 +73,9 @@ class Limits(ListenerLimits):
     delete needs some tens of KiB."""
     scarce_part: Amount = 0.1
     """Fraction of the zone's capacity that is reserved, so that one project can't fill a zone that has no quotas. A
-    project with more than half of all images can't use this last fraction of the metadata quota or of the disk. Within
-    the last fraction of the write queue, by writes and by bytes, each project must leave as much free as its own writes
-    use.
+    project with more than half of all images, by number or size, can't use this last fraction of
+    `store_soft_limit_bytes` or of the disk. Within the last fraction of the write queue, by writes and by bytes, each
+    project must leave as much free as its own writes use.
     """
     scarce_disk_max_bytes: Count = 10 * GIB
     """Upper limit of the disk space that `scarce_part` reserves."""
@@ -86,8 +86,9 @@ class Limits(ListenerLimits):
     3.6 KB, an upload or update 1 KB.
     """
     queue_retain_h: Amount = 7 * 24
-    """How long writes are retained after the registry has acknowledged them, to send them again to a restored
-    registry."""
+    """How long writes are retained after the registry has acknowledged them, to send them again to a restored registry.
+    The oldest are dropped earlier beyond `queue_retain_max_writes`, or above 75 % of `store_soft_limit_bytes`.
+    """
     queue_retain_max_writes: Count = 1_000_000
     """Maximum number of acknowledged writes that are retained, to send them again to a restored registry."""
     image_writes_max: Count = 10_000
@@ -121,8 +122,9 @@ class Limits(ListenerLimits):
     level 4 on, up to four requests are in flight.
     """
     turn_rows_max: Count = 2
-    """Number of changefeed entries that are processed in one batch before other work may run; a batch of acks is eight
-    times as large. A default batch takes about a millisecond. A busy gateway runs several in a loop iteration.
+    """Number of changefeed entries that are processed in one batch before other work may run. A batch of acks is 8
+    times as large, and a batch of this zone's own changes 16 times. A default batch takes about a millisecond. A busy
+    gateway runs several in a loop iteration.
     """
     commit_postponed_turns_max: Count = 32
     """Maximum number of loop iterations whose changefeed and acknowledgement work shares one commit, while no client
@@ -180,8 +182,9 @@ class Limits(ListenerLimits):
     refuses their requests anyway.
     """
     heartbeat_deadline_s: Amount = 1.5
-    """Timeout of a heartbeat to the registry. The default outlasts an election there. Two round trips are added for a
-    new connection, which at most doubles the timeout. It is at least six measured round trips.
+    """Timeout of a heartbeat to the registry while the link is up. The default outlasts an election there. Two round
+    trips are added for a new connection, but no more than this value. The timeout also grows with many zones, and is at
+    least six measured round trips.
     """
     heartbeat_failures_max: Count = 2
     """Number of consecutive failed heartbeats to the registry after which the zone counts as degraded."""
@@ -212,11 +215,13 @@ class Limits(ListenerLimits):
     their revision. The default covers two minutes.
     """
     quarantine_records_max: Count = 10_000
-    """Maximum number of records that are quarantined because they can't be processed. Beyond it, such images from the
-    registry are dropped and counted, until a resync reads them again.
+    """Maximum number of records that are quarantined because they can't be processed. Beyond it, unprocessable images
+    from the registry are dropped and counted, until a resync reads them again.
     """
     quarantine_max_bytes: Count = 64 * MIB
-    """Maximum total size of the quarantined records."""
+    """Maximum total size of the contents of quarantined records. Beyond it, records are quarantined without their
+    contents.
+    """
     quarantine_reason_max_chars: Count = 500
     """Maximum length of the reason that is kept with each quarantined record."""
     zones_refresh_s: Amount = 30
@@ -250,7 +255,7 @@ class Limits(ListenerLimits):
     """Maximum number of images on a page of a list."""
     page_max_bytes: Count = 4 * MIB
     """Approximate maximum size of the image metadata on a page of a list. The remaining images follow through the
-    `next` link.
+    `next` link. The Images API v1 has no such link, and refuses a larger page.
     """
     list_parameters_max: Count = 64
     """Maximum number of query parameters in a list request. Each filter is applied to every row that is read, while
@@ -277,9 +282,13 @@ class Limits(ListenerLimits):
     list_chunk_rows: Count = 500
     """Number of database rows that a background task reads in one loop iteration."""
     list_group_max: Count = 5_000
-    """Maximum number of images with an equal first sort key that a list request sorts in memory at once."""
+    """Maximum number of images with an equal first sort key that a list request sorts in memory at once. Two pages are
+    always allowed.
+    """
     list_group_max_bytes: Count = 32 * MIB
-    """Approximate maximum size of the image metadata that a list request sorts in memory at once."""
+    """Approximate maximum size of the image metadata that a list request sorts in memory at once. Twice
+    `page_max_bytes` is always allowed.
+    """
     name_max_chars: Annotated[int, _at_most(NAME_MAX_CHARS)] = NAME_MAX_CHARS
     """Maximum length of an image's name, of a property's name, and of the project ID of an owner or member."""
     tag_max_chars: Annotated[int, _at_most(NAME_MAX_CHARS)] = NAME_MAX_CHARS
@@ -323,8 +332,9 @@ class Limits(ListenerLimits):
     data_store_max_bytes: Count = 1 << 60
     """Maximum size of a filesystem data store whose entry has no `max_bytes`."""
     file_call_max_s: Amount = 30
-    """How long one call to the file system of a data store may take. Then it counts as hanging, like NFS without its
-    server, and the client gets 503."""
+    """How long one call to the file system of a data store may take. After this time the call counts as hanging, as on
+    NFS without its server, and the client gets 503.
+    """
     file_sync_max_s: Amount = 300
     """Timeout for file system calls that take long on a busy disk: a sync, a delete, or a check of hundreds of files.
     It replaces `file_call_max_s` for them.
@@ -336,8 +346,9 @@ class Limits(ListenerLimits):
     data_cache_max_bytes: Count = 50 * GIB
     """Maximum size of the cache for image data of other zones, not counting pinned images."""
     data_pinned_max_bytes: Count = 50 * GIB
-    """Maximum size of the pinned image data of other zones. It also limits the copies that `images.hold_public` makes:
-    all of them in Ceph, Swift or S3, but in a filesystem store only those of images that a newer build has replaced.
+    """Maximum size of the pinned image data of other zones. It also limits the copies that `images.hold_public` makes.
+    In Ceph, Swift or S3 all such copies count; in a filesystem store, only copies of images that a newer build has
+    replaced.
     """
     prefetch_running_max: Count = 2
     """Maximum number of concurrent prefetches. The default is low, to leave network and disk bandwidth to clients."""
@@ -406,8 +417,8 @@ class Limits(ListenerLimits):
     store_complaint_max_bytes: Count = 1000
     """Maximum number of bytes that are read from an error response of Swift or S3, for the log."""
     swift_segment_bytes: Count = 4 * GIB
-    """Size of the segments in which large images are stored in Swift, which accepts at most 5 GiB. A segment of at most
-    256 MiB is buffered, so that it can be sent again.
+    """Size of the segments in which large images are stored in Swift, which accepts at most 5 GiB. Segments grow if an
+    image of known size would need too many. A segment of at most 256 MiB is buffered, so that it can be sent again.
     """
     swift_segments_max: Count = 1000
     """Maximum number of Swift segments of one image. The default is Swift's default limit."""
@@ -416,16 +427,20 @@ class Limits(ListenerLimits):
     s3_parts_at_once_max: Count = 2
     """Maximum number of parts that an upload sends to S3 concurrently, not counting the part that is being filled."""
     s3_memory_max_bytes: Count = 256 * MIB
-    """Memory for the parts of all uploads to S3 and Swift. Further parts are buffered in `data_dir`, or wait."""
+    """Memory for the parts of all uploads to S3 and Swift; at least `s3_part_bytes` is allowed. Further parts are
+    buffered in `data_dir`, or wait.
+    """
     s3_parts_max: Count = 10_000
     """Maximum number of parts in an image's multipart upload. The default is S3's limit."""
 
     # Data in other zones, and deletion.
     interzone_put_wait_max_s: Amount = 300
-    """How long to wait, after a remote upload's last byte, for the other zone to confirm that it is stored."""
+    """How long to wait, after the last byte of an upload to another zone, for that zone to confirm that it has stored
+    the data.
+    """
     withdrawn_keys_max: Count = 1024
-    """Maximum number of cancelled remote uploads that are remembered, because their data may still arrive shortly
-    afterwards.
+    """Maximum number of cancelled uploads from other zones that are remembered, because their data may still arrive
+    shortly afterwards.
     """
     far_garbage_retry_s: Amount = 30
     """Initial delay before garbage collection retries a failed deletion of image data, in another zone or in a data
@@ -435,8 +450,8 @@ class Limits(ListenerLimits):
     """Interval at which the files of this zone are compared with the catalogue: one `stat` for each."""
     lost_data_retry_s: Amount = 60
     """Initial delay between checks for image data that are missing; it doubles up to `lost_data_check_s` or
-    `lost_remote_check_s`. Data stores also get six spot checks in this time. If a store seems empty for half of this
-    time, its copies count as missing.
+    `lost_remote_check_s`. Data stores are also sampled for missing data up to six times in this time. If a store seems
+    empty for half of this time, its copies count as missing.
     """
     lost_remote_check_s: Amount = 86_400
     """Interval at which Ceph, Swift and S3 stores are checked for the data of each image."""
@@ -467,8 +482,9 @@ class Limits(ListenerLimits):
     store_probe_keep_s: Amount = 5
     """How long the result of probing a store is cached. The same holds for the free disk space in the status."""
     zone_away_keep_s: Amount = 5
-    """How long a zone that did not respond is skipped as a source of data. Clients that need its data get an error at
-    once meanwhile."""
+    """How long new fetches skip a zone that did not respond. Meanwhile, clients get an error at once if no other zone
+    has the data.
+    """
 
     # Imports.
     imports_running_max: Count = 8

@@ -50,7 +50,7 @@ class ProjectQuotas:
 
     image_size_total: SizeQuota | None = None
     """Maximum total size of a project's image data, in MiB or like "2TB". Each copy of an image counts, except those
-    that replication rules or `images.hold_public` have added.
+    that replication rules, [cache.prefetch] or `images.hold_public` have added.
     """
     image_stage_total: SizeQuota | None = None
     """Maximum total size of a project's staged data that wait for their import, in MiB or like "50GiB"."""

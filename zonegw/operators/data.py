@@ -112,9 +112,11 @@ class DataHandlers:
         return json_response({"image": image["uuid"], "number": image["number"], "undeleted_from": deleted})
 
     async def _check_quota(self, uuid: str) -> None:
-        """Raise QuotaExceeded if undeleting the image would exceed its project's quota in the registry.
+        """Raise QuotaExceeded if undeleting the image would exceed its project's quota in the registry. Nothing is
+        checked while the registry link is down.
 
-        Without this check, the registry would refuse the new image only after it has replaced the retained copy.
+        Without this check, the new image would replace the retained copy first, and the registry would refuse the image
+        afterwards.
         """
         trashed = self._trash.get(self._images.store.read(), uuid)
         if trashed is None:

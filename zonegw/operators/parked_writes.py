@@ -123,7 +123,7 @@ class ParkedWrites:
 
     async def retry_all(self, code: str) -> dict[str, Any]:
         """Start a background job that retries the writes parked for the reason `code`, except those that could
-        overwrite newer changes or reach another image.
+        overwrite newer changes or alter another image with the same UUID.
 
         Return the job's fields, and under "parked" the number of parked writes by reason, not counting dependent
         writes.
@@ -164,7 +164,8 @@ class ParkedWrites:
     def _drop(self, head: ParkedRow) -> int:
         """Delete the parked write `head` and its dependent writes, and return their number.
 
-        This takes one transaction, because without `head` the remaining writes could be retried for another image.
+        This takes one transaction: if only `head` were gone, a retry could apply the remaining writes to another image
+        with the same UUID.
         """
         uuid = head["write"]["uuid"]
         with self._store.transaction() as txn:

@@ -35,8 +35,8 @@ class QuarantineHandlers:
         return json_response({"records": rows, "count": self._quarantine.count(read)})
 
     async def retry(self, request: web.Request) -> web.Response:
-        """Retry all quarantined records: process the changefeed's images again, and return other rows to their tables
-        for the background tasks.
+        """Retry the quarantined records: process the registry's images again, and return other rows to their tables for
+        the background tasks, if their contents were kept.
         """
         before = self._quarantine.count(self._store.read())
         self._feed.retry_quarantined()

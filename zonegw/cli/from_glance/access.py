@@ -142,7 +142,8 @@ def _translate_account(middleware: Section, carried: Carried) -> bool:
 def translate_policy(options: Options, carried: Carried) -> None:
     """Carry over Glance's policy files and property protections.
 
-    The policy files are copied instead of shared, because the cut-over makes Glance read-only by changing its policy.
+    The policy files are copied instead of shared, because the operator later edits Glance's policy to make Glance
+    read-only.
     """
     section = options.section("oslo_policy")
     named = section.text("policy_file")

@@ -108,7 +108,7 @@ FILES_POLL_S = 1.0
 REQUEST_MAX_S = 5.0
 # A client's pause between requests. Two cores run the cluster, its proxy and all clients, and must not be saturated.
 CLIENT_PACE_S = 0.05
-# The most images that one client creates, so that reading all of them at the end stays short.
+# The most images that one client of the workload `set` creates, so that reading all of them at the end stays short.
 IMAGES_PER_CLIENT_MAX = 20_000
 # A changefeed consumer disconnects after this time, and then resumes.
 FEED_STRETCH_S = 1.0

@@ -91,7 +91,9 @@ class Disk:
 
     @property
     def pending_writes(self) -> int:
-        """The number of writes that can still be lost."""
+        """The number of writes that can still be lost. After a synchronous write, earlier writes count once for each
+        page.
+        """
         return len(self._pending)
 
     def after_power_loss(self, kept: Kept, chance: random.Random) -> bytes:

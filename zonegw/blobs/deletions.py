@@ -1,8 +1,8 @@
 """Removes the data of deleted images from this zone, and confirms the removal to the registry.
 
-Data enter the trash only after a confirmed delete: a tombstone in the changefeed, the acknowledgement of this zone's
-own delete, or the registry's response about an image that a resync did not find. They leave the trash when
-`zonegw.blobs.retention` finds no more reason to keep them.
+Data enter the trash only once a delete is final: the changefeed has its tombstone, the registry has acknowledged or
+reported it, or the registry never got the image. They leave the trash when `zonegw.blobs.retention` finds no more
+reason to keep them, or an operator purges or undeletes the image.
 """
 
 import asyncio

@@ -28,7 +28,7 @@ from zonegw.records import Image, Location
 
 logger = logging.getLogger(__name__)
 
-# Reviews take at most this fraction of the time.
+# Reviews take at most this fraction of the time, unless the pause would exceed `deletions_look_s`.
 _REVIEW_SHARE = 0.05
 _PAUSE_MIN_S = 0.1
 _RECOVERED = b"kept.recovered"  # the `_history` with which the trash was last compared with the registry
@@ -47,10 +47,11 @@ class RetainedCopiesLink(DeletionsRegistry, Protocol):
 
 
 class LastCopies:
-    """Reviews the last copies in the trash with the registry (`run`), and probes their home zones (`watch_homes`).
+    """Asks the registry whether the last copies in the trash are still needed (`run`), and probes their home zones
+    (`watch_homes`).
 
-    `copies` lists the last copies by backup series (`recovery_points.series`). `unregistered` counts the last copies
-    that the registry has lost, by home zone.
+    `copies` lists the last copies by project and server. `unregistered` counts the last copies that the registry has
+    lost, by home zone.
     """
 
     def __init__(
@@ -77,7 +78,7 @@ class LastCopies:
         kept.on_last_copy(self._wake.set)
 
     def wake(self) -> None:
-        """Wake the background task, so that it reviews the last copies with the registry now."""
+        """Wake the background task, so that it asks the registry whether the last copies are still needed."""
         self._wake.set()
 
     def is_complete(self) -> bool:
@@ -92,7 +93,9 @@ class LastCopies:
         return is_current and self.is_complete()
 
     def backup_changed(self, txn: Txn, image: Image) -> None:
-        """Schedule a review if the changed or deleted image is in the same backup series as a last copy."""
+        """Schedule a check whether the last copies are still needed, if the changed or deleted image is a backup of the
+        same server as one of them.
+        """
         if recovery_points.series(image) in self.copies:
             txn.after_commit(self._wake.set)
 
@@ -101,7 +104,8 @@ class LastCopies:
         self._wake.set()
 
     async def run(self) -> None:
-        """Review the last copies periodically and when woken, after reconciling the trash with the registry if needed.
+        """Ask the registry whether the last copies are still needed, periodically and when woken. First compare the
+        trash with the registry's records, if either may lack copies.
 
         Runs until cancelled.
         """

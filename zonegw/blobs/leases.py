@@ -85,8 +85,8 @@ class Leases:
         return [ticket.key for ticket in self._arrivals.holders(self._store.read()) if ticket.holder == step.holder]
 
     def recover(self, txn: Txn) -> None:
-        """End the leases that a new leader knows to be dead: those of its own earlier processes, and those from before
-        the zone became a group.
+        """End the transfers of the processes that a new leader knows to be dead: its gateway's earlier processes, and
+        those from before the zone became a group.
         """
         own = gateway_of(self._holder)
         for holder in sorted(self.holders(txn) - {self._holder}):
@@ -121,7 +121,9 @@ class Leases:
         return False
 
     async def run(self) -> None:
-        """End the leases that are no longer renewed. Runs until cancelled."""
+        """End the transfers, and take over the imports, of gateway processes that no longer renew their lease. Runs
+        until cancelled.
+        """
         while True:
             await asyncio.sleep(RENEW_S)
             others = sorted(self.holders(self._store.read()) - {self._holder})

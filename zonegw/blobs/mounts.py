@@ -1,7 +1,7 @@
 """Detects data store directories whose file system is not mounted.
 
 An unmounted file system looks like an empty one. Each data directory therefore has a file with a unique ID. While that
-ID differs from the one that this gateway has recorded, nothing is written or removed there.
+ID differs from the one that this gateway has recorded, the store refuses writes and deletes.
 """
 
 import asyncio

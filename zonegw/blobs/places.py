@@ -89,8 +89,8 @@ class Places:
         return {_UNKNOWN} if place is None else set(place["ids"])
 
     def shared_with(self, store: str) -> tuple[str, str] | None:
-        """Return (zone, store name) if another zone uses the same storage as `store` for its own data; otherwise
-        None.
+        """Return (zone, store name) if another zone is known to use the same storage as `store` for its own data;
+        otherwise None.
         """
         others = ((zone, places) for zone, places in self._zones.items() if zone != self._own.zone)
         used = ((zone, name) for zone, places in others for name, place in places.items() if place["is_used"])
@@ -122,8 +122,8 @@ class Places:
                 await asyncio.sleep(self._limits.zones_refresh_s * (1 + self._registry.slack_s))
 
     async def report(self, *, anew: bool = False) -> None:
-        """Determine the missing storage IDs of this zone's stores, or all with `anew`, and send them to the
-        registry.
+        """Determine the missing IDs of the physical storage behind this zone's stores, or all with `anew`, and send
+        them to the registry. Does nothing below feature level 5.
         """
         if self._registry.level >= LEVEL:
             async with self._turn:
@@ -131,7 +131,8 @@ class Places:
             await self.exchange()
 
     async def exchange(self, zones: Collection[str] = ()) -> None:
-        """Send this zone's storage IDs to the registry, and get those of `zones` and of the zones that share storage.
+        """Send the IDs of this zone's physical storage to the registry, and get those of `zones` and of the zones that
+        share storage. Does nothing below feature level 5.
 
         Raises RegistryAway, RegistryRefused.
         """
@@ -143,8 +144,8 @@ class Places:
                     txn.put_row("meta", _SHARED, sharing)
 
     async def _identify(self, name: str) -> None:
-        """Determine the storage IDs of one store. If it doesn't respond, keep the old IDs; its health check reports
-        it.
+        """Determine the IDs of the physical storage behind one store. If the store doesn't respond, keep the old IDs:
+        its health check reports the failure.
         """
         store = self._own.get(name)
         try:

@@ -45,9 +45,11 @@ class Rollout(NamedTuple):
 
 
 class StandIn(NamedTuple):
-    """A previous build that tenants see under its old name, in place of the images whose UUIDs are in `replaces`.
+    """The previous build of a public image, as tenants see it while this zone waits for the new build's data.
 
-    If `is_listed` is False, the build is deleted and can only be found by ID, for clients that have just looked it up.
+    `image` has the build's former name again. `replaces` has the UUIDs of the new builds that tenants' lists omit
+    meanwhile. `is_listed` is False for a deleted build whose successor has arrived: lists omit that build, but clients
+    that have just chosen it still find it by ID.
     """
 
     image: Image
@@ -117,7 +119,9 @@ class Predecessors:
         return Rollout(formers, predecessor(formers), decision, has_arrived)
 
     def _last_state(self, txn: Txn, row: FormerName) -> Image | None:
-        """Return the build as the registry has it, or had it at its delete; None if this zone can't be sure of that."""
+        """Return a previous build's image as the registry has it, or had it when it was deleted; None if this zone
+        can't be sure of that state.
+        """
         if (image := self._catalogue.get_cached(txn, row["uuid"])) is not None:
             return None if "unregistered" in image else image
         if row.get("tombstone_epoch") != self._catalogue.epoch(txn):
@@ -223,7 +227,7 @@ class Predecessors:
 
 
 def _stand_in(rollout: Rollout) -> StandIn | None:
-    """Return the previous build as tenants see it under its old name, or None if they just see the catalogue."""
+    """Return the previous build under its former name, if tenants see it in place of the new build; otherwise None."""
     former = rollout.predecessor
     verdict, successor, replaces = rollout.decision
     is_listed = verdict in ("stands_in", "swap")

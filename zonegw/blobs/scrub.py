@@ -187,7 +187,8 @@ class Scrub:
         }
 
     def verified(self, *, shared: bool) -> dict[str, int]:
-        """Return, by store, the start time of the last pass that verified all its data, in microseconds.
+        """Return, by store, the start time of the last scrub pass that read all its data, in Unix microseconds. That
+        pass may have found corruption.
 
         `shared` selects the shared stores; otherwise the result covers this gateway's own disks.
         """
@@ -371,10 +372,10 @@ class Scrub:
             self._checks.findings.checked_bytes += copy.size
 
     async def _check_listed(self, scan: _Pass, position: _Position) -> None:
-        """Verify the sha512 of each server's latest copy that was assembled from chunk lists, and so was not hashed on
-        arrival. Such copies of images without a server are verified too.
+        """Verify the sha512 of copies that were assembled from another zone's chunk lists, and so were not hashed on
+        arrival.
 
-        If a server's latest copy fails, continue with its earlier ones.
+        Of the backups of one server's disk, only the latest such copy is read; if it fails, the earlier ones follow.
         """
         read = self._store.committed
         saved_us = self._now_us()

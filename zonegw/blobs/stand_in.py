@@ -20,7 +20,8 @@ class Former(NamedTuple):
     last state, or None if that may be outdated.
 
     `is_allowed`: its owner still lets all tenants of this zone download it, and no operator has withdrawn it.
-    `is_held`: the zone has its data. `is_awaited`: tenants are to wait for the successor instead of fetching it.
+    `is_held`: the zone has its data. `is_awaited`: tenants are to get this build until the new build's data have
+    arrived, instead of fetching those on demand.
     """
 
     row: FormerName
@@ -35,7 +36,8 @@ class Former(NamedTuple):
 
 
 class Rival(NamedTuple):
-    """A listed public image whose name equals or starts with an earlier build's former name.
+    """A possible successor of an earlier build: a listed public image whose name equals or starts with that build's
+    former name.
 
     `is_held` means that the zone has its data.
     """

@@ -224,7 +224,8 @@ class Blobs(Subsystem):
         )
 
     def free_space(self) -> dict[str, int]:
-        """Return, for each disk and size limit, the bytes that remain until writes are refused.
+        """Return the bytes that remain until writes are refused, for each disk and size limit of the database and the
+        file stores.
 
         Cached data that can be evicted count as free space.
         """

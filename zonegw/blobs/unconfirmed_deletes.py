@@ -108,7 +108,8 @@ class UnconfirmedDeletes:
                     await self._ask(MakeRoom())
 
     async def run(self) -> None:
-        """Periodically total the data of unconfirmed deletes, and release what is allowed when space is low.
+        """Periodically total the data of deleted images that wait for the unreachable registry. When space is low, list
+        those that are safe to delete as garbage; `release_unconfirmed` permits more.
 
         Runs at the leader, until cancelled.
         """

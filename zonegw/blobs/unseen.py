@@ -67,11 +67,15 @@ class Unseen:
             deletion_status.note_unseen(txn, {"image": image, "since_us": self._db.now_us(), "fate": None})
 
     def wake(self) -> None:
-        """Wake the background task, so that it asks the registry about the vanished images now."""
+        """Wake the background task, so that it asks the registry about the images that left the catalogue without a
+        tombstone.
+        """
         self._wake.set()
 
     async def run(self) -> None:
-        """Ask the registry about the vanished images, periodically and when woken. Runs until cancelled."""
+        """Ask the registry, periodically and when woken, about the images that have data here but left the catalogue
+        without a tombstone, or that it has lost. Runs until cancelled.
+        """
         while True:
             self._wake.clear()
             try:
@@ -100,7 +104,7 @@ class Unseen:
     def _guard(self, key: bytes) -> AbstractContextManager[None]:
         """Return a context manager that quarantines the row `key` if it can't be processed.
 
-        The row of an unregistered copy is only skipped, because it is the copy's sole record.
+        The row of a copy that the registry has lost is only skipped, because it is the copy's sole record.
         """
         is_unregistered = pack("registered") in (self._store.read().get("unseen", key) or b"")
         return (

@@ -131,7 +131,7 @@ class FileWriter:
     def _remove(self, running: list[Call[None]], then: Callable[[], None]) -> None:
         """Wait for the `running` calls, delete the file that this writer created, and call `then`.
 
-        A file that an earlier write stored under the same key is never deleted.
+        An earlier file of the same key stays, unless this writer has replaced it. A renamed pack or manifest stays too.
         """
         wait(running)
         with suppress(OSError):  # an error of writing, reported late

@@ -120,7 +120,11 @@ class Checked(Protocol):
     recheck: asyncio.Event
 
     async def check(self) -> None:
-        """Test whether the store accepts uploads, and raise the error that an upload would get. Leaves no object."""
+        """Test whether the store accepts uploads, and raise an error that states why not. A successful test leaves no
+        object.
+
+        A file store passes even if it is full or unmounted, because the status reports that separately.
+        """
         ...
 
     async def space_kept(self) -> str | None:

@@ -110,8 +110,8 @@ class PartMemory:
     """Allocates buffer space for the parts of uploads, in memory or else in temporary files.
 
     It uses at most `s3_memory_max_bytes` of memory, or `s3_part_bytes` if that is more. Files go to `directory`, by
-    default the system's temporary directory. A caller gets about half of each budget, though a single part may take
-    more. Callers take turns, and each caller's parts are served in order.
+    default the system's temporary directory. A caller, such as a project or a zone, gets about half of each budget,
+    though a single part may take more. Callers take turns, and each caller's parts are served in order.
     """
 
     def __init__(self, limits: Limits, directory: Path | None = None) -> None:

@@ -12,7 +12,8 @@ _UNKNOWN = (400, 403, 404, 405, 501)
 
 
 async def why_kept(s3: S3Connection, bucket: str) -> str | None:
-    """Return why versioning or object lock keeps the bucket's deleted data, with the remedy; None if neither does.
+    """Return why versioning or object lock keeps the bucket's deleted data, with the remedy; None if neither is
+    detected. Versioning doesn't count if a lifecycle rule expires all old versions.
 
     Raises DataUnavailable.
     """

@@ -23,7 +23,8 @@ class FullPass:
     """A full garbage collection of one deduplicating store, which lists all objects and reads all manifests.
 
     `pace(count)` sleeps to limit the objects per second. Set `doubts_listing` if listings may lag: the store is then
-    probed for a manifest of each key that has an owner but no manifest row. Methods raise GatewayError and OSError.
+    probed for a manifest of each key that has an owner but no record of a finished manifest. Methods raise GatewayError
+    and OSError.
     """
 
     def __init__(

@@ -137,7 +137,7 @@ class ChunkIndex:
             self._adoptions_left = _ADOPTIONS_MAX
 
     async def _add_closest_relative(self, parts: list[Part]) -> bool:
-        """Try to add a stored image as a source of chunks, if its samples match new chunks in `parts`.
+        """Try to add a stored image as a source of chunks, if its sampled chunk digests match new chunks in `parts`.
 
         Return whether one was added.
         """

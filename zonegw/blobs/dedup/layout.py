@@ -211,7 +211,9 @@ def is_pack(container: bytes) -> bool:
 
 
 def names_of(container: bytes) -> list[str]:
-    """Return the possible object names for an ID: one for a manifest, and one per generation, in order, for a pack."""
+    """Return the possible object names for an ID: one for a manifest, and for a pack one per version (generation),
+    oldest first.
+    """
     if is_pack(container):
         return [f"{container.hex()}.{generation:x}.pack" for generation in range(GENERATIONS)]
     return [f"{container.hex()}.manifest"]

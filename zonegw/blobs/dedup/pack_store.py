@@ -110,7 +110,7 @@ class PackStore:
     of them as the store requires. Methods raise DataUnavailable if a backend that may have the data doesn't respond.
 
     The IDs of corrupt or missing objects stay in `suspects` until they are reported to the leader, and in `doubted`
-    until they are verified as intact.
+    until they are verified as intact. Each set holds at most `_SUSPECTS_MAX` IDs.
     """
 
     def __init__(self, places: Callable[[], Sequence[Place]], write: Write) -> None:
@@ -155,7 +155,9 @@ class PackStore:
         self.doubted.add(container)
 
     async def copies(self, container: bytes) -> list[Copy]:
-        """Return all copies of the pack or manifest with this ID, in every backend and of every generation."""
+        """Return all copies of the pack or manifest with this ID, in every backend and of every version
+        (generation).
+        """
         copies: list[Copy] = []
 
         async def note(copy: Copy) -> None:

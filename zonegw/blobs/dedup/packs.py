@@ -60,7 +60,7 @@ async def _sizes(pack_store: PackStore, pack: bytes) -> dict[str, int]:
 
 async def collect_pack(store: MaintainedStore, pack: Counted, is_damaged: bool) -> int:
     """Delete the pack if none of its chunks is in use; rewrite it if it wastes much space, is corrupt, or exists in
-    several generations. A pack whose index names another store is left alone.
+    several versions (generations). A pack whose index names another store is left alone.
 
     Return the change of the store's size in bytes. Raises Damaged if a used chunk can't be read, StorageFull,
     DataUnavailable.
@@ -185,7 +185,7 @@ async def _write(store: MaintainedStore, draft: Draft, generation: int) -> int:
 
 
 async def replace_corrupt_copies(pack_store: PackStore, container: bytes) -> tuple[int, bool]:
-    """Overwrite the corrupt copies of a pack or manifest with an intact copy, where one exists.
+    """Overwrite each corrupt copy of a pack or manifest with an intact copy of the same version, if one exists.
 
     Return the number of corrupt copies found, and whether all were replaced and no chunk is lost.
     """

@@ -4,8 +4,8 @@ Nova does not record which backup a server was restored from, so only the data c
 stored by several uploads: of its base image, of other servers, and of its own earlier backups. Each upload's chunks are
 sampled with growing gaps: after its chunk number N, the gap is N/8 chunks, but at least four.
 
-An image without a server is a *build*. Its samples are keys of an index, so the next build finds it among any number of
-images.
+In this package, any image without a server is called a *build*. Its samples are keys of an index, so the next build
+finds it among any number of images.
 """
 
 import heapq

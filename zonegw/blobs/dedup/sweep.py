@@ -72,7 +72,8 @@ class Sweep:
     # Manifests.
 
     async def spare_last_copies(self, deletions: Deletions) -> None:
-        """Undelete the manifests that have become last copies again after a rollback.
+        """Undelete the manifests whose images have become last copies again, because the zone's database or store was
+        rolled back.
 
         Until the registry has responded, the manifests in question are not removed.
         """
@@ -115,8 +116,8 @@ class Sweep:
         return False
 
     async def _remove(self, first: ManifestRead) -> None:
-        """Remove the deleted manifest `first`, and the other removable deleted manifests of the same server or
-        image.
+        """Remove the deleted manifest `first`, and the other removable deleted manifests of the same server's disk or
+        the same image.
         """
         store = self._store
         database = self._database

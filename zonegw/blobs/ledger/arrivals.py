@@ -124,7 +124,7 @@ class Arrivals:
         return row
 
     def abandon(self, txn: Txn, ticket: Ticket, written_to: Target | None = None) -> None:
-        """End a transfer that its process has given up, and list its data as garbage.
+        """End a transfer that its process has given up, and list the data that it wrote as garbage.
 
         The process passes `written_to` if it is sure that the data never got an owner. They are then listed even if the
         lease has already ended, because the process may have kept writing after garbage collection.
@@ -139,10 +139,10 @@ class Arrivals:
             self._garbage.note_new(ticket.key)
 
     def expire(self, txn: Txn, key: str) -> None:
-        """End the transfer of a dead process, and list its data as garbage unless an image owns them.
+        """End the transfer of a dead process, and list the data that it wrote as garbage unless an image owns them.
 
-        An upload from another zone stays until that zone withdraws it: if this database was rolled back, an image may
-        own the data.
+        An upload from another zone is kept for its sender instead (`received_uploads`): if this database was rolled
+        back, an image may own the data.
         """
         row: UploadRow = txn.row(TABLE, key.encode())
         self._remove(txn, key)
@@ -166,9 +166,9 @@ class Arrivals:
 
     @staticmethod
     def note_position(txn: Txn, ticket: Ticket, position: int) -> None:
-        """Record a finished transfer's receipt: the queue `position` of the pending write that registers its data.
+        """Record that a transfer has finished, with the queue `position` of the pending write that registers its data.
 
-        Only groups need receipts, for retries after a change of leader.
+        Only a group keeps this record (a *receipt*), for retries after a change of leader.
         """
         if gateway_of(ticket.holder):
             txn.put_row("meta", _RECEIPTS + ticket.key.encode(), position)
@@ -176,7 +176,7 @@ class Arrivals:
     def receipt(self, txn: Txn, key: str) -> int | None:
         """Return the write queue position that was recorded for a recently finished transfer.
 
-        The result is 0 if the transfer finished without a position, and None if it has no receipt.
+        The result is 0 if the transfer finished without a position, and None if there is no record of it.
         """
         position: int | None = txn.row("meta", _RECEIPTS + key.encode())
         return position

@@ -3,7 +3,8 @@
 A crash after that transaction leaks nothing: the list is durable, and `zonegw.blobs.collector` works through it. The
 registry is asked first whether an image has the data, since this database may be an older copy, and the registry may
 have been restored. Some data are removed without asking, even during a partition: those that the registry can't know
-of, prefetched copies, and those that `zonegw.blobs.unconfirmed_deletes` has released.
+of, prefetched copies, uploads that another zone has withdrawn, and those that `zonegw.blobs.unconfirmed_deletes` has
+released.
 """
 
 import asyncio
@@ -48,18 +49,20 @@ class Garbage:
         self._unsent.add(key)
 
     def note_named(self, keys: Iterable[str]) -> None:
-        """Remember that writes to the registry now refer to these keys, so that it must be asked before their
-        deletion.
+        """Remember that writes to the registry now refer to these keys, so that the registry is asked before their data
+        are deleted.
         """
         self._unsent.difference_update(keys)
 
     def note_withdrawn(self, keys: Iterable[str]) -> None:
-        """Allow the deletion of these keys without asking the registry, as when their writes were withdrawn unsent."""
+        """Allow the deletion of these keys' data without asking the registry, as when the pending writes that refer to
+        them were dropped before being sent.
+        """
         self._unsent.update(keys)
 
     def is_unsent(self, key: str) -> bool:
-        """Return whether the key's data may be deleted without asking the registry, normally because it never got the
-        key.
+        """Return whether the key's data may be deleted without asking the registry, normally because the key was never
+        sent there.
 
         This is tracked only in the memory of this process.
         """

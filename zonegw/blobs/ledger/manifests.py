@@ -148,7 +148,9 @@ def begin(txn: Txn, store: str, key: str, parents: list[str], entries: Sequence[
 
 
 def add_parent(txn: Txn, key: str, parent: str) -> bool:
-    """Let the running upload `key` reuse the chunks of the manifest `parent`. Return False if either is gone."""
+    """Let the running upload `key` reuse the chunks of the manifest `parent`. Return False if the upload has ended, or
+    if `parent` is not a complete, undeleted manifest of the same store.
+    """
     row = get(txn, key)
     if row is None or not is_writing(txn, key, row) or not is_written(txn, row.store, parent):
         return False
@@ -183,7 +185,7 @@ def index(txn: Txn, key: str, family: str, uploads: Iterable[bytes]) -> None:
 
 
 def members(txn: Txn, family: str) -> dict[str, Row]:
-    """Return, by key, the manifest rows of a family: one server's backups, or one image's copies.
+    """Return, by key, the manifest rows of a family: the backups of one server's disk, or the copies of one image.
 
     Deleted manifests are included until garbage collection has removed them.
     """
@@ -201,7 +203,9 @@ def delete(txn: Txn, store: str, key: str, revocable: str = "") -> None:
 
 
 def undelete(txn: Txn, key: str) -> None:
-    """Undo `delete`. The manifest must still be in the store, which guarantees that its chunks were kept too."""
+    """Clear a manifest's deletion mark. The manifest must still be in the store, which guarantees that its chunks were
+    kept too.
+    """
     if (row := get(txn, key)) is not None and row.is_deleted:
         _put(txn, key, msgspec.structs.replace(row, is_deleted=False, revocable="", verified_us=0))
         series.add(txn, row.entries)
@@ -231,12 +235,16 @@ def checkpoint(txn: Txn, store: str, uuid: str) -> Checkpoint | None:
 
 
 def with_checkpoints(txn: Txn, store: str) -> list[str]:
-    """Return the UUIDs of the images that have a checkpoint of an unfinished copy in `store`."""
+    """Return the UUIDs of the images whose unfinished copy in `store` has a checkpoint: a manifest of the data stored
+    so far.
+    """
     return list(pack_references.keys_below(txn, _CHECKPOINTS + f"{store}.".encode()))
 
 
 def set_checkpoint(txn: Txn, store: str, uuid: str, new: Checkpoint | None) -> None:
-    """Replace the checkpoint of the image's unfinished copy, or clear it with None. The old manifest is deleted."""
+    """Replace the checkpoint from which the image's unfinished copy can resume, or clear it with None. The old
+    checkpoint's manifest is marked as deleted.
+    """
     row = _CHECKPOINTS + f"{store}.{uuid}".encode()
     old = checkpoint(txn, store, uuid)
     if old is not None and (new is None or old.key != new.key):

@@ -136,7 +136,7 @@ def had_another(txn: Txn, key: str) -> bool:
 
 
 def had_before(txn: Txn, uuid: str, key: str) -> bool:
-    """Return whether the image `uuid` is a former owner of the key's data."""
+    """Return whether the image `uuid` is among the last `_BEFORE_MAX` former owners of the key's data."""
     row: OwnerRow | None = txn.row(TABLE, key.encode())
     return row is not None and uuid in row.get("before", ())
 

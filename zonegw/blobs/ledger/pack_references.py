@@ -34,7 +34,9 @@ def missing_rows(txn: Txn, family: str, key: str, uploads: Iterable[bytes]) -> l
 
 
 def add(txn: Txn, family: str, key: str, uploads: Iterable[bytes]) -> None:
-    """Record that the manifest `key` belongs to `family`, and refers to packs that these `uploads` have written."""
+    """Record that the manifest `key` refers to packs that these `uploads` have written, and belongs to `family`: the
+    backups of one server's disk, or the copies of one image.
+    """
     for row in missing_rows(txn, family, key, uploads):
         txn.put_row("meta", row, True)
 
@@ -52,7 +54,7 @@ def families(txn: Txn, upload: bytes) -> Iterator[str]:
 
 
 def members(txn: Txn, family: str) -> list[str]:
-    """Return the manifest keys of a family: one server's backups, or one image's copies.
+    """Return the manifest keys of a family: the backups of one server's disk, or the copies of one image.
 
     The list may include removed manifests, which a leader of release 0.2.0 leaves behind.
     """

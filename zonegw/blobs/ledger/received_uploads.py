@@ -17,9 +17,10 @@ def hold(txn: Txn, key: str, arrival: Mapping[str, Any], size: int) -> None:
 
 
 def note_image(txn: Txn, key: str, number: int, gone_us: int | None, epoch: int | None) -> None:
-    """Record that a remote upload belonged, in `epoch`, to the image `number`, which is not in this zone's catalogue.
+    """Record that data uploaded by another zone belonged, in `epoch`, to the image `number`, which is not in this
+    zone's catalogue.
 
-    `gone_us` is the time at which that image was reported as deleted, if it was.
+    `gone_us` is the time at which this zone learned that the image was deleted or had lost this location, if so.
     """
     row = txn.row(TABLE, key.encode())
     changed = row | {"number": number, "gone_us": gone_us, "epoch": epoch}

@@ -44,7 +44,8 @@ def put_samples(txn: Txn, series: str, entries: list[str], samples: bytes) -> No
 
 
 def latest(txn: Txn, series: str, before: str | None, count: int) -> list[tuple[str, bytes]]:
-    """Return up to `count` entries of a series, newest first, each with its image's sampled chunk digests.
+    """Return up to `count` index entries of a series of manifests, such as one project's, newest first. Each comes with
+    its image's sampled chunk digests, or with b"" if the entry stores none.
 
     With `before`, start with the entry that precedes it.
     """

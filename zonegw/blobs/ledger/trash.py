@@ -51,7 +51,8 @@ class Trash:
         """Put a deleted image and its `own` locations into the trash; return False if there is no reason to retain it.
 
         A repeated delete may add locations. It doesn't extend the retention period, except that a possible last copy
-        starts over as `undecided`. `by_stranger` selects the period `DeletionRules.strangers_delay_h`, if it is longer.
+        starts over as `undecided`. `by_stranger` means that the delete is not known to come from an operator, this zone
+        or the home zone; then the period is at least `DeletionRules.strangers_delay_h`.
         """
         is_replica = self._zone in replicas.of(image)
         keep_ms = replicas.retention_s(image, self._zone) * 1000
@@ -202,7 +203,8 @@ def grant_temporary_access(txn: Txn, trashed: TrashRow, until_us: int) -> None:
 def readable(txn: Txn, uuid: str, now_us: int) -> Image | None:
     """Return the retained copy `uuid` as an image, if clients may read it now; otherwise None.
 
-    They may while temporary access is granted, or if it is a last copy whose home zone is unreachable.
+    They may while temporary access is granted, or if it is or may be a last copy, and its original home zone is
+    unreachable.
     """
     trashed: TrashRow | None = txn.row("graves", UUID(uuid).bytes)
     if trashed is None:

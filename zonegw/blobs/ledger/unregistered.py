@@ -42,8 +42,8 @@ class Unregistered:
         self._catalogue = catalogue
 
     def merge_into(self, txn: Txn, image: Image, *, in_new_epoch: bool) -> Image:
-        """Return an image from the registry as the catalogue should store it: merged with any local copies that it
-        lacks.
+        """Return an image from the registry as the catalogue should store it: with this zone's copies added that a
+        restored registry has lost.
 
         Also creates, updates or deletes the record of these copies.
         """
@@ -69,9 +69,9 @@ class Unregistered:
         return image
 
     def note_missing(self, txn: Txn, image: Image) -> bool:
-        """Record this zone's data of an image that the registry has lost as an unregistered copy, if that is needed.
+        """Keep a record of this zone's data of an image that the registry has lost, and return whether one was written.
 
-        Return whether they were recorded.
+        None is written if the image has no data here, or if a pending write will register them again.
         """
         is_being_sent = self._catalogue.pending_create(txn, image["uuid"]) is not None
         # The registry refuses the data of an undeleted image while it has the deleted one again.
@@ -98,7 +98,8 @@ class Unregistered:
         return record is not None
 
     def merge_into_deleted(self, txn: Txn, image: Image) -> Image:
-        """Return a deleted image with its unregistered locations in this zone added, and drop their separate record.
+        """Return a deleted image with this zone's locations added that the registry lacks, and drop their separate
+        record.
 
         This includes a replicated copy whose registration was still a pending write.
         """
@@ -112,7 +113,8 @@ class Unregistered:
         return image if record is None else self._with_local_data(image, record, record["locations"])
 
     def remove(self, txn: Txn, row: UnseenRow) -> None:
-        """Delete the image's `unseen` row, and reset its catalogue entry to the registry's version.
+        """Stop tracking an image or copy that is missing at the registry: delete its `unseen` row, and reset its
+        catalogue entry to the registry's version.
 
         The caller decides what happens to the data.
         """

@@ -1,4 +1,6 @@
-"""Limits the total bandwidth of all fetches from other zones. Fetches that a client waits for have priority."""
+"""Limits the total bandwidth of this gateway's fetches from other zones. Fetches that a client waits for have
+priority.
+"""
 
 import asyncio
 import time

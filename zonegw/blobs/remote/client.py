@@ -78,9 +78,10 @@ class NotThere(DataUnavailable):
 
 
 class OrderFailed(DataUnavailable):
-    """Another zone was asked to fetch an image's data itself, and did not confirm that it has.
+    """Another zone was asked to fetch an image's data itself, and did not confirm that it has stored them.
 
-    An upload may still succeed: the zone may not see the image, or may be unable to connect to this one.
+    Uploading the data to that zone may still succeed: it may just not see the image, or be unable to connect to this
+    zone.
     """
 
 

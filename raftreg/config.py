@@ -155,10 +155,12 @@ class Limits(ListenerLimits):
 
     # Log.
     log_keep_entries: Count = 20_000
-    """Log entries that compaction keeps, so that a peer that was unreachable for a short time needs no snapshot."""
+    """Log entries that compaction keeps, within `log_keep_bytes`, so that a peer that was unreachable for a short time
+    needs no snapshot.
+    """
     log_keep_bytes: Count = 64 * MIB
-    """Most bytes of log that compaction keeps for lagging peers; see `log_keep_entries`. The log can grow to twice this
-    size before it is compacted.
+    """Bytes of log that compaction keeps for lagging peers; see `log_keep_entries`. The log can grow to twice this size
+    before it is compacted, and to `log_serving_bytes_max` while a peer receives a snapshot.
     """
     log_serving_bytes_max: Count = 1 * GIB
     """Log kept in memory while a peer receives a snapshot, so that it needs no second one. At 5,000 creates per second
@@ -167,8 +169,8 @@ class Limits(ListenerLimits):
 
     # Database.
     db_soft_limit_bytes: Count = 8 * GIB
-    """Database size above which the registry refuses writes that add data. If unset, it is 33 % of the disk, but at
-    least the default and at most 256 GiB.
+    """Database size above which a voter counts as full. If the voters that are not full are no majority, the registry
+    refuses writes that add data. If unset, it is 33 % of the disk, but at least the default and at most 256 GiB.
     """
     map_size_bytes: Count = 64 * GIB
     """Size of the LMDB map. It is sparse and far above the soft limit, since a map that is full during apply stops the
@@ -181,7 +183,9 @@ class Limits(ListenerLimits):
 
     # Snapshots.
     snapshot_chunk_bytes: Count = 256 * KIB
-    """Size of one snapshot chunk. A snapshot that is made for a peer on a slow link has chunks of at most 32 KiB."""
+    """Size at which a snapshot chunk ends. In a snapshot that is made for a peer on a slow link, chunks end at 32 KiB
+    or less.
+    """
     snapshot_reader_max_s: Amount = 300.0
     """Longest time for which a snapshot or backup may read the database, which can't reuse freed pages meanwhile.
     Copying 8 GiB in the default time needs 28 MiB/s, 25 % of what an SSD does beside its other work. Unless set, it
@@ -221,9 +225,9 @@ class Limits(ListenerLimits):
     seconds.
     """
     scrub_step_rows: Count = 200
-    """Rows that one step of the scrub reads: a few milliseconds."""
+    """Rows that one step of the scrub (a check of all rows for corruption) reads: a few milliseconds."""
     scrub_step_bytes: Count = 256 * KIB
-    """Bytes that one step of the scrub reads."""
+    """Bytes that one step of the scrub (a check of all rows for corruption) reads."""
     scrub_fast_step_rows: Count = 1_000
     """Rows that one step of the scrub reads if an operator has requested the scrub. The default is small enough not to
     delay heartbeats.
@@ -256,7 +260,7 @@ class Limits(ListenerLimits):
     body_max_s: Amount = 30.0
     """How long a request body may pause, or lag behind `transfer_bytes_per_s_min`."""
     bodies_max_bytes: Count = 256 * MIB
-    """Memory for request bodies. One client gets at most half."""
+    """Memory for request bodies. One client can use about half."""
     connections_max: Count = 16_384
     """Most open connections; at most half of the files that the process may open. Each zone keeps three open to the
     peer that serves its changefeed and heartbeats.
@@ -323,9 +327,9 @@ class Limits(ListenerLimits):
     """How long a consumer with a full socket may read less than `transfer_bytes_per_s_min` before its connection is
     closed. A long round trip extends it, up to a minute."""
     feed_chunk_rows: Count = 200
-    """Changes sent at once to a consumer that catches up."""
+    """Changes sent at once to a changefeed consumer that catches up."""
     feed_chunk_bytes: Count = 256 * KIB
-    """Bytes sent at once to a consumer that catches up."""
+    """Bytes sent at once to a changefeed consumer that catches up."""
     feed_encoded_max_bytes: Count = 16 * MIB
     """Size of the cache of encoded recent changes, which changefeed consumers share. JSON and msgpack get half each; a
     change takes a few KiB.
@@ -343,7 +347,9 @@ class Limits(ListenerLimits):
 
     # Changes kept for consumers that were disconnected; about 1 KiB each.
     changes_keep_rows: Count = 200_000
-    """Changes kept in the changefeed. A consumer that lags further must resync."""
+    """Changes kept in the changefeed; those younger than `bootstrap_max_s` stay even beyond this number. A consumer
+    that needs a removed change must resync.
+    """
     changes_keep_s: Amount = 30 * 24 * 3600.0
     """Age at which changes are removed from the changefeed, even if it has fewer than `changes_keep_rows`."""
     changes_keep_full_rows: Count = 1_000

@@ -125,7 +125,9 @@ class BlockNotHeld(Conflict):
 
 
 class SequenceGap(Conflict):
-    """An earlier operation of the session is missing; `last_sequence` is the last one that was applied."""
+    """The operation does not follow the session's last applied one, `last_sequence`: an earlier one is missing, or
+    differs from what a pipelined operation expects.
+    """
 
     code = "sequence_gap"
 
@@ -271,7 +273,7 @@ class Unavailable(RegistryError):
 
 
 class Overloaded(Unavailable):
-    """The request was refused because a queue or table of the registry is full; retry later."""
+    """A queue or table of the registry is full, or the deadline passed while the command was queued; retry later."""
 
     code = "overloaded"
 
@@ -293,13 +295,17 @@ class NotLeader(Unavailable):
 
 
 class NoQuorum(Unavailable):
-    """No majority of the voters can be reached."""
+    """No leader with a majority of the voters can be reached, or this peer lags too far behind it to serve the
+    request.
+    """
 
     code = "no_quorum"
 
 
 class TransferFailed(Unavailable):
-    """Leadership was not transferred; the message says why."""
+    """Leadership did not reach the requested successor in time; the message says why. The leader may have changed
+    nevertheless.
+    """
 
     code = "transfer_failed"
 
@@ -326,15 +332,16 @@ class Indefinite(RegistryError):
 
 
 class OutcomeUnknown(Indefinite):
-    """The command was proposed, and it is not known whether it was committed. `key` is the idempotency key for a
-    retry."""
+    """The command may have been proposed, and it is not known whether it was committed. `key`, if present, is the
+    idempotency key for a retry.
+    """
 
     code = "outcome_unknown"
     http_status = 504
 
 
 class Unreachable(Indefinite):
-    """No endpoint responded in time, or the connection broke after the request was sent."""
+    """No endpoint could be reached or responded in time, the connection broke, or the client was closed."""
 
     code = "unreachable"
     http_status = 503

@@ -31,9 +31,9 @@ def may_be_wrongly_marked(store: Store) -> bool:
 
 
 class UpgradedStore(Store):
-    """A peer's LMDB database that upgrades the state in it if an earlier release has written that.
+    """A peer's LMDB database, which upgrades a state that an earlier release has written.
 
-    The running peer uses this class, and so do offline commands that write to the database.
+    The running peer uses this class, and so does `stored_peer.writable` for offline commands.
     """
 
     def upgrade(self) -> None:

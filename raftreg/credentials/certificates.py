@@ -129,7 +129,9 @@ def load_authority(directory: Path) -> Authority:
 
 @dataclass(frozen=True)
 class Credentials:
-    """A certificate and its private key. A peer also has an `issuing` certificate, with which it signs renewals."""
+    """A certificate and its private key. A voter also has an `issuing` certificate for signing renewals, if the
+    authority allows renewals.
+    """
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
@@ -191,7 +193,10 @@ def was_issued(authority: Authority, subject: Subject, certificate: Path) -> boo
 
 
 def lifetime_of(role: str) -> datetime.timedelta:
-    """Return how long a certificate of this role is valid after its issue or renewal."""
+    """Return the normal lifetime of a certificate of this role, from its issue or renewal.
+
+    A renewal ends no later than its issuer. An authority that allows no renewals gives all roles a client's lifetime.
+    """
     return datetime.timedelta(days=_CERTIFICATE_DAYS if role in _SERVERS else _UNATTENDED_DAYS)
 
 

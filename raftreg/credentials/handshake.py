@@ -29,7 +29,8 @@ _ORIGINS_MAX = 16_384
 class Subject:
     """The identity that a certificate gives a process.
 
-    `zone` is set only for gateways. `incarnation` applies only to peers; see `raftreg.raft.membership`.
+    `zone` is set only for gateways. `incarnation` distinguishes peers that have used the same name; see
+    `raftreg.raft.membership`.
     """
 
     name: str

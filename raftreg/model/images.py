@@ -157,7 +157,9 @@ class ImageFields(CoreAttributes):
     members: dict[str, Member]
     """The image's shares, by project."""
     attribute_versions: dict[str, int]
-    """The version at which each attribute last changed; "*" is the highest version among those not listed."""
+    """The version at which each attribute last changed, for detecting conflicts; "*" is the highest version among those
+    not listed. Imports from Glance, `offer_copy` and `set_prefetched` are not recorded.
+    """
     epoch_version: NotRequired[int]
     """The version that the image had when the epoch of its last change began. Each restore of the registry begins an
     epoch.

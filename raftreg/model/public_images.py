@@ -9,7 +9,9 @@ from raftreg.model import feature_levels
 LEVEL = feature_levels.BASE_IMAGES
 """The feature level from which the registry accepts prefetched copies, and zones' reports of their base images."""
 VERDICTS_LEVEL = feature_levels.BUILD_VERDICTS
-"""The feature level from which a zone's report of its base images may have `verdicts` and the reason `withdrawn`."""
+"""The feature level from which a zone's report of its base images may explain whether it serves their previous builds
+(`verdicts`), and give `withdrawn` as a reason for lacking one.
+"""
 LOCATIONS_MAX = 64
 """The number of locations from which the registry records no further prefetched copy of an image, unless a rule
 requires the copy or no other is active.
@@ -68,7 +70,7 @@ class Holdings(TypedDict):
 
     `prefetches` is whether the zone is configured to hold base images. `replaced` lists the images in `lacking` of
     which the zone holds a previous build. `verdicts` explains, for the images in `lacking`, whether their previous
-    builds stand in.
+    builds are served in their place.
     """
 
     prefetches: bool

@@ -44,7 +44,11 @@ Flaw = Literal["incomplete", "untrusted", "empty", "deactivated"]
 
 
 def names_server(image: Image) -> bool:
-    """Return whether the image is a server's backup, or will be one once it has data and a replication rule."""
+    """Return whether the image is labelled as a server's backup or snapshot, even if it has no data or replication rule
+    yet.
+
+    `backup_of` decides if the image has it; otherwise the properties `instance_uuid` and `image_type` do.
+    """
     if "backup_of" in image:
         return bool(image["backup_of"]["server"])
     return "instance_uuid" in image["properties"] and image["properties"].get("image_type") in ("backup", "snapshot")
@@ -353,7 +357,7 @@ def complete_points(images: Iterable[Stored]) -> list[list[Stored]]:
 
 
 def choose(backups: Iterable[B], can_read: Callable[[str], bool]) -> RecoveryPoint[B] | None:
-    """Return the recovery point that restores a server: the newest without a flaw in a zone that can be read.
+    """Return the newest recovery point that can restore a server from a zone that `can_read` accepts, or None.
 
     `backups` are those that were made in the server's zone, the newest first.
     """

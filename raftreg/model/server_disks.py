@@ -42,7 +42,9 @@ SHARES = "server_shares"
 `shares_value` returns its value.
 """
 SHARES_MAX = 16
-"""The most servers that the property SHARES may name. A server that names more is not reported as safe."""
+"""The most other servers that a backup may name as holding its shared volumes (property SHARES). With more, its server
+is not reported as safe.
+"""
 DEFAULTS = {DISK: "1/1", POINT: "", DISK_ID: "", DISK_BYTES: "", QUIESCED: "", SHARES: ""}
 TEMPORARY = {"image_type": "temporary"}
 """The metadata for Nova's `createImage` that mark the resulting empty image as temporary.

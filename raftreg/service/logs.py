@@ -23,8 +23,8 @@ REPEAT_S = 300.0
 That is seldom enough for a problem that lasts for days, and often enough for an operator who has just tried a fix.
 """
 LINES_MAX = 20
-"""The most distinct lines that one logging statement in the code may write per `REPEAT_S`. Further lines are
-dropped.
+"""The most distinct lines that one logging statement in the code may write per `REPEAT_S`. Further lines are dropped.
+The request log and lines with `STATE_CHANGE` are exempt.
 """
 
 STATE_CHANGE = {"state_change": True}
@@ -62,8 +62,8 @@ class LogRules:
     """The table `[log]`: level and format of the log, which goes to standard error."""
 
     level: Level = "info"
-    """Log level. With "info", each request that changed something, was refused or failed has a line. "warning" leaves
-    out the changes, "debug" adds the reads.
+    """Log level. With "info", each request that changed something has a line; so does each refused or failed one, up to
+    a rate limit. "warning" leaves out the changes, "debug" adds the reads.
     """
     format: Format = "text"
     """Format of the log lines. With "json", each line is a JSON object, for a log collector."""

@@ -90,7 +90,8 @@ def meanings_of(kind: type) -> dict[str, str]:
 def commented(kind: type, values: Mapping[str, Any], title: str) -> str:
     """Return the text of a configuration file with `values`, a decoded table of `kind`, and a comment above each key.
 
-    Keys without a value are commented out. So are tables without a value, so that they can be appended to the file.
+    Keys without a value are commented out, or omitted in `limits` and `timing`. Tables without a value are commented
+    out too, so that they can be appended to the file.
     """
     parts = [_comment(f"{title} {_HOW_TO_READ}")]
     for section in sections_of(kind):

@@ -150,9 +150,10 @@ class Context:
         return self._jumped
 
     def advance_time(self, now_us: int) -> None:
-        """Set the state's clock to the leader's time `now_us`, and record any jump so that ages are not affected.
+        """Set the state's clock to the leader's time `now_us`, and record any jump, which `age_us` leaves out.
 
-        A large step back is followed too: the leader's clock was either wrong before, or is wrong now.
+        A small step back is ignored. A large one is followed: the leader's clock was either wrong before, or is wrong
+        now. While `Head.is_first_release`, the clock only moves forward, and no jump is recorded.
         """
         if self.head.is_first_release:
             self.head.time_us = max(self.head.time_us, now_us)
@@ -412,7 +413,9 @@ class Context:
 
 
 class WatchedContext(Context):
-    """A context during a scrub: it updates the scrub's sum of row hashes with every change."""
+    """A `Context` for use while a scrub checks all rows for corruption: changes to rows that the scrub has already read
+    update its sum of row hashes.
+    """
 
     __slots__ = ("_watch",)
 

@@ -26,9 +26,9 @@ _NESTED = frozenset((dict, list))
 
 
 def run_once(ctx: Context, command: Command, action: Callable[[Context, Any], Ok]) -> Result:
-    """Run a command at most once for its idempotency key, and return the first result, even if that is a refusal.
+    """Run a command once for its idempotency key, and return the first result, even a refusal, until the key expires.
 
-    The same key in the same scope with other arguments is refused.
+    The same key from the same caller (`SCOPE`) with other arguments is refused.
     """
     names = _row_names(ctx, command)
     arguments = hash16(pack(_arguments(command)))

@@ -65,7 +65,7 @@ IDEMPOTENCY_ROWS_MAX = 20_000_000
 IDEMPOTENCY_PRUNE_MAX = 2
 # Deletions that one command confirms, which takes a fraction of a millisecond.
 CONFIRMATIONS_MAX = 512
-# Servers that one command forgets or evaluates again.
+# The most servers that one command forgets, and the most unreadable retained copies in a zone's health report.
 SERVERS_MAX = 256
 # Projects that a zone can report as unable to log in there.
 OWNERS_MAX = 1000

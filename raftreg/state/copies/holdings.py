@@ -35,8 +35,8 @@ def report_holdings(ctx: Context, command: ReportHoldings) -> Reported:
 
 
 def check_rows(view: View) -> None:
-    """Assert that reports of held base images exist only from their feature level on, and only for registered,
-    unretired zones.
+    """Assert that only registered, unretired zones have a stored report of the base images that they hold, and that no
+    such report exists below feature level 6.
     """
     for key, _ in view.scan(HOLDINGS, prefix_end(HOLDINGS)):
         zone = get_zone(view, key.removeprefix(HOLDINGS).decode())

@@ -54,7 +54,9 @@ def offer_copy(ctx: Context, command: OfferCopy) -> CopyOffered:
 
 
 def _image_of(command: OfferCopy) -> Image:
-    """Build the image that an offer describes. Raises Refused unless it has data, all of them in the offering zone."""
+    """Build the image of a copy that a zone registers again. Raises Refused unless it has data, all of them in that
+    zone.
+    """
     given = command["image"]
     zone = command["zone"]
     known = {"size": None, "md5": None, "sha512": None}
@@ -91,9 +93,9 @@ def _image_of(command: OfferCopy) -> Image:
 
 
 def _check_home(ctx: Context, command: OfferCopy, present_home: str | None) -> None:
-    """Refuse to restore an image from an offer while another zone, its home, may still send the image itself.
+    """Refuse to recreate a lost image from a zone's copy while another zone, its home, may still send the image itself.
 
-    The offer is also refused if the registry was never restored.
+    The command is also refused if the registry was never restored.
     """
     zone = command["zone"]
     home = command["home"]

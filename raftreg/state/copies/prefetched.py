@@ -1,7 +1,8 @@
 """The command that registers a prefetched copy: data that a zone has fetched in advance, and may drop to free space.
 
-A zone has at most one such location of an image. It is no user's change, so it needs no live home zone, costs no quota
-and conflicts with no update. An update or an offer that names its key makes it an ordinary location.
+A zone has at most one such location of an image. It is no user's change, so it needs no live home zone, is never
+refused for a quota, and conflicts with no update. An `update_image` or `offer_copy` that names its key makes it an
+ordinary location.
 """
 
 from __future__ import annotations

@@ -253,8 +253,8 @@ def begin_pass(ctx: Context) -> None:
 
 
 def zone_changed(ctx: Context, zone: Zone) -> None:
-    """Have the rules applied to all images again if `zone` is retired, or if a rule may have had too few zones so
-    far.
+    """After a change of `zone`, have the replication rules applied to all images again if it is retired, or if a rule
+    may so far have had too few zones for its number of `copies`.
     """
     rules = rules_of(ctx.view).values()
     copies_max = max((rule["copies"] for rule in rules if "to_zones" not in rule), default=0)

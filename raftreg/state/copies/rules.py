@@ -48,7 +48,7 @@ def set_rule(ctx: Context, command: SetRule) -> RuleSet:
 def apply_rules(ctx: Context, command: ApplyRules) -> RulesApplied:
     """Apply the replication rules to the next batch of images, if a pass over all images is running.
 
-    The command also takes one step of any pending re-evaluation of servers.
+    The command also takes one step of any pending re-evaluation of whether servers can be restored.
     """
     number = ctx.row(PASS)
     began_at = ctx.head.revision

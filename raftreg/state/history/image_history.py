@@ -35,12 +35,12 @@ from raftreg.state.validators.image_rules import MEMBER_PREFIX, MEMBERS_MAX
 LEVEL = 3
 """The feature level from which compaction of the changefeed preserves the images' histories."""
 ACTS_OF_USER_MAX = 8
-"""The most events of one kind and user that an image's history keeps. For `shared` and `unshared`, the limit is
-MEMBERS_MAX.
+"""The most events of one kind and caller (user and certificate) that an image's history keeps. For `shared` and
+`unshared`, the limit is MEMBERS_MAX.
 """
 ACTS_MAX = 384
-"""The length from which a history adds only each user's first event of each kind, and counts the others. One user can't
-reach it alone.
+"""The length from which an image's history adds only each caller's first event of each kind, and counts the others. One
+caller (user and certificate) can't reach it alone.
 """
 ACTS_WITH_USER_MAX = 512
 """The length of a history from which events of further users are counted anonymously. A delete is always kept."""

@@ -3,7 +3,8 @@
 The epoch before may have had changes that this state lacks. Therefore:
 - Image numbers continue in a range that only this epoch uses, so it doesn't matter how far the epochs before got. The
   epoch's number alone doesn't identify it: the same backup can be restored twice as epoch 2. Therefore the first number
-  is at an offset in the range that the command supplies (`raftreg.offline.recovery.id_offset`).
+  is at an offset in the range that the command supplies (`raftreg.offline.recovery.id_offset`). With `id_floor`, an
+  operator can continue in an older range instead.
 - The skipped numbers are never issued here. Only a gateway that sends an image of an older epoch again may use its
   number (`raftreg.state.ids.allocator`).
 - Live ID blocks stay live, and sessions stay open. When a gateway opens its session again, it goes back to the last
@@ -25,7 +26,7 @@ from raftreg.state.servers import changes as servers
 
 def begin_epoch(ctx: Context, command: BeginEpoch) -> EpochBegun:
     """Begin a new epoch after a restore or recovery, and advance the allocator to the epoch's own range of image
-    numbers, or to `id_floor`.
+    numbers, or at least to `id_floor` if that is given.
     """
     current = ctx.epoch()["epoch"]
     if command["epoch"] <= current:

@@ -154,8 +154,8 @@ def check_home_zone(ctx: Context, command: UpdateImage | DeleteImage, image: Ima
 def update_image(ctx: Context, command: UpdateImage, session: Session | None = None) -> ImageWritten:
     """Change an image's attributes, properties, locations and members.
 
-    It conflicts only if one of the same attributes has changed since `base_version`. The first change in a new epoch
-    records the version before it as `epoch_version`.
+    It conflicts only if one of the same attributes may have changed since `base_version`, according to
+    `attribute_versions`. The first change in a new epoch records the version before it as `epoch_version`.
     """
     own_changes = pipelining.require_applied(ctx, command, session)
     packed, image = find_image(ctx, command["image"], session)

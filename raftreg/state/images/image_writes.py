@@ -23,7 +23,7 @@ from raftreg.state.validators.image_rules import MEMBER_PREFIX, rules_at
 OTHERS = "*"
 """The key in `attribute_versions` that stands for all unlisted attributes. Without this key, their version is 1."""
 
-# The parts of an image whose length clients choose. All others but `attribute_versions` have a few bytes each.
+# The parts of an image that count as its content: a change that doesn't enlarge them passes the size limit.
 _CONTENT = ("name", "owner", "os_hash_value", "tags", "properties", "locations", "members")
 
 

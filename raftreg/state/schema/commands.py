@@ -314,8 +314,8 @@ class SetRule(_Command):
 
 
 class ApplyRules(_Command):
-    """The command for one step of applying the replication rules to existing images, and of evaluating servers
-    again.
+    """The command for one step of two background jobs: applying the replication rules to existing images, and
+    recomputing whether each server can be restored.
     """
 
     op: Literal["apply_rules"]

@@ -369,7 +369,9 @@ class SessionChange(_Change):
 
 
 class BlockChange(_Change):
-    """The changefeed record of a new ID block, or of the number of a session's blocks that were `sealed`."""
+    """The changefeed record of a new ID block, or of closing a session's blocks to further use; `sealed` counts
+    these.
+    """
 
     kind: Literal["block"]
     block: NotRequired[Block]

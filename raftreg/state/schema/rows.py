@@ -169,8 +169,8 @@ class ImageRef(TypedDict, total=False):
 
 
 class ZoneGateway(TypedDict):
-    """A gateway's entry in the row of its zone. `revoked` means that it has not registered since its certificate was
-    revoked.
+    """A gateway's entry in the row of its zone. `revoked` means that it has not registered an endpoint since its
+    certificate was revoked.
     """
 
     endpoint: str | None

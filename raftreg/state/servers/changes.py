@@ -225,7 +225,9 @@ def _needed_last_copies(ctx: Context, row: Row, zone: str) -> list[int]:
 
 
 def _save(ctx: Context, row: Row) -> None:
-    """Save a server's row, and re-evaluate the servers whose shared volumes are in its backups."""
+    """Save a server's row, and recompute whether it, and the servers whose shared volumes are in its backups, can be
+    restored.
+    """
     _save_alone(ctx, row)
     dependents = list(islice(shared_volumes.dependents(ctx.view, row.key), _DEPENDENTS_MAX + 1))
     for key in dependents[:_DEPENDENTS_MAX]:
@@ -236,7 +238,8 @@ def _save(ctx: Context, row: Row) -> None:
 
 
 def _save_alone(ctx: Context, row: Row) -> None:
-    """Re-evaluate one server, release its replaced last copies, and update its row, its index rows and the totals.
+    """Recompute whether one server can be restored, release its replaced last copies, and update its row, its index
+    rows and the report's totals.
 
     The row is deleted if the server no longer belongs in the report.
     """
@@ -296,8 +299,8 @@ def _count(ctx: Context, row: Row, group: Group | None) -> None:
 
 
 def _refresh(ctx: Context, zone: str, number: int, *, remove: bool = False) -> None:
-    """Re-evaluate the server of a retained copy, if that is a last copy. With `remove`, first delete the copy's
-    record.
+    """If a zone's retained copy is a last copy, recompute whether its server can be restored. With `remove`, first
+    delete the copy's record.
     """
     server = server_of(retained_copies.last_copy(ctx.view, zone, number))
     if remove:
@@ -335,7 +338,7 @@ def check_copies(before: Image, image: Image, actor: Actor) -> None:
 
 
 def forget_servers(ctx: Context, command: ForgetServers) -> ServersForgotten:
-    """Remove servers from the report until their next backup, or until a backup run reports them again.
+    """Remove servers from the recovery report until their next backup, or until a backup run reports them again.
 
     The retention period of their last copies starts.
     """
@@ -427,9 +430,10 @@ def _set_verified(ctx: Context, zone: str, times: dict[str, int]) -> bool:
 
 
 def set_places(ctx: Context, command: SetPlaces) -> DoubtsSet:
-    """Record the storage IDs of a zone's data stores.
+    """Record the IDs of the pool, bucket, container or directories of each data store of a zone.
 
-    They decide which copies are independent, so a change may start a re-evaluation of rules and servers.
+    They reveal which copies share their storage. So after a change, the replication rules may be applied again, and it
+    may be recomputed whether servers can be restored.
     """
     zone = command["zone"]
     view = ctx.view
@@ -486,8 +490,8 @@ def has_work(view: View) -> bool:
 
 
 def run_work_step(ctx: Context) -> None:
-    """Take one step of pending work: re-evaluate a batch of servers, or delete records of a retired zone's retained
-    copies.
+    """Take one step of pending background work: recompute for a batch of servers whether they can be restored, or
+    delete records of a retired zone's retained copies.
     """
     job, position = next(ctx.view.scan(WORK, prefix_end(WORK)), (b"", b""))
     scope = job.removeprefix(WORK)

@@ -64,7 +64,8 @@ def _is_described(image: Image) -> bool:
 
 
 def _mark(image: Image) -> bytes:
-    """Return a backup's fingerprint, made of its data's digest, its disk number and the time of its description.
+    """Return the fingerprint by which a re-upload of a backup is recognised: from its data's digest, its disk number
+    and the time at which its server was described in its properties.
 
     The fingerprint is empty for an image without a digest, such as Nova's snapshots within Ceph.
     """

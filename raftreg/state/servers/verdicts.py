@@ -24,7 +24,8 @@ EXEMPT: tuple[ExemptState, ...] = get_args(ExemptState)
 
 
 class Group(NamedTuple):
-    """The attributes by which servers are grouped: their zone, their state, and the zones with their recovery point.
+    """The attributes by which the recovery report groups servers: their zone, their state (such as `safe`), and the
+    zones with their recovery point.
 
     `state` does not consider whether the zones are reachable; the report checks that when it is made.
     """
@@ -39,7 +40,7 @@ class Group(NamedTuple):
 
 
 class Verdict(NamedTuple):
-    """The result of evaluating a server: its state (in `group`), and the recovery point that would restore it.
+    """The assessment of whether a server can be restored: its state (in `group`), and the recovery point to use.
 
     - `newest` is the newest backup, or else the newest last copy.
     - `point` has the images of the recovery point, with the root disk first.
@@ -122,7 +123,8 @@ def successors(view: View, level: int, row: Row, images: list[Image], zone: str)
 
 
 def evaluate(view: View, level: int, row: Row, can_read: Callable[[str], bool] = bool) -> Verdict:
-    """Evaluate a server: return its state and its recovery point, including volumes that other servers' backups hold.
+    """Assess whether a server can be restored, including its volumes that other servers' backups hold. Return its state
+    and its recovery point.
 
     `row.is_listed` must be true. `can_read(zone)` returns whether that zone's copies count; by default all do.
     """

@@ -46,7 +46,7 @@ TAGS_MAX = PROPERTIES_MAX = MEMBERS_MAX = 128
 METADATA_BYTES_MAX = 64 * 1024
 # A whole image as it is stored. Each change writes it twice, so this bounds what an entry of small commands can write.
 # An image with all else at its limit and names of usual length has 150 KiB. Changes that add no content, such as a
-# deactivation, may exceed it by the few bytes of numbers and states.
+# deactivation, may exceed it by numbers, states, and bounded fields such as `replication` and `listed_in`.
 IMAGE_BYTES_MAX = 192 * 1024
 
 VISIBILITIES = ("private", "shared", "community", "public")

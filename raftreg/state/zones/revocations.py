@@ -22,7 +22,9 @@ def list_revocations(view: View) -> list[Revocation]:
 
 
 def revoke_certificates(ctx: Context, command: RevokeCertificates) -> CertificatesRevoked:
-    """Record a revocation. A gateway loses its session, its blocks and its endpoint. Repeating it changes nothing."""
+    """Record a revocation of certificates. A revoked gateway loses its session, its ID blocks and its endpoint.
+    Repeating the command changes nothing.
+    """
     role = command["role"]
     name = command["name"]
     known = {(row["role"], row["name"]): row for row in list_revocations(ctx.view)}
@@ -49,7 +51,7 @@ def revoke_certificates(ctx: Context, command: RevokeCertificates) -> Certificat
 def _lock_out_gateway(ctx: Context, command: RevokeCertificates) -> bool:
     """Remove a revoked gateway's endpoint and fence its session. Return whether it had a live session.
 
-    The gateway stays marked as revoked in its zone's row until it registers again.
+    The gateway stays marked as revoked in its zone's row until it registers an endpoint again.
     """
     gateway = gateway_row(ctx, command["name"])
     if gateway is None:

@@ -88,8 +88,8 @@ class Directory(Files):
             return file.read(size)
 
     def record(self, name: str, number: int) -> bytes | None:
-        """Return an image's packed record from an archive file, or None if it has none. If the file is marked as
-        corrupt, try its intact parts.
+        """Return an image's packed record from an archive file, or None if the file lacks that image. If the file is
+        marked as corrupt, try its intact parts.
         """
         try:
             return record_in(self.path / name, number)

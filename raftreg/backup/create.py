@@ -55,10 +55,11 @@ def create(
     progress: Progress = no_progress,
     on_complete: Callable[[Label], None] = lambda _label: None,
 ) -> Label:
-    """Write a backup of a peer, which may be running, to `file`, and return its label.
+    """Write a backup of a peer, which may be running, to `file`, and return its label (its metadata).
 
-    This pins pages of the database for at most `snapshot_reader_max_s`. `progress` counts rows, then archive files.
-    `on_complete` is called when the file is complete, and again if the command is killed at that point and repeated.
+    Copying the state pins pages of the database, so it is aborted after `snapshot_reader_max_s`. `progress` counts
+    rows, then archive files. `on_complete` is called when the file is complete, and again if the command is killed at
+    that point and repeated.
 
     Raises BackupError, StoreError, OSError (including TimeoutError); no partial file is left.
     """

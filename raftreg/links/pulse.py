@@ -47,7 +47,9 @@ class CpuMeter:
         self.is_computing = False
 
     def sample(self, at: float, cpu_s: float, *, is_stalled: bool) -> None:
-        """Update `is_computing` from the monotonic clock and the CPU clock. Call it once for each pulse that is due."""
+        """Update `is_computing`: whether this process gets CPU time, and so is busy rather than hung or starved. `at`
+        is the monotonic clock, and `cpu_s` the CPU clock. Call it once per keepalive period.
+        """
         if not is_stalled:
             self._stall_began_at = at
             self._cpu_before_stall_s = cpu_s

@@ -1,4 +1,4 @@
-"""Verifies the whole store of a stopped peer without writing to it."""
+"""Verifies the whole store of a stopped peer without changing its rows."""
 
 from __future__ import annotations
 

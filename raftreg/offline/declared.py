@@ -33,7 +33,9 @@ def prepare_start(config: PeerConfig) -> Empty | None:
 
 
 def _must_grow(config: PeerConfig) -> bool:
-    """Return whether the store has a single voter, as after a restore, while the configuration lists more."""
+    """Return whether a single voter's store, as after a restore, must be extended to all configured voters. It must not
+    if the log has changed the membership, or if the voter may have lost entries.
+    """
     if len(config.raft_peers) == 1 or read_identity(config.data_dir).peers != (config.name,):
         return False
     with stored_peer.opened(config) as store:

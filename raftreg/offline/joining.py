@@ -148,8 +148,8 @@ class Token:
 
 
 async def store_invitation(registry: Client, token: Token, invitation: msgspec.Struct) -> Token:
-    """Encrypt an invitation, store it on all reachable voters, and return the token. Raises RegistryError if none
-    accepts it.
+    """Encrypt a new peer's or gateway's settings and credentials (its invitation), store them on all reachable voters,
+    and return the token. Raises RegistryError if no voter accepts them.
     """
     answers = await registry.each("PUT", f"joins/{token.join}", body={"sealed": token.seal(invitation).decode()})
     refusals = [answer for answer in answers.values() if isinstance(answer, errors.RegistryError)]
@@ -159,9 +159,10 @@ async def store_invitation(registry: Client, token: Token, invitation: msgspec.S
 
 
 async def fetch(text: str, form: type[T], command: str, directory: Path | None = None) -> T:
-    """Fetch and decrypt the invitation for the token `text`, which `command` has printed.
+    """Fetch and decrypt a new peer's or gateway's settings and credentials (its invitation) with the join token `text`,
+    which `command` has printed.
 
-    It can be fetched again only for the same `directory`. Raises InitError.
+    A peer returns them again only for the same `directory` or, without one, to the same process. Raises InitError.
     """
     token = Token.parse(text, command)
     with claim_of(directory, token.join) if directory else nullcontext(_CLAIM_OF_PROCESS) as claim:

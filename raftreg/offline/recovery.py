@@ -426,7 +426,7 @@ def stand_alone(configured: Configured, identity: Identity) -> None:
 
 def set_aside_older(directory: Path, identity: Identity) -> list[str]:
     """Move aside the stores of other peers in `directory` that are in an older epoch, so that those peers can join the
-    new epoch. Return a message for each. Stores that are in use or were never started stay.
+    new epoch. Return a message for each. Stores that are in use, or are still as `raftreg init` created them, stay.
     """
     moved = []
     for configured in stored_peer.load_peers(directory):

@@ -229,8 +229,10 @@ def _check(change: Change) -> None:
 
 
 def _check_votes(change: Change) -> None:
-    """Refuse a change if lost voters leave too few to elect a leader. Added voters can't vote before they have caught
-    up, so the remaining voters must be a majority of the new set.
+    """Refuse a change if lost voters leave too few to elect a leader while the added voters can't vote yet.
+
+    A voter counts as lost if its directory is missing here. So the check is skipped with `--after`, or with fewer than
+    two remaining voters on this machine.
     """
     here = [settings.name for settings in change.local if settings.name in change.kept]
     lost = ", ".join(name for name in change.kept if name not in here)

@@ -16,7 +16,9 @@ class Integrity:
         self._scrubber = scrubber
 
     def tick(self) -> None:
-        """Continue the scrub. Call it between two ticks, once per `tick_s`."""
+        """Continue the scrub, which checks the state's rows for corruption. Call it between ticks, once per
+        `tick_s`.
+        """
         if self._scrubber is not None:
             self._scrubber.tick()
 
@@ -38,7 +40,8 @@ class Integrity:
     def report(self, wanted: int | None = None) -> dict[str, Any]:
         """Return this peer's recorded state digests by log index, with its integrity status.
 
-        The digest at a future index `wanted` is recorded when that entry is applied; call again to get it.
+        The digest at a future index `wanted` is recorded when that entry is applied, unless too many such requests
+        wait. Call again to get it.
         """
         digests = self._raft.digests
         if wanted is not None:

@@ -175,7 +175,8 @@ class Leadership:
         log.
 
         Raises NotLeader or NoQuorum if this peer does not lead, and BadRequest if `to` is not a voter. Raises
-        TransferFailed if the successor has not taken over within `transfer_max_s`; this peer then usually still leads.
+        TransferFailed if another transfer is running, or if the successor can't take over or hasn't within
+        `transfer_max_s`; this peer then usually still leads.
         """
         return await asyncio.shield(self.begin(to))  # the caller may be cancelled; the transfer goes on
 

@@ -60,8 +60,9 @@ class Levels:
     def status(self) -> Document:
         """Return the feature level in force, and the highest level that each peer and gateway supports.
 
-        Gateways are listed only on the leader. A member's `level` is None if it is unreachable. `highest` is the
-        maximum over the voters.
+        Observers are listed while they are connected to this peer, and live gateways only on the leader. A `level` is
+        None if the peer is unreachable, or the gateway has sent this leader no heartbeat yet. `highest` is the maximum
+        over the voters.
         """
         head = read_head(self._peer.store.view())
         try:
@@ -82,8 +83,9 @@ class Levels:
         """Return the feature level to raise the cluster to: `wanted`, or by default the highest that any voter
         supports.
 
-        Raises LevelHeldBack if the level is new and a peer or gateway is not known to support it. Raises BadRequest if
-        a higher level is in force or being migrated to, and also NotLeader and NoQuorum.
+        Raises LevelHeldBack if the level is new and a voter, learner, connected observer or live gateway is not known
+        to support it. Raises BadRequest if a higher level is in force or being migrated to, and also NotLeader and
+        NoQuorum.
         """
         head = read_head(self._peer.store.view())
         members = self._members(self._leases.levels())

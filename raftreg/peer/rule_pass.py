@@ -23,8 +23,10 @@ _CHANGES_PER_S_MAX = 500
 
 
 class RulePass:
-    """Applies changed replication rules to existing images, in steps, while this peer leads. The same steps carry out
-    pending re-evaluations of servers. `run` is a background task.
+    """Applies changed replication rules to existing images, in steps, while this peer leads. `run` is a background
+    task.
+
+    The same steps recompute the backup status of servers, and delete the records of a retired zone's retained copies.
     """
 
     def __init__(self, peer: Peer) -> None:

@@ -44,7 +44,9 @@ def why_no_leader(raft: RaftNode) -> str:
 
 
 def why_recovery_waits(raft: RaftNode) -> str | None:
-    """Return a message if this voter's recovery can't end because other voters are unreachable, or else None."""
+    """Return a message if this voter may have lost entries or votes, and can't resume voting because other voters are
+    unreachable. Otherwise return None.
+    """
     disconnected = [peer for peer in raft.others if not raft.is_connected(peer)]
     if not raft.recovering or not disconnected:
         return None

@@ -133,7 +133,9 @@ class VoterChanges:
         await self._change(members.with_member(name, member))
 
     async def promote(self, name: str) -> None:
-        """Make a learner a voter. Raises NotFound, Unavailable until it has caught up, Conflict without a quorum."""
+        """Make a learner a voter. Raises NotFound, and Unavailable until it has caught up. Raises Conflict if its disk
+        was replaced, or if the new voter set would have no quorum.
+        """
         members = self._require_changeable_membership()
         member = self._member(name)
         if member.votes:

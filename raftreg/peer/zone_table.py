@@ -31,7 +31,9 @@ class ZoneTable:
         self._compressed: bytes | None = None
 
     def rows(self) -> Mapping[str, Zone]:
-        """Return all zones by name, in no order. Use them before the next await, and don't change them."""
+        """Return all zones by name, in no order. The progress of a zone's retirement may be outdated. Use the rows
+        before the next await, and don't change them.
+        """
         view = self._view()
         revision = queries.revision(view)
         if revision != self._revision:
@@ -41,7 +43,9 @@ class ZoneTable:
         return self._rows
 
     def digest(self) -> str:
-        """Return a digest of the zone directory. It is the same at all peers, and leases don't change it."""
+        """Return a digest of all zones' names, gateways and retired flags (see `directory`). It is the same at all
+        peers with the same revision, and leases don't change it.
+        """
         self.rows()
         return f"{self._sum % 256**_DIGEST_BYTES:x}"
 

@@ -1,4 +1,4 @@
-"""Limits the unacknowledged entries per peer, so that a lagging peer receives the log in bounded batches.
+"""Limits the unacknowledged entries per voter, so that a lagging voter receives the log in bounded batches.
 
 Without a bound, a leader writes all entries that a peer lacks to its link at once. Above the link's limit the link
 breaks. Below it the peer applies all of them in one tick, in which it responds to nothing until its links time out.
@@ -12,7 +12,7 @@ from raftreg.storage.records import LogEntry
 
 
 class AppendWindow:
-    """Counts, per peer, the bytes of log entries that the leader has sent and the peer has not acknowledged."""
+    """Counts, per voter, the bytes of log entries that the leader has sent and the voter has not acknowledged."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max

@@ -1,7 +1,7 @@
 """Stops a peer in an orderly way when its data are corrupt.
 
 The peer marks its store as corrupt, transfers leadership and stops. A marked store is refused at every later start,
-until `raftreg rejoin` has replaced it.
+until `raftreg rejoin` has replaced it. The exception is a false alarm that `raftreg.upgraded_store` recognizes.
 
 The last good copies never stop. The leader lets a corrupt voter stop only while the remaining voters (without those
 that are suspected or stopping themselves) are a majority of all voters, are connected, and hold the log. Until then
@@ -84,7 +84,9 @@ class Damage:
         self._alarms.pop(name, None)
 
     def suspect(self, peers: Iterable[str]) -> None:
-        """Set the peers whose state differs from the majority's. `may_stop` does not count them as good copies."""
+        """Set the peers whose state differs from the majority's. They don't count among the healthy voters that must
+        remain when a corrupt voter stops (`may_stop`).
+        """
         self._suspects = frozenset(peers)
 
     def forget(self, peer: str) -> None:

@@ -111,10 +111,10 @@ def assert_engine() -> None:
 class Core(SyncObj):  # type: ignore[misc]
     """The Raft algorithm of one voter, or of one observer if `name` is None. An observer takes no part in elections.
 
-    `others` are the other voters, or all of them for an observer. `apply(index, payload)` is called for every committed
-    entry, in order; the payload is None for an entry without a command. `members(index, command)` is
-    called for one that changes the members, before `apply`. `take_entries()` is called in every tick of a
-    leader, and may `queue` new entries. All peers are addressed by name.
+    `others` are the other voters, or all voters for an observer. `apply(index, payload)` is called in order for every
+    committed entry that no received snapshot covers; the payload is None for an entry without a command.
+    `members(index, command)` is called for an entry that changes the membership, before `apply`. `take_entries()` is
+    called in every tick of a leader, and may `queue` new entries. All peers are addressed by name.
     """
 
     # SEAM: the private fields that are read in every tick.

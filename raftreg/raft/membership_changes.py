@@ -45,8 +45,8 @@ class MembershipChanges:
     def request(self, wanted: Membership, done: Callable[[str | None], None]) -> None:
         """Replace the set of voters and learners by `wanted`, which was made from the set in effect.
 
-        The next tick appends the entry, or calls `done` with the reason why it doesn't. `done(None)` is called once
-        the entry is committed; it is never called if leadership is lost first.
+        The next tick appends the entry. If the change is refused, `done` is called with the reason. `done(None)` is
+        called once the entry is committed. If leadership is lost first, `done` may be called late or never.
         """
         if self._wanted is not None:
             done("another membership change is under way")

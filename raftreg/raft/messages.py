@@ -164,8 +164,8 @@ class CommittedMembers(TypedDict):
 
 
 class CaughtUp(TypedDict):
-    """The leader's notice that a recovering voter may vote again once it has applied `index` in this term. It then has
-    everything that it can have acknowledged before.
+    """The leader's notice to a voter that may have lost entries or votes: it may vote again once it has applied `index`
+    in this term. That voter then has everything that it can have acknowledged before.
     """
 
     type: Literal["caught_up"]

@@ -82,9 +82,9 @@ class Apply(Protocol):
 class RaftNode:
     """The Raft node of a voter or learner. All methods are called from one thread; listeners must only enqueue work.
 
-    `apply` is called once per committed entry, in order. `fatal(reason)` ends the process. `wall_us` is this machine's
-    clock, in microseconds since 1970. Without `checks`, `copy_module` names the module that copies the state for a
-    snapshot.
+    `apply` is called once per committed entry, in order, except for entries that a received snapshot covers.
+    `fatal(reason)` ends the process. `wall_us` is this machine's clock, in microseconds since 1970. Without `checks`,
+    `copy_module` names the module that copies the state for a snapshot.
     """
 
     sends: ClassVar[frozenset[str] | None] = None
@@ -188,7 +188,9 @@ class RaftNode:
     # -- for the owner --------------------------------------------------------------------------------------------
 
     def on_take_entries(self, listener: Callable[[], None]) -> None:
-        """Call `listener` in every tick of a leader, when it may `append` entries."""
+        """Call `listener` in every tick of a leader so that it can `append` entries, unless this peer is stopping
+        because of corruption.
+        """
         self._take_entries_listeners.append(listener)
 
     def on_leadership(self, listener: Callable[[bool], None]) -> None:
@@ -587,8 +589,8 @@ class RaftNode:
             self.voters.settle_on_own_log()
 
     def _share_positions_and_goals(self) -> None:
-        """As leader, once a second, send all voters' log positions to the voters, and set the index that each
-        recovering voter must reach.
+        """As leader, once a second, send all voters' log positions to the voters. For each voter that may have lost
+        entries or votes, also set the log index that it must reach before it votes again.
         """
         if not self.is_leader or now() - self._shared_at < _SHARE_PERIOD_S:
             return

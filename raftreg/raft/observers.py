@@ -1,12 +1,13 @@
 """Tracks the observers that are connected to a voter, and limits the rate at which a leader sends to them.
 
-An observer receives log and snapshots. It is never part of a quorum, so voters track neither its log position nor its
-free space. pysyncobj keeps it apart from the voters once it is connected as a read-only node; of its messages, only
-those in `FROM_OBSERVERS` are handled. A voter remembers nothing of an observer whose link broke.
+An observer receives log and snapshots. It is never part of a quorum, so voters neither store its log position on disk
+nor track its free space. pysyncobj keeps it apart from the voters once it is connected as a read-only node; of its
+messages, only those in `FROM_OBSERVERS` are handled. It is unregistered when its link breaks, but an interrupted
+snapshot transfer can still resume.
 
-Observers must not slow the voters down. What a leader sends to all of them together is bounded by
-`observers_bytes_per_s_max`, in equal shares, and a link with a full buffer gets only empty heartbeats. An observer
-that is too slow falls behind and reports it; a voter never keeps more than one frame above the bound for it.
+Observers must not slow the voters down. The entries and snapshots that a leader sends to all of them together are
+limited to `observers_bytes_per_s_max`, in equal shares, and a link with a full buffer gets only empty heartbeats. An
+observer that is too slow falls behind and reports its staleness.
 """
 
 from __future__ import annotations

@@ -75,8 +75,8 @@ class Positions:
         return True
 
     def expect_a_log(self, peer: str, hello: Hello) -> None:
-        """Record that a voter must have log entries, so that `greet` refuses its hello with an empty log. If that hello
-        was merely delayed, the voter has the entries by now, and its next hello is accepted.
+        """Record that a voter must have log entries, so that `greet` refuses a handshake (hello) in which it reports an
+        empty log. If that hello was merely delayed, the voter has the entries by now, and its next hello is accepted.
         """
         known = self._known.get(peer)
         least = Position(hello.term, _EMPTY + 1, hello.store_id)
@@ -96,8 +96,8 @@ class Positions:
             self._changed = True
 
     def merge(self, positions: Mapping[str, Position]) -> None:
-        """Merge the positions that the leader has reported. A position with a changed store ID is ignored until that
-        voter's hello arrives.
+        """Merge the voters' log positions that the leader has reported. A position with a changed store ID is ignored
+        until that voter's own handshake arrives.
         """
         for peer, position in positions.items():
             if peer not in self._known:
@@ -111,11 +111,11 @@ class Positions:
             self._changed = True
 
     def remembered(self, peer: str) -> Position | None:
-        """Return the highest position that another voter is known to have acknowledged, or None."""
+        """Return the term and log index that another voter is known to have on disk, with its store ID, or None."""
         return self._known.get(peer)
 
     def shared(self) -> dict[str, Position]:
-        """Return a copy of all known positions, by voter."""
+        """Return a copy of the other voters' known log positions, by name."""
         return dict(self._known)
 
     def flush(self) -> None:

@@ -59,7 +59,9 @@ class ReadIndex:
         return self._status.core.is_leader and self._rounds.may_open
 
     def echoed(self, peer: str) -> int:
-        """Return the latest round of append_entries that a voter has acknowledged in this term, or 0."""
+        """Return the number of the leader's latest tick (round) whose append_entries a voter has acknowledged. It is
+        reset to 0 by a new term, a membership change or a broken link.
+        """
         return self._rounds.echoed(peer)
 
     def staleness_s(self) -> float | None:
@@ -129,7 +131,9 @@ class ReadIndex:
             self._freshness.announce(message["commit_index"], min(sent_after, age_now()) - age)
 
     def acknowledged(self, peer: str, message: Acknowledgement) -> None:
-        """Record the round number that a voter echoes in an acknowledgement of the current term."""
+        """Record which of the leader's ticks (rounds) a voter has acknowledged in this term, to confirm waiting
+        reads.
+        """
         number = message.get(ROUND)
         if isinstance(number, int):
             self._rounds.echo(peer, number)

@@ -60,8 +60,8 @@ class ReadRounds:
         return bool(self._waiting) and len({read.round for read in self._sent}) < ROUNDS_IN_FLIGHT_MAX
 
     def open(self, number: int, index: int) -> bool:
-        """Assign the waiting reads to round `number`, with `index` as their read index. Return False if none waits or
-        too many rounds are in flight.
+        """Assign the waiting reads to the append_entries of the leader's tick (round) `number`, with `index` as their
+        read index. Return False if no read waits or too many rounds are unconfirmed.
         """
         if not self.may_open:
             return False
@@ -77,12 +77,14 @@ class ReadRounds:
         self._sent_at.append((number, at))
 
     def echo(self, peer: str, number: int) -> None:
-        """Record that a voter has acknowledged a message of round `number` in the current term."""
+        """Record that a voter has acknowledged an append_entries of the leader's tick (round) `number` in this term."""
         if number > self._echoed.get(peer, 0):
             self._echoed[peer] = number
 
     def echoed(self, peer: str) -> int:
-        """Return the latest round of append_entries that a voter has acknowledged in this term, or 0."""
+        """Return the number of the leader's latest tick (round) whose append_entries a voter has acknowledged. It is
+        reset to 0 by a new term, a membership change or a broken link.
+        """
         return self._echoed.get(peer, 0)
 
     def forget_echoes(self) -> None:

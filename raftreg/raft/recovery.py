@@ -19,8 +19,8 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class _Goal:
-    """The conditions for ending a voter's recovery: all other voters have acknowledged round `number` of
-    append_entries, and it has applied `index`.
+    """The conditions under which a voter that may have lost entries or votes may vote again: all other voters have
+    acknowledged the append_entries of the leader's tick `number`, and that voter has applied `index`.
     """
 
     number: int
@@ -37,7 +37,8 @@ class _End:
 
 
 class VoterRecovery:
-    """Decides when a recovering voter may vote again, on both that voter and the leader.
+    """Decides when a voter that may have lost entries or votes (a recovering voter) may vote again. It runs on both
+    that voter and the leader.
 
     The leader calls `set_goals` and `send_goals` regularly, and each voter polls `caught_up_with`.
     """
@@ -54,7 +55,9 @@ class VoterRecovery:
     # -- the recovering voter -------------------------------------------------------------------------------------
 
     def begin(self, why: str) -> None:
-        """Put this voter into recovery. The caller must commit that to disk before any peer learns of it."""
+        """Stop this voter from voting until it has caught up, because it may have lost entries or votes. The caller
+        must commit that to disk before any peer learns of it.
+        """
         logger.error("this peer must recover before it votes again: %s", why)
         self._status.begin_recovery()
 

@@ -141,7 +141,9 @@ class Snapshots:
 
     @property
     def are_served(self) -> bool:
-        """Whether another peer needs a snapshot from this peer, or is still catching up after one."""
+        """Whether another peer needs a snapshot from this peer, or is still catching up after one. A peer that has
+        disconnected counts until the first log compaction after `snapshot_resume_s`.
+        """
         return bool(self._served)
 
     @property

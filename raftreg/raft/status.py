@@ -153,7 +153,7 @@ class Status:
                 core.set_heard_from(voter, min(now(), core.heard_from(voter) + seconds))
 
     def note_recovery(self, voter: str, recovering: bool) -> None:
-        """Record a connected voter's report of whether it is recovering."""
+        """Record a connected voter's report of whether it is recovering from a possible loss of votes or entries."""
         if recovering:
             self._reported_recovering.add(voter)
         else:

@@ -7,7 +7,7 @@ This module opens no socket: messages leave through the mailbox once what they c
 - a message with a snapshot chunk announces no commit index (`without_unchecked_commit`);
 - a follower whose log does not match reports an index at which it surely does (`matching_reset`);
 - a successful acknowledgement never makes the leader send entries again (`restored_next_index`);
-- the unacknowledged entries of a peer are bounded (`append_window`): a peer that lags gets the log in pieces
+- the unacknowledged entries of a voter are bounded (`append_window`): a voter that lags gets the log in pieces
   (`_bounded`);
 - a mismatch is repaired once, however many messages in flight report it (`is_repeated_reset`);
 - a slow link gets fewer and smaller messages (`flow_control`);

@@ -61,7 +61,7 @@ class CopyProcess:
         return status == 0
 
     def wait(self) -> None:
-        """Wait until the copying process has exited. It stops by itself at its deadline."""
+        """Wait until the copying process has exited. It stops by itself at its deadline, unless its disk hangs."""
         self._process.wait()
 
     def end(self) -> None:

@@ -133,7 +133,9 @@ def _pieces(rows: Iterator[Row]) -> Iterator[list[Row]]:
 
 
 def _contents(pieces: Iterator[list[Row]], chunk_bytes: int) -> Iterator[tuple[int, bytes]]:
-    """Yield the row count and the encoded rows for each chunk. A chunk ends as soon as it reaches `chunk_bytes`."""
+    """Yield the row count and the encoded rows for each chunk. A chunk ends with the batch of rows that makes it reach
+    `chunk_bytes`; a batch above that size is split into single rows.
+    """
     packed: list[bytes] = []
     count = size = 0
     for piece in pieces:

@@ -337,7 +337,9 @@ class Store:
         self.want_commit()
 
     def members(self) -> bytes | None:
-        """Return the last committed membership in encoded form, or None if no log entry has changed it."""
+        """Return the last committed membership in encoded form, or None if no log entry has ever changed it. It is
+        outdated if an offline change of voters or a new epoch has followed.
+        """
         return cast("bytes | None", self._get_packed(_MEMBERS, None))
 
     def put_members(self, encoded: bytes) -> None:
@@ -354,7 +356,7 @@ class Store:
         self._put_packed(_REMOVED, removed)
 
     def recovered(self) -> tuple[int, int] | None:
-        """Return the (term, index) at which this voter last finished recovery, or None."""
+        """Return the (term, index) at which this voter last resumed voting after a possible loss of data, or None."""
         row = self._get_packed(_RECOVERED, None)
         return None if row is None else (int(row[0]), int(row[1]))
 

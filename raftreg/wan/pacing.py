@@ -65,8 +65,8 @@ class RateControl:
 
 
 class Pacing:
-    """Limits the rate of the connections on which this process sends image data, so that metadata are not delayed.
-    `delivered_bytes` counts the bytes that the receivers have acknowledged.
+    """Limits the rate of the connections on which this process sends image data, so that metadata are not delayed. It
+    works only on Linux.
     """
 
     def __init__(self) -> None:

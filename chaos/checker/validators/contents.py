@@ -57,7 +57,9 @@ def _attribute(row: Image, name: str) -> Any:
 
 
 def check_data(result: Result, history: ImageHistory, row: Image | None) -> None:
-    """Check that every download and the registry's hash match an upload, and an acknowledged upload is not lost."""
+    """Check that the downloads of an image with uploads match one of them. If an upload was acknowledged and the
+    registry still has the image (`row`), it must be active with an upload's hash.
+    """
     stored = {upload.value("sha512") for upload in history.possible("upload")}
     for download in history.acknowledged("download"):
         if not stored or download.value("sha512") in stored:

@@ -18,7 +18,9 @@ SETTLED = "settled"
 
 
 def check_dedup(operations: Sequence[Operation], histories: Mapping[str, ImageHistory]) -> list[Check]:
-    """Check the final phases of the dedup workload. Returns no checks for a run without that workload."""
+    """Check that each zone serves all backups by itself, and that the deduplicating data stores have converged. Returns
+    no checks for a run without the dedup workload.
+    """
     checks = [_check_served_locally(operation, histories) for operation in operations if operation.kind == ALONE]
     for wait in (operation for operation in operations if operation.kind == SETTLED and operation.acknowledged):
         check = Check(wait.asked["promise"], "data")

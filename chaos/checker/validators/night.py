@@ -23,7 +23,7 @@ _REQUESTS = ("create", "upload", "download")
 
 
 class NightEvidence(TypedDict):
-    """The measurements of the night workload that are not in the history.
+    """The measurements of the night workload (many concurrent transfers at one group) that are not in the history.
 
     `gateway`: the group's name in the history.
     `sent_to`: for failed uploads, image UUID -> the process that received the upload.

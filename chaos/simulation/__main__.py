@@ -1,7 +1,7 @@
 """`python -m chaos.simulation`: runs one simulated schedule of faults for each seed.
 
-The last line is the verdict, which the exit status repeats. For a failed seed, the output contains the last events and
-the command that repeats it. A longer trace is in .run/sim.
+The last line is the verdict, which the exit status repeats. For the first `FAILURES_SHOWN_MAX` failed seeds, the output
+contains the last events and the command that repeats the run. A longer trace is in .run/sim.
 """
 
 from __future__ import annotations

@@ -142,7 +142,7 @@ class Process:
 
 @dataclass(frozen=True)
 class Shape:
-    """The size limits of a schedule's peers. A small `append_batch_bytes` splits replication into several messages."""
+    """The size limits of simulated peers. A small `append_batch_bytes` splits replication into several messages."""
 
     limits: Limits
     append_batch_bytes: int
@@ -297,7 +297,7 @@ class RegistryProcess(Process):
 
     @property
     def installs(self) -> int:
-        """The number of snapshots that the peer has installed during the schedule, across restarts."""
+        """The number of Raft snapshots that the peer has installed during the simulated run, across restarts."""
         return self._installs_before + (self.peer.raft.snapshots.installed if self.peer is not None else 0)
 
     def remembers(self, other: str) -> tuple[int, int]:
@@ -401,7 +401,7 @@ class RegistryProcess(Process):
 
 
 class Templates:
-    """A cache of empty LMDB environments that schedules copy, because creating one costs several fsyncs."""
+    """A cache of empty LMDB environments that simulated runs copy, because creating one costs several fsyncs."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory

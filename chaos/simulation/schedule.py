@@ -67,9 +67,7 @@ WAY_OUT = "raftreg recover"
 
 @dataclass(frozen=True)
 class Mix:
-    """The parameters of a schedule, drawn from the seed: kinds and rates of faults, limits, and numbers of
-    processes.
-    """
+    """The parameters that a simulated run draws from its seed: faults and their rates, limits, and process counts."""
 
     kinds: tuple[str, ...]
     fault_rate: float
@@ -108,7 +106,7 @@ class Mix:
 
 @dataclass
 class Outcome:
-    """The results of a schedule. `violation` is None if every promise was kept."""
+    """The results of one simulated run. `violation` is None if all checks passed."""
 
     seed: int
     steps: int = 0
@@ -175,7 +173,7 @@ class Schedule:
         engine.APPEND_BATCH_BYTES = self._batch_bytes
 
     def run(self, steps: int = STEPS) -> Outcome:
-        """Run the whole schedule. A violation ends it and is part of the outcome."""
+        """Run the simulation of this seed, and return its outcome. A violation ends it and is part of the outcome."""
         outcome = self.outcome
         try:
             self._begin()

@@ -125,7 +125,10 @@ class World:
             self._inside = before
 
     def drain(self, process: Process) -> None:
-        """Run a process's event loop until it is idle, with that process's clocks. `inside` is inlined for speed."""
+        """Run a process's event loop, with that process's clocks, until it is idle or interrupted.
+
+        `inside` is inlined for speed.
+        """
         before = self._inside
         self._inside = process
         try:

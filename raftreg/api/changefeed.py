@@ -336,8 +336,8 @@ class Feed:
     def heartbeat(self, revision: int, *, as_msgpack: bool) -> bytes:
         """Return a heartbeat for a consumer at `revision`: its cursor, and the staleness of this peer's state.
 
-        The staleness is null while the consumer lags behind this peer. If this peer lags behind the consumer, the
-        cursor is lower than the consumer's own.
+        The staleness is null if it is unknown, and while the consumer lags behind this peer. If this peer lags behind
+        the consumer, the cursor is lower than the consumer's own.
         """
         newest = self.newest
         staleness = self._reads.freshness()["staleness_s"] if revision >= newest else None

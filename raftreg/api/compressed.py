@@ -38,7 +38,7 @@ def unpack_body(data: bytes, max_bytes: int) -> bytes:
 
 
 def compress_response(response: web.StreamResponse) -> None:
-    """Compress a long body, and announce that this peer accepts compressed requests."""
+    """Compress a long body of up to `_COMPRESSED_MAX_BYTES`, and announce that requests may be compressed too."""
     response.headers[wire.HEADER_COMPRESSION] = compression.ENCODING
     if not isinstance(response, web.Response) or not isinstance(response.body, bytes):
         return

@@ -361,7 +361,9 @@ class Context:
         return _check_utf8(key, wire.HEADER_KEY)
 
     def check_age(self, key: str) -> None:
-        """Reject an idempotency key with Conflict if its timestamp is so old that its result is no longer stored."""
+        """Reject an idempotency key with Conflict if its timestamp is so old that its stored result may have
+        expired.
+        """
         dated = _DATED_KEY.match(key)
         if dated and self.now_us() / 1e6 - int(dated[1]) > self.limits.idempotency_retention_h * 3600:
             raise errors.Conflict(
@@ -419,7 +421,10 @@ class Context:
         return results
 
     def _reserve_queue_slots(self, caller: str, proposed: Sequence[Command]) -> AbstractContextManager[None]:
-        """Count commands towards the caller's share of the queue of proposals. Raises Overloaded."""
+        """Return a context manager that counts commands towards the caller's share of the proposal queue.
+
+        Raises Overloaded if they exceed that share.
+        """
         places = min(sum(map(weight_of, proposed)), self._proposals.total)
         if not self._proposals.free_for(caller, places):
             raise errors.Overloaded("too many commands are queued (limits.propose_queue_max); try again later")

@@ -124,7 +124,8 @@ class Distribution(Handlers):
 
 
 def _separate_withdrawals(report: DistributionReport) -> None:
-    """Move the zones that have withdrawn an image from its `lacking` to its field `withdrawn`, for each image.
+    """Move the zones that refuse to serve an image's data (`zonegw data withdraw`) from the image's `lacking` to its
+    field `withdrawn`, throughout the report.
 
     The CLI of 0.4.0 fails on a reason in `lacking` that it doesn't know.
     """

@@ -139,14 +139,17 @@ class Images:
         return self._context.respond(request, {**about, "acts": acts, "next": following})
 
     async def update(self, request: web.Request) -> web.Response:
-        """Change an image's attributes. With `base_version` or If-Match, refuse if any of them has changed since."""
+        """Change an image's attributes. With `base_version` or If-Match, refuse if any of them has changed since.
+
+        Deactivating the image or narrowing its visibility never conflicts.
+        """
         changes = (await self._context.body(request, UpdateBody)).given()
         command = {"op": "update_image", "image": reference(request), "set": {}, "unset": [], **changes}
         command.update(_base_version(request))
         return await self._context.write(request, command)
 
     async def delete(self, request: web.Request) -> web.Response:
-        """Delete an image. Its number and UUID are never used again."""
+        """Delete an image. Its number is never used again, nor is its UUID unless its import is withdrawn."""
         command = {"op": "delete_image", "image": reference(request), **_base_version(request)}
         if flag_parameter(request.query, "force"):
             command["force"] = True

@@ -36,7 +36,7 @@ class Joins:
         return [web.put(path, self.keep), web.get(path, self.fetch, allow_head=False)]
 
     async def keep(self, request: web.Request) -> web.Response:
-        """Store the invitation of a new peer or gateway for an hour, only in this peer's memory. For operators."""
+        """Store the invitation of a new peer or gateway in this peer's memory, for up to an hour. For operators."""
         body = await self._context.body(request, JoinBody)
         if len(body.sealed) > SEALED_BYTES_MAX:
             raise errors.TooLarge(f"an invitation may have at most {SEALED_BYTES_MAX} characters")
@@ -44,7 +44,10 @@ class Joins:
         return self._context.respond(request, {"kept_s": KEPT_S})
 
     async def fetch(self, request: web.Request) -> web.Response:
-        """Respond with the encrypted invitation, {"sealed"}. Only the first machine that presents the token gets it."""
+        """Respond with the encrypted certificate and settings of a new peer or gateway: {"sealed"}.
+
+        This peer gives them only to the first machine that presents the join token to it.
+        """
         sealed = self._kept.take(request.match_info["join"], request.headers.get(HEADER_CLAIM))
         if sealed is None:
             raise errors.NotFound(

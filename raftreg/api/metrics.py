@@ -181,7 +181,7 @@ def _backup_metrics(backup: Document | None) -> Iterator[Metric]:
 
 
 def id_metrics(ids: Document) -> Iterator[Metric]:
-    """Yield the metrics of the ID allocator: the next number, how many remain, and how long they will last."""
+    """Yield the metrics of image numbers: the next number, how many remain, and how long they will last."""
     yield reading("raftreg_ids_next", "The next image number to be issued.", ids["next"])
     text = "Numbers left up to 2^31-1, the last for clients with 32-bit integers (int32), and up to 2^53-1 (int53)."
     yield readings("raftreg_ids_remaining", text, "limit", ids["remaining"])

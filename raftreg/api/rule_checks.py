@@ -61,7 +61,7 @@ def _listed(items: list[str], separator: str) -> str:
 
 
 def _targets(zones: Mapping[str, Zone], rule: Rule) -> list[str]:
-    """Return the zones that the rule copies to.
+    """Return the rule's target zones, whose data stores must be checked. Retired zones in `to_zones` are left out.
 
     Without `to_zones`, these are the successors of each home zone in the ring of zones sorted by name.
     """

@@ -155,7 +155,7 @@ class Servers(Handlers):
         return context.respond(request, {"images": images, "next": following})
 
     async def set_doubts(self, request: web.Request) -> web.Response:
-        """Store a zone's health report on its copies, and respond with {"changed"}.
+        """Store a zone's report of the problems that make its copies unusable, and respond with {"changed"}.
 
         Every gateway sends the report when it connects, so an unchanged report is not proposed.
         """
@@ -180,8 +180,9 @@ class Servers(Handlers):
     async def set_places(self, request: web.Request) -> web.Response:
         """Store the IDs of the storage behind a zone's data stores, which reveal when zones share storage.
 
-        Responds with {"zones"}: the IDs for this zone, for all zones that share storage, and for the zones in `others`.
-        Gateways repeat the request regularly, so unchanged IDs are not proposed.
+        Responds with {"zones"}: the IDs for this zone, the zones in `others`, the unretired zones that share its
+        storage, and up to 256 that share any storage. Gateways repeat the request regularly, so unchanged IDs are not
+        proposed.
         """
         context = self._context
         zone = request.match_info["zone"]

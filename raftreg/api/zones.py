@@ -163,7 +163,7 @@ class Zones:
         return await context.write(request, {"op": "allocate_ids", "count": count}, 201)
 
     async def blocks(self, request: web.Request) -> web.Response:
-        """Respond with a page of ID blocks, ordered by number: {"blocks", "next"}. For operators.
+        """Respond with a page of ID blocks, ordered by number: {"blocks", "next"}. For operators and voters.
 
         With `gateway`, a page may be short, even empty, before the end.
         """
@@ -193,7 +193,7 @@ class Zones:
     async def sessions(self, request: web.Request) -> web.Response:
         """Respond with a page of gateway sessions, including fenced ones: {"sessions": {uuid: session}, "next"}.
 
-        For operators.
+        For operators and voters.
         """
         rows_max = self._context.page_rows(request)
         after = request.query.get("after")
@@ -205,7 +205,7 @@ class Zones:
         return self._context.respond(request, {"sessions": found, "next": following})
 
     async def session(self, request: web.Request) -> web.Response:
-        """Respond with one gateway session: {"session": session}. For operators."""
+        """Respond with one gateway session: {"session": session}. For operators and voters."""
         name = request.match_info["session"]
         view = await self._context.view(request)
         session = queries.get_session(view, name.lower()) if _UUID.fullmatch(name) else None

@@ -174,7 +174,9 @@ async def _require_publishers(client: Client, report: DistributionReport, waited
 
 
 def _is_final(report: DistributionReport) -> bool:
-    """Return whether --wait can end: the distribution is complete, or can't complete without an operator's action."""
+    """Return whether --wait can end: the distribution is complete, every missing copy has a reason that waiting can't
+    remove (`LASTING`), or a requested image is ineligible as a base image.
+    """
     if report["absent"] or not report["images"]:
         return any(image["state"] == "ineligible" for image in report["absent"])
     return all(reason in LASTING for image in report["images"] for reason in image["lacking"])

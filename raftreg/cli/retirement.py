@@ -145,7 +145,7 @@ async def _run(client: Client, arguments: argparse.Namespace) -> Report:
 
 
 def _effect(rule: Rule, zone: str, new_home: str, ended: set[str]) -> str | None:
-    """Describe how retiring `zone` affects a replication rule, or return None if it doesn't.
+    """Describe how retiring `zone` affects the --from or --to of a replication rule; None if it affects neither.
 
     `ended` are all retired zones, including this one.
     """

@@ -63,9 +63,10 @@ def in_words(rule: Rule) -> str:
 
 
 def changes(old: Rule, new: Rule) -> list[str]:
-    """Return a sentence for each way in which the new rule shortens retention, makes fewer copies or changes the store.
+    """Return a sentence for each of these changes of a rule: a shorter --keep, zones dropped from --to, a lower
+    --copies, and another --store.
 
-    Changes in which images the rule covers are not described.
+    Other changes are not described, such as a switch between --to and --copies, or in which images the rule covers.
     """
     sentences = []
     before_s = old.get("keep_s", 0)

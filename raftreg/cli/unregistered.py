@@ -26,7 +26,8 @@ None means that the zone has not compared its copies with the registry since the
 async def counts(client: Client, without: str | None = None) -> Counts | None:
     """Count, by zone, the images that zones hold and the restored registry lacks. The zone `without` is skipped.
 
-    Returns None if the registry was never restored, or the counts are unavailable.
+    The counts come from the console's overview, which has at most 500 zones. Returns None if the registry was never
+    restored, or the counts are unavailable.
     """
     try:
         activity = (await client.request("GET", "overview"))["activity"]

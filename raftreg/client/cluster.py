@@ -171,7 +171,7 @@ class ClusterRequests(Requests):
         return found
 
     async def removed_voters(self) -> list[str]:
-        """Return the names of peers that were removed."""
+        """Return the names of the last 256 peers that were removed, even if a new peer has reused a name since."""
         names: list[str] = (await self.request("GET", "voters", near=False))["removed"]
         return names
 

@@ -31,7 +31,7 @@ With many zones, the delay is then lengthened by a random factor.
 MEASURED_S = 15.0
 """The interval between measurements of an endpoint's round-trip time. With many zones, it is lengthened."""
 STAY_S = 30.0
-"""Multiplied by `Endpoints.slack_s`, the minimum period between a client's moves to a nearer endpoint.
+"""The factor that, times `Endpoints.slack_s`, gives the minimum period between moves to a nearer endpoint.
 
 It applies with `spares_leader`. With many zones, round-trip times consist mostly of queueing, and each move adds TLS
 handshakes to the queue.
@@ -236,7 +236,7 @@ class Endpoints:
         self.answered(endpoint)
 
     def _stretch_delay(self, delay_s: float) -> float:
-        """Lengthen a delay by a random factor that grows with the size of the cloud."""
+        """Lengthen a delay by a random factor that grows with the number of zones, to spread the peers' load."""
         return delay_s * (1 + random.uniform(0, self.slack_s)) if self.slack_s else delay_s
 
     def outdated(self, endpoint: Endpoint) -> None:

@@ -17,7 +17,8 @@ class IdRequests(Requests):
         """Allocate `count` consecutive IDs, at most 65,536; return the first and the last.
 
         They are higher than those of every allocation that had returned when this call began. Concurrent calls without
-        a `key` may share a request. A call that repeats a `key` returns the IDs of the first call. Raises IdsWentBack.
+        a `key` may share a request. A call that repeats a `key` within a day returns the IDs of the first call. Raises
+        IdsWentBack.
         """
         self.http()  # raises in a second event loop, where the call would otherwise wait for the first loop
         if key:

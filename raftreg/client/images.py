@@ -96,7 +96,8 @@ class ImageRequests(IdRequests):
     ) -> Image:
         """Change attributes of an image, such as "name", "properties.os_distro" or "tags", and return the image.
 
-        Raises Conflict if one of them has changed since `base_version`.
+        Raises Conflict if one of these attributes has changed since `base_version`. Deactivating the image or narrowing
+        its visibility never conflicts.
         """
         path, params = _path_and_params(ref)
         body = {"set": dict(set or {}), "unset": list(unset), **more}
@@ -107,7 +108,10 @@ class ImageRequests(IdRequests):
     async def delete_image(
         self, ref: Ref, *, base_version: int | None = None, force: bool = False, key: str | None = None
     ) -> ImageRemoved:
-        """Delete an image. Its number and UUID are never used again."""
+        """Delete an image. Its number is never used again, nor is its UUID unless its import is withdrawn.
+
+        A delete overrides concurrent changes, so the registry ignores `base_version`.
+        """
         path, params = _path_and_params(ref)
         headers = {} if base_version is None else {"If-Match": str(base_version)}
         if force:
@@ -145,7 +149,7 @@ class ImageRequests(IdRequests):
     ) -> list[Result]:
         """Apply several operations; return a result for each. An atomic batch raises AtomicRefused if one is refused.
 
-        Without `atomic`, a batch is retried only if all its operations have a `key`.
+        Without `atomic`, a batch whose outcome is unknown is retried only if all its operations have a `key`.
         """
         body = {"operations": list(operations), "atomic": atomic}
         safe = atomic or all("key" in operation for operation in operations)

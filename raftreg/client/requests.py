@@ -49,7 +49,7 @@ CONNECT_S = 0.4
 FAR_CONNECT_S = 1.5
 """Connection timeout for an endpoint at which `CONNECT_S` has proved too short."""
 ATTEMPT_S = 0.8
-"""Idle timeout of the first attempt of a request that is safe to repeat; it doubles with each attempt."""
+"""Idle timeout of the first attempt of a request that is safe to repeat. Each indefinite failure doubles it."""
 ATTEMPT_MIN_S = 0.05
 """The minimum time that must remain before the deadline for another attempt to start."""
 RETRY_MIN_S, RETRY_MAX_S = 0.02, 0.25
@@ -114,9 +114,10 @@ class Attempt:
 class Requests:
     """Sends requests to any endpoint of one registry. `raftreg.client.client.Client` adds methods for most routes.
 
-    `deadline_s` limits each call, including retries. With `adaptive`, deadlines grow with the link's round trip, and
-    don't interrupt a transfer that makes progress. `attempt_s` is how long the first attempt may be idle, and
-    `connect_s` the timeout of a connection; both always grow with the round trip.
+    `deadline_s` is the default deadline of a request, including retries; a call that reads pages makes several
+    requests. With `adaptive`, deadlines grow with the link's round trip, and don't interrupt a transfer that makes
+    progress. `attempt_s` is how long the first attempt may be idle, and `connect_s` the timeout of a connection; both
+    always grow with the round trip.
 
     `ssl` is the context for HTTPS. Without it, a server needs a certificate from an authority of the system.
 
@@ -125,7 +126,8 @@ class Requests:
     followers and observers.
 
     The client raises WrongCluster for another cluster than `cluster_id`, by default the first that responds, and for an
-    earlier epoch than it has seen. `any_cluster` turns this off, for callers with a check of their own.
+    earlier epoch than it has seen. Calls that query all peers, such as `peer_status`, are exempt. `any_cluster` turns
+    the check off, for callers with a check of their own.
     """
 
     def __init__(
@@ -329,7 +331,7 @@ class Requests:
     def _forwarder(self, attempt: Attempt) -> Endpoint | None:
         """Return the follower that should forward this small request to the leader, or None to send it directly.
 
-        In a large cloud most zones write seldom, and a connection would cost the leader more than their write.
+        With hundreds of zones, most write seldom, and a connection would cost the leader more than their write.
         """
         follower = self.follower
         if not self.endpoints.slack_s or follower is None or not follower.answers:
@@ -449,7 +451,7 @@ class Requests:
     def _startup_lock(self, attempt: Attempt, endpoint: Endpoint) -> contextlib.AbstractAsyncContextManager[None]:
         """Return the lock that serializes a gateway's startup requests to an endpoint, or a no-op context.
 
-        The lock is used only in a large cloud, so that these requests share one connection.
+        The lock is used only with hundreds of zones, so that these requests share one connection.
         """
         if (
             self.endpoints.slack_s

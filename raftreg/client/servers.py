@@ -47,7 +47,7 @@ class ServerRequests(Requests):
     async def server(self, server: str, *, project: str | None = None) -> list[ServerReport]:
         """Return the servers with this ID, each with its backups. Raises NotFound.
 
-        There are several only if different projects claim the same ID.
+        There are several, up to 16, only if different projects claim the same ID.
         """
         answer = await self.request("GET", path_of("servers", server), params={"project": project})
         found: list[ServerReport] = answer["servers"]
@@ -116,7 +116,7 @@ class ServerRequests(Requests):
         """Report the IDs of the storage behind the zone's data stores, which reveal when zones share storage.
 
         `places` maps each store's name to its IDs; None keeps the known IDs. Returns the stores' IDs by zone: for this
-        zone, for zones that share storage with any other zone, and for the zones in `others`.
+        zone, the zones in `others`, the unretired zones that share its storage, and up to 256 that share any storage.
         """
         body = {"places": places, "others": others}
         answer = await self.request("PUT", path_of("zones", zone, "places"), body=body, safe=True)

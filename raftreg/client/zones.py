@@ -188,8 +188,8 @@ class ZoneRequests(Requests):
     ) -> SessionOpened:
         """Open the session through which a gateway sends its pending writes, or return a known session's progress.
 
-        `epoch` and `epoch_began` are those of the last response, 0 before the first. `highest_number` is the highest
-        image number that the gateway knows.
+        `epoch` and `epoch_began` are copied from the previous result of this call, or are 0 without one.
+        `highest_number` is the highest image number that the gateway knows.
         """
         body = {
             "gateway": gateway,

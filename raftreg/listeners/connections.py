@@ -236,8 +236,8 @@ class Connections:
     async def listen(self, factory: Factory, host: str, port: int, tls: ssl.SSLContext | None) -> Listener:
         """Start accepting connections at an address, and return the listener.
 
-        `tls`, if given, must require client certificates, which identify the callers. Raises OSError, with the address
-        as its `filename`.
+        If `tls` requires client certificates, they identify the callers. Raises OSError, with the address as its
+        `filename`.
         """
         loop = asyncio.get_running_loop()
         listener = Listener(self, factory, tls)
@@ -434,7 +434,7 @@ class Connections:
             del self._owners[connection.owner]
 
     def _enforce_limits(self, connection: _Connection, owner_max: int, reason: str) -> None:
-        """Close a connection if this connection's owner, or the process, has too many.
+        """Close a connection if the process, or the caller or address of `connection`, has too many.
 
         Unauthenticated connections go first, then idle ones of known callers, each the least recently used first.
         """

@@ -53,7 +53,7 @@ class Parsing:
 class Intake(asyncio.Protocol):
     """A wrapper of aiohttp's server protocol that feeds it a connection's input within the caller's time budget.
 
-    `caller` returns the current owner of the connection.
+    `caller` returns the name of the connection's caller, or its address until the caller is identified.
     """
 
     def __init__(

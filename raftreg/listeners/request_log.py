@@ -1,7 +1,8 @@
 """Logs one line for each request that failed or changed something, and at debug level also for reads.
 
 The admission middleware of each API writes the line. Handlers add fields with `note`, such as the caller or the reason
-for a refusal. This module does not log the request's headers, query string or body.
+for a refusal. This module does not log the request's headers, query string or body. `logs.FloodFilter` limits the
+rate of the lines for failures.
 """
 
 from __future__ import annotations

@@ -33,7 +33,8 @@ _SEEN_BY_ALL = ("community", "public")
 
 @dataclass(frozen=True, slots=True)
 class FeedFilter:
-    """Selects changes by kind, tenant and visibility. All three must match; an empty set matches everything.
+    """Selects changes by kind, tenant and visibility. An empty set matches everything. A change of an image must match
+    all three, a change of a project its kind and tenant, and any other change only its kind.
 
     A tenant matches an image that Images v2 shows to it by ID: one that it owns, one that is public or community, even
     if hidden, and a shared one of which it is a member with any status. A change of a project matches its own tenant.

@@ -93,7 +93,7 @@ class OwnRun(TypedDict):
 class Heartbeat(TypedDict):
     """The periodic feed message with the current cursor and the peer's staleness.
 
-    `staleness_s` is None while the consumer lags behind the peer.
+    `staleness_s` is None while the consumer lags behind the peer, or if the peer doesn't know its staleness.
     """
 
     type: Literal["heartbeat"]

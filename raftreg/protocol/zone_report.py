@@ -32,8 +32,9 @@ _Seconds = Annotated[float, msgspec.Meta(ge=0, le=FIGURE_MAX)]
 class ZoneReport(msgspec.Struct, kw_only=True, omit_defaults=True, frozen=True):
     """A summary of a gateway's status, sent with its heartbeats. Most fields are named as in that status.
 
-    `every_s` is the interval between heartbeats. `errors` lists the names of the status's errors, and `stores` the data
-    stores that accept data; both are comma-separated, and empty if unknown. Only a group of gateways has `voters`.
+    `every_s` is the interval between heartbeats. `errors` lists the names of the status's errors, and may be truncated.
+    `stores` lists the data stores that accept data, and is empty if that list is unknown or too long. Both are
+    comma-separated. Only a group of gateways has `voters`.
     """
 
     state: Annotated[str, msgspec.Meta(max_length=32)]

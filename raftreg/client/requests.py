@@ -287,7 +287,7 @@ class Requests:
                 self.misses_voters |= attempt.silent and not near
                 # An earlier error is more informative than an attempt that the deadline interrupted.
                 if last_error is None or not attempt.silent or (left_s >= idle_timeout_s and not foreign_urls):
-                    last_error = error
+                    last_error = _more_informative(last_error, error)
                 if attempt.silent or near:
                     self.endpoints.avoid(endpoint)
                 if attempt.sent and not repeatable:
@@ -607,6 +607,17 @@ def _unreachable(endpoint: Endpoint, error: Exception) -> errors.Unreachable:
     """Return the error for a request that got no connection."""
     host, _ = address_of(endpoint.url)
     return errors.Unreachable(f"{endpoint.url} cannot be reached: {shared_resolver().explain(host, error)}")
+
+
+def _more_informative(earlier: errors.RegistryError | None, latest: errors.RegistryError) -> errors.RegistryError:
+    """Choose which of two attempts' errors to report: the latest, unless aiohttp has dropped its cause.
+
+    With TLS 1.3, a peer refuses a certificate after the handshake. If its alert arrives before the request is written,
+    aiohttp reports only a closing transport.
+    """
+    if earlier is not None and type(earlier) is type(latest) and "closing transport" in latest.message:
+        return earlier
+    return latest
 
 
 def _no_response_error(attempt: Attempt, endpoint: Endpoint, error: Exception) -> errors.RegistryError:

@@ -311,3 +311,18 @@ async def test_an_endpoint_that_answers_quickly_again_gets_the_short_time_to_con
         endpoint.may_be_far = True
         await client.status()
         assert not endpoint.may_be_far
+
+
+async def test_a_closing_transport_does_not_hide_why_an_earlier_attempt_failed(monkeypatch):
+    causes = ["the certificate has expired"]
+
+    async def once(client, _attempt, _endpoint, _timeout_s):
+        if causes:
+            raise errors.Unreachable(causes.pop())
+        monkeypatch.setattr("raftreg.client.requests.ATTEMPT_MIN_S", 1e9)  # no time for a third attempt
+        raise errors.Unreachable("Cannot write to closing transport")
+
+    monkeypatch.setattr(Client, "once", once)
+    async with Client(["http://one"]) as client:
+        with pytest.raises(errors.Unreachable, match="has expired"):
+            await client.request("GET", "zones")

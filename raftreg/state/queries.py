@@ -109,6 +109,11 @@ def unconfirmed_holders(view: View, tombstone: Tombstone) -> list[str]:
     return names
 
 
+def deletion_status(view: View, ref: ImageRef) -> DeletionStatus:
+    """Return whether one image is `live`, `deleted` or `unknown`, as `deletion_statuses` does for many."""
+    return deletion_statuses(view, [ref])[0]
+
+
 def deletion_statuses(view: View, refs: Iterable[ImageRef]) -> list[DeletionStatus]:
     """Return for each pair of number and UUID whether the image is `live`, `deleted` or `unknown`.
 

@@ -67,7 +67,7 @@ def the_server(life):
 
 def last_in(life, number):
     uuid = queries.get_image(life.view, {"number": number})["uuid"]
-    return queries.deletion_statuses(life.view, [{"number": number, "uuid": uuid}])[0].get("last_in", [])
+    return queries.deletion_status(life.view, {"number": number, "uuid": uuid}).get("last_in", [])
 
 
 def doubts(life, zone="ams", **some):

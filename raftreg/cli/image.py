@@ -191,7 +191,7 @@ def _add_delete(verbs: Commands) -> None:
         "delete",
         "delete an image",
         _delete,
-        description="Its number and UUID are never used again. A protected image must be unprotected first.",
+        description="A new image can't reuse its number or UUID. A protected image must be unprotected first.",
     )
     delete.add_argument("image", metavar="IMAGE", help="the image's number or UUID")
     delete.add_argument(

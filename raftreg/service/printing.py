@@ -155,8 +155,15 @@ class CommandParser(argparse.ArgumentParser):
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
         arguments, surplus = super().parse_known_args(args, namespace)
         if surplus:
-            self.error(f"unrecognized arguments: {' '.join(surplus)}")
+            self.error(f"unrecognized arguments: {' '.join(surplus)}{self._suggest_option(surplus[0])}")
         return arguments, surplus
+
+    def _suggest_option(self, value: str) -> str:
+        """Return a hint if a surplus argument looks like the value of `--count` or `--config`, else an empty string."""
+        for option, fits in (("--count", value.isdigit()), ("--config", value.endswith(".toml"))):
+            if fits and option in self._option_string_actions:
+                return f"; did you mean {option} {value}?"
+        return ""
 
 
 def parse_command_line(top: argparse.ArgumentParser, words: Sequence[str]) -> argparse.Namespace:

@@ -16,6 +16,7 @@ import pytest
 from raftreg.credentials.certificates import create_authority
 from raftreg.offline.joining import Token
 from tests.harness.gateway import Zone, running, settings
+from tests.harness.registry import free_ports
 from zonegw.cli import init
 from zonegw.cli.main import _status_table, main, parser
 from zonegw.identity.static_tokens import TokenFile
@@ -86,6 +87,8 @@ async def test_the_status_is_asked_without_a_proxy_and_only_of_gateways(
     assert "gateway fra-1" in capsys.readouterr().out
     assert main(["status", "--endpoint", "http://127.0.0.1:abc"]) == 1
     assert "does not respond" in capsys.readouterr().err
+    assert main(["status", "--endpoint", f"http://127.0.0.1:{free_ports(1)[0]}"]) == 1
+    assert "zonegw serve" in capsys.readouterr().err
 
 
 @pytest.mark.slow

@@ -190,6 +190,8 @@ def _status(arguments: argparse.Namespace) -> int:
     except (urllib.error.URLError, http.client.HTTPException, ValueError, TimeoutError) as error:
         reason = getattr(error, "reason", error)
         cause = cause_of(reason) if isinstance(reason, Exception) else reason
+        if isinstance(reason, ConnectionRefusedError):
+            cause = f"{cause}; if the gateway is not running, start it with `zonegw serve --config FILE`"
         print(f"zonegw: {endpoint} does not respond: {cause}", file=sys.stderr)
         return EXIT_FAILED
     if chosen and "public_images_held" in document:

@@ -67,7 +67,7 @@ def test_a_count_without_its_option_shows_the_option(capsys: pytest.CaptureFixtu
         main.main(["id", "allocate", "100"])
     printed = capsys.readouterr().err
     assert "[--count N]" in printed
-    assert "raftreg id allocate: error: unrecognized arguments: 100" in printed
+    assert "raftreg id allocate: error: unrecognized arguments: 100; did you mean --count 100?" in printed
 
 
 def test_every_subcommand_shows_its_own_usage_for_a_surplus_argument(capsys: pytest.CaptureFixture[str]) -> None:

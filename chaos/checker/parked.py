@@ -55,7 +55,7 @@ def as_the_registry_saw(operations: Iterable[Operation], parked: Iterable[Parked
 
 
 def as_readers_saw(operations: Iterable[Operation], parked: Iterable[ParkedWrite]) -> list[Operation]:
-    """Return the operations with an unknown outcome for parked updates and uploads.
+    """Return all operations, with the outcome of each parked update and upload changed to unknown.
 
     This is the view of a gateway's clients, who see even a conflicting write until it is parked.
     """

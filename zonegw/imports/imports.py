@@ -277,7 +277,14 @@ class Imports:
         if own and targets == [store_name(own)] and not wanted.all_stores:  # it becomes permanent
             present.remove(targets[0])
         if not wanted.all_stores and (duplicates := present.intersection(targets)):
-            raise BadRequest(f"Image is already present at store '{min(duplicates)}'")
+            store = min(duplicates)
+            intact = {store_name(location) for location in image["locations"] if location["status"] == "active"}
+            if store in intact:
+                raise BadRequest(f"Image is already present at store '{store}'")
+            raise BadRequest(
+                f"store '{store}' has a copy of the image whose data are missing or corrupt. Its zone repairs the copy "
+                "if another is readable; if this persists, contact an operator"
+            )
         return [name for name in targets if name not in present]
 
     def _job(self, step: StartImport, targets: list[str]) -> Job:

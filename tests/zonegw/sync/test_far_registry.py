@@ -104,7 +104,9 @@ async def test_staleness_includes_the_delay_of_a_distant_registry(zone: Zone) ->
 
     def noting() -> None:
         moved()
-        ages_s.append(zone.gateway.status.staleness_s() or 0)
+        age_s = zone.gateway.status.staleness_s()
+        if age_s is not None:  # unknown until the catalogue has caught up with a heartbeat
+            ages_s.append(age_s)
 
     zone.gateway.sync.feed._wake_waiters = noting  # type: ignore[method-assign]
     await until(lambda: len(ages_s) > 6, "word of the registry, a few times")

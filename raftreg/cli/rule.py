@@ -92,7 +92,7 @@ def add(commands: Commands) -> None:
         "--store",
         type=str.strip,
         metavar="NAME",
-        help="the data store for the copies; default: each zone's default store",
+        help="the data store for the copies; default: each zone's default store, or its store for backups",
     )
     option(
         "--keep",

@@ -53,6 +53,7 @@ class OwnStores:
         self.aliases = {alias: entry.name for entry in entries for alias in entry.aliases}
         self.offered = list(made) or [DEFAULT_STORE]
         self.default = next((entry.name for entry in entries if entry.default), self.offered[0])
+        self._for_backups = next((entry.name for entry in entries if entry.backups), self.default)
         # Files first: they respond without a round trip.
         self._stores: dict[str, DataStore] = {self.local.name: self.local, **made}
         self._part_memory = PartMemory(config.limits, config.data_dir)
@@ -164,6 +165,10 @@ class OwnStores:
 
     async def reaches(self, name: str) -> bool:
         return name in self._stores and await self._stores[name].reachable()
+
+    def default_for(self, properties: Mapping[str, str]) -> str:
+        """Return the name of the store that takes the data of an image with these properties if no store is named."""
+        return self._for_backups if properties.get("image_type") == "backup" else self.default
 
     def chosen(self, name: str | None) -> DataStore:
         """Return the store `name` for new data, or the default store for None.

@@ -20,7 +20,7 @@ from zonegw.cli.connection import Commands, add_noun, add_verb, add_witness, con
 from zonegw.config.gateway import Config, WitnessConfig, load
 from zonegw.config.images_tls import server_context
 from zonegw.config.quotas import MIB, NAMES, SIZE, STAGE, UNBOUNDED
-from zonegw.config.stores import FilesystemConfig, S3Config, SwiftConfig
+from zonegw.config.stores import DeduplicableConfig, FilesystemConfig, S3Config, SwiftConfig, default_store
 from zonegw.errors import ConfigError
 from zonegw.group.directory import declared_authority, replica_directory
 from zonegw.identity.static_tokens import read_tokens
@@ -52,9 +52,25 @@ def _check(arguments: argparse.Namespace) -> int:
             problems = store_changes.problems(config, file) if isinstance(config, Config) else []
             if problems:
                 raise ConfigError(*problems)
+            if isinstance(config, Config):
+                _warn_if_backups_miss_deduplication(config)
     understood = list(_describe_settings(config)) if isinstance(config, Config) else []
     document = {"config": str(file), "valid": True, "warnings": warnings, "understood": understood}
     return show(arguments, document, *map(printable, understood), config_check.summary_line(file, warnings))
+
+
+def _warn_if_backups_miss_deduplication(config: Config) -> None:
+    """Warn if the zone has a deduplicating store, but backups go to another store only because that is the default."""
+    default = default_store(config.stores)
+    own = [store for store in config.stores if store.zone is None]
+    if default is None or any(store.backups for store in own):
+        return
+    deduplicating = [store for store in own if isinstance(store, DeduplicableConfig) and store.deduplicate]
+    if deduplicating and default not in deduplicating:
+        mistakes.warn(
+            f"{deduplicating[0].key} deduplicates, but backups go to the default store {default.name}, which keeps "
+            "each backup whole: set backups = true in the entry of the store that should take them"
+        )
 
 
 def _describe_settings(config: Config) -> Iterator[str]:

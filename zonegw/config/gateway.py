@@ -55,7 +55,7 @@ from zonegw.config.limits import DISK_KEYS, Limits
 from zonegw.config.notifications import NotificationRules
 from zonegw.config.quotas import QuotaRules
 from zonegw.config.scrub import ScrubRules
-from zonegw.config.stores import RbdConfig, StoreName, Stores
+from zonegw.config.stores import RbdConfig, StoreName, Stores, default_store
 from zonegw.config.tenants import query_bytes
 
 # The registry refuses project IDs that are longer.
@@ -409,10 +409,9 @@ class Config:
         rules = self.cache.prefetch
         if rules is None:
             return None
-        own = [store for store in self.stores if store.zone is None]
-        if rules.store is not None or not own:
+        if rules.store is not None:
             return rules.store
-        default = next((store for store in own if store.default), own[0])
+        default = default_store(self.stores)
         return default.name if isinstance(default, RbdConfig) else None
 
 

@@ -80,6 +80,11 @@ class StoreConfig:
     """Whether the store takes image data for which the client names no store. If no entry sets it, this zone's first
     store does.
     """
+    backups: bool = False
+    """Whether the store takes backups (images with `image_type=backup`) for which neither the client nor a replication
+    rule names a store. If no entry sets it, the default store does. Backups that Nova writes directly into Ceph stay
+    there.
+    """
     aliases: tuple[Text, ...] = ()
     """Further names by which clients of this zone can choose the store, such as the one that it had in Glance."""
 
@@ -91,6 +96,12 @@ class StoreConfig:
     def __post_init__(self) -> None:
         require((self.zone is None or not self.aliases, f"{self.key}: only this zone's own stores have aliases"))
         require((self.zone is None or not self.default, f"{self.key}: a store of another zone can't be the default"))
+        require(
+            (
+                self.zone is None or not self.backups,
+                f"{self.key}.backups: a store of another zone is only read; set it on one of this zone's own stores",
+            )
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -238,6 +249,7 @@ def _stores(tables: Any, key: str, base: Path) -> tuple[StoreConfig, ...]:
         raise ConfigError(*problems)
     names = [(store.zone, store.name) for store in stores]
     defaults = [store.name for store in stores if store.default]
+    for_backups = [store.name for store in stores if store.backups]
     aliases = [alias for store in stores for alias in set(store.aliases)]
     require(
         *((aliases.count(alias) == 1, f"{key} has two entries with the alias {alias!r}") for alias in set(aliases)),
@@ -246,8 +258,15 @@ def _stores(tables: Any, key: str, base: Path) -> tuple[StoreConfig, ...]:
             for zone, name in dict.fromkeys(names)
         ),
         (len(defaults) <= 1, f"{key}: {' and '.join(defaults)} both have default = true"),
+        (len(for_backups) <= 1, f"{key}: {' and '.join(for_backups)} have backups = true; keep it in only one entry"),
     )
     return tuple(stores)
+
+
+def default_store(stores: tuple[StoreConfig, ...]) -> StoreConfig | None:
+    """Return the entry of this zone's default store, or None if no entry belongs to this zone."""
+    own = [store for store in stores if store.zone is None]
+    return next((store for store in own if store.default), own[0]) if own else None
 
 
 def stores_in(file: Path) -> tuple[StoreConfig, ...]:

@@ -118,7 +118,7 @@ class Copier:
         *,
         is_prefetched: bool = False,
     ) -> None:
-        """Ensure that the image has a verified copy in `store`, or in this zone's default store if `store` is None.
+        """Ensure that the image has a verified copy in `store`, or in this zone's default store for such an image.
 
         With a client's `request`, which the caller must have authorized, the copy has priority for bandwidth. A copy
         that the request starts or makes permanent is bound by the quota. Copying continues if the caller is cancelled.
@@ -127,8 +127,8 @@ class Copier:
         another call resumes the copy.
         """
         copying = self._copying
-        name = self._own.chosen(store).name
         image = self._image(uuid)
+        name = self._own.chosen(store or self._own.default_for(image["properties"])).name
         if (uuid, name) not in copying.running and has_copy(image, self._own.zone, name):
             return await self._make_permanent(uuid, name, request)
         own_locations = self._reader.in_this_zone(image) if request is None else ()
@@ -174,13 +174,14 @@ class Copier:
         return bool(cancelled)
 
     async def copy_from_stream(self, image: Image, body: AsyncIterator[bytes]) -> None:
-        """Verify `body` and store it as the image's copy in the default store. Raises GatewayError.
+        """Verify `body` and store it as the image's copy in the default store for such an image. Raises GatewayError.
 
         This is for an image whose data are no longer available at any location.
         """
         is_prefetched = level.in_force(self._images.store.committed()) >= public_images.LEVEL
         async with self._ingest.arrival() as arrival:
-            await arrival.begin(BeginCopy(arrival.ticket, image["uuid"], self._own.default, is_prefetched))
+            store = self._own.default_for(image["properties"])
+            await arrival.begin(BeginCopy(arrival.ticket, image["uuid"], store, is_prefetched))
             placed = await arrival.write(body, f"project {image['owner']}", image["size"])
             check_copy(image, placed)
             await arrival.finish(FinishCopy(arrival.ticket, image["uuid"], placed, None, None))

@@ -78,7 +78,8 @@ class RetentionLimits:
         if are_few and size <= 2 * max(copy.size for copy in last):
             taken -= kept.last_bytes
         usage = f"{taken / 2**20:,.0f} MiB are retained"
-        target = self._blobs.own_stores.chosen(store)
+        own = self._blobs.own_stores
+        target = own.chosen(store or own.default_for(image["properties"]))
         coming = min(size, taken)  # a deduplicating store may need far less than the size
         if kept.images >= IMAGES_MAX:
             return f"{kept.images} deleted images are retained, which is the limit"

@@ -113,7 +113,7 @@ class SpareCopies:
         """
         uuid = image["uuid"]
         size = image["size"] or 0
-        name = self._own.chosen(store).name
+        name = self._own.chosen(store or self._own.default_for(image["properties"])).name
         has_files = isinstance(self._own.get(name), FilesystemStore)
         key, freed_at = self._served
         # In a store other than a file system, the upload that needed the space has failed, and its client may retry.

@@ -3,7 +3,7 @@
 import asyncio
 import time
 from bisect import bisect_left
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from zonegw.blobs.remote.client import InterzoneClient
@@ -31,7 +31,6 @@ class StoreNames:
         self._limits = limits
         self._probed: dict[str, tuple[float, bool]] = {}
         self._own_names = {named(own.zone, store): store for store in own.offered}
-        # Takes data if the client chose no store.
         self.default = named(own.zone, own.default)
         self.staging: Target = own.zone, own.local.name
 
@@ -74,6 +73,10 @@ class StoreNames:
         if self._remote_target(name) is None:
             raise BadRequest(f"there is no store {name!r:.80}; there are: {', '.join(self.names())}")
         return name
+
+    def default_for(self, properties: Mapping[str, str]) -> str:
+        """Return the API name of the store that takes an image with these properties if the client chose no store."""
+        return named(self._own.zone, self._own.default_for(properties))
 
     def without_alias(self, name: str) -> str:
         """Translate a store's alias, such as its former name in Glance, to its API name.

@@ -155,8 +155,8 @@ class UploadSteps:
             self._arrivals.undo_begin(txn, step.ticket)
             image = self._uploadable(txn, upload)
             self._images.check_disk_format(image["disk_format"])
-            stores = self._stores
-            target = stores.staging if upload.is_staged else stores.target(stores.choose(upload.store))
+            store = None if upload.is_staged else self._choose_store(image, upload)
+            target = self._stores.staging if store is None else self._stores.target(store)
             allowance = self._allowance(txn, upload, image["owner"])
             signature = _signature(image, upload) if step.verifies_signature else None
             earlier = _note_begin(txn, step) if upload.may_be_truncated else None
@@ -167,9 +167,14 @@ class UploadSteps:
             row = UploadRow(uuid=upload.uuid, project=image["owner"], is_staged=upload.is_staged)
             self._arrivals.begin(txn, step.ticket, target, row)
             if events := self._images.events:
-                events.data_arrive(txn, upload.uuid, None if upload.is_staged else stores.choose(upload.store))
+                events.data_arrive(txn, upload.uuid, store)
         is_volume = server_disks.size_in(image.get("properties", {})) is not None
         return Grant(target, {name: image.get(name) for name in _REMEMBERED}, allowance, earlier, is_volume, signature)
+
+    def _choose_store(self, image: Image, upload: Upload) -> str:
+        if upload.store:
+            return self._stores.choose(upload.store)
+        return self._stores.default_for(_properties_after(image, upload))
 
     async def _note(self, step: NoteAttempt) -> None:
         with self._store.transaction() as txn:
@@ -299,13 +304,16 @@ class UploadSteps:
 
 def _signature(image: Image, upload: Upload) -> Signature | None:
     """Return the signature that the uploaded data must match, if any. Staged data are verified by their import."""
-    if upload.is_staged:
-        return None
+    return None if upload.is_staged else signature_in(_properties_after(image, upload))
+
+
+def _properties_after(image: Image, upload: Upload) -> dict[str, str]:
+    """Return the image's properties with the changes that the upload requests, as uploads in API version 1 can."""
     if upload.new is not None:
-        return signature_in(upload.new.properties)
+        return upload.new.properties
     changes = upload.changes or Changes()
     kept = {name: value for name, value in image["properties"].items() if f"properties.{name}" not in changes.unset}
-    return signature_in(kept | {name.removeprefix("properties."): value for name, value in changes.set.items()})
+    return kept | {name.removeprefix("properties."): value for name, value in changes.set.items()}
 
 
 def _note_begin(txn: Txn, step: BeginUpload) -> Attempt | None:

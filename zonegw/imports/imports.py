@@ -271,7 +271,9 @@ class Imports:
             names = self._stores.names() if wanted.all_stores else [self._stores.choose(s) for s in wanted.stores]
         except BadRequest as error:
             raise Conflict(error.message) from None  # Nova takes 400 for "another node has begun the copy"
-        targets = sorted(set(names or [self._stores.default]), key=lambda name: (not self._stores.is_own(name), name))
+        # A client copies a backup in order to use it, so the copy doesn't belong in the store for backups.
+        default = self._stores.default if wanted.method == COPY_IMAGE else self._stores.default_for(image["properties"])
+        targets = sorted(set(names or [default]), key=lambda name: (not self._stores.is_own(name), name))
         present = {store_name(location) for location in image["locations"]}
         own = prefetched.in_zone(image, self._images.zone)
         if own and targets == [store_name(own)] and not wanted.all_stores:  # it becomes permanent

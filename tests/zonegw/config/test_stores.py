@@ -59,6 +59,8 @@ def test_paths_in_entries_are_relative_to_the_file(tmp_path: Path) -> None:
         ([FILES | {"name": "staging"}], "not 'staging'"),
         ([FILES, FILES], "two entries with the name 'default'"),
         ([FILES | {"default": True}, SWIFT | {"default": True}], "both have default = true"),
+        ([FILES | {"backups": True}, SWIFT | {"backups": True}], "have backups = true; keep it in only one entry"),
+        ([S3 | {"zone": "ams", "backups": True}], "backups: a store of another zone is only read"),
         ([SWIFT | {"password": "hunter2"}], "did you mean .*password_file"),
         ([SWIFT | {"password_file": "gone"}], "there is no file"),
         ([SWIFT | {"auth": "v2"}], 'auth must be one of "v1", "v3", "none"'),

@@ -135,7 +135,8 @@ class Receiver:
             lambda: progress.wanted,
             has_begun=progress.has_begun,
         )
-        store = min(own.deduplicating, key=lambda name: (name != own.default, name), default=None)
+        preferred = own.default_for(image["properties"] if image else {})
+        store = min(own.deduplicating, key=lambda name: (name != preferred, name), default=None)
         is_of_server = image is not None and "instance_uuid" in image["properties"]
         chunks = own.known(store, image) if store and image and is_of_server and needs_all else nullcontext()
         body = delta.read_from(pull, chunks, progress.offset, self._link.limits.fetch_idle_max_s)

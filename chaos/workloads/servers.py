@@ -30,9 +30,9 @@ from chaos.workloads.recording import RegistryClient, Values, ZoneClient
 from chaos.workloads.workload import RunContext, Workload, new_uuid
 from raftreg import errors
 from raftreg.state.schema import Rule
-from zonegw.servers import plan
-from zonegw.servers.backups import Backup, by_server
-from zonegw.servers.work import Outcome
+from zonegw.servers.jobs import Outcome
+from zonegw.servers.model.backups import Backup, by_server
+from zonegw.servers.restore import plan
 
 # The retention period: longer than a fault, but short enough to expire during a run.
 KEEP_S = 8

@@ -25,7 +25,7 @@ from tests.harness.gateway import Zone, running
 from tests.harness.registry import registry, until
 from tests.harness.state_life import uuid_of
 from tests.zonegw.blobs.test_dedup import command, swept
-from zonegw.servers.description import Description, Flavor, Network, properties_of
+from zonegw.servers.model.description import Description, Flavor, Network, properties_of
 
 DELAY_S = 24 * 3600
 TRASHED = b"the data of trashed"

@@ -14,7 +14,7 @@ from tests.formats.zones import DEDUPLICATING, KEEP_S, disk, replicated
 from tests.harness.gateway import running
 from tests.harness.registry import until
 from tests.zonegw.blobs.test_dedup import objects, quick_and_small, size_of  # noqa: F401
-from zonegw.servers.backups import Backup
+from zonegw.servers.model.backups import Backup
 
 pytestmark = each("servers")
 

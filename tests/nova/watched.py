@@ -22,10 +22,10 @@ from pathlib import Path
 
 import requests
 
-import zonegw.servers.nightly
-import zonegw.servers.restoring  # noqa: F401
+import zonegw.servers.backup.run
+import zonegw.servers.restore.servers  # noqa: F401
 from zonegw.cli.main import main
-from zonegw.servers.volumes import saving
+from zonegw.servers.backup import volume_backup as saving
 
 _UPLOAD = "os-volume_upload_image"
 _point, _, _file = sys.argv[1].partition(":")

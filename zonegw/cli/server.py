@@ -18,13 +18,14 @@ from raftreg.service import handwritten_files, human_values, mistakes
 from raftreg.service.printing import PlainTable, printable, progress_console
 from zonegw.cli.connection import Commands, add_login, add_noun, show
 from zonegw.errors import ConfigError
-from zonegw.servers.retention import KEPT, Decision, Policy
-from zonegw.servers.work import FAILED, SKIPPED, Job, Outcome, ServerError, worked_off
+from zonegw.servers.errors import ServerError
+from zonegw.servers.jobs import FAILED, SKIPPED, Job, Outcome, run_jobs
+from zonegw.servers.model.retention import KEPT, Decision, Policy
 
 if TYPE_CHECKING:
     from zonegw.servers.cloud import Cloud
-    from zonegw.servers.plan import Plan, Wanted
-    from zonegw.servers.preparing import Creation
+    from zonegw.servers.restore.network_setup import Creation
+    from zonegw.servers.restore.plan import Plan, Wanted
 
 EXIT_SKIPPED = 5
 _DRILL_COUNT_DEFAULT = 5
@@ -212,9 +213,9 @@ def _cloud(arguments: argparse.Namespace) -> Cloud:
 
 
 def _backup(arguments: argparse.Namespace) -> int:
-    from zonegw.servers.backing_up import DONE, RECENT
-    from zonegw.servers.nightly import BackupRun
-    from zonegw.servers.selection import Selection, Wanted
+    from zonegw.servers.backup.options import Selection, Wanted
+    from zonegw.servers.backup.run import BackupRun
+    from zonegw.servers.backup.server_backup import DONE, RECENT
 
     cloud = _cloud(arguments)
     selection = Selection(
@@ -258,9 +259,9 @@ def _policy(arguments: argparse.Namespace) -> Policy | None:
 
 
 def _restore(arguments: argparse.Namespace) -> int:
-    from zonegw.servers.lease import restore_lease
-    from zonegw.servers.matching import Map, read_map
-    from zonegw.servers.plan import Wanted
+    from zonegw.servers.restore.lease import restore_lease
+    from zonegw.servers.restore.matching import Map, read_map
+    from zonegw.servers.restore.plan import Wanted
 
     if not arguments.drill and (arguments.count or arguments.expect):
         raise ConfigError("--count and --expect are for a drill: add --drill")
@@ -293,8 +294,8 @@ def _restore(arguments: argparse.Namespace) -> int:
 
 
 def _plan_and_restore(arguments: argparse.Namespace, cloud: Cloud, wanted: Wanted) -> int:
-    from zonegw.servers.plan import LEFT_OUT, READY, Plan
-    from zonegw.servers.restoring import Builder, Drill, Restore
+    from zonegw.servers.restore.plan import LEFT_OUT, READY, Plan
+    from zonegw.servers.restore.servers import Builder, Drill, Restore
 
     plan = Plan(cloud, wanted)
     remarks = plan.remarks
@@ -350,8 +351,8 @@ def _create_networks(
 
     Afterwards a new plan is made from what really exists. A dry run creates nothing, and predicts the results.
     """
-    from zonegw.servers.plan import Plan
-    from zonegw.servers.preparing import foreseen, prepare
+    from zonegw.servers.restore.network_setup import foreseen, prepare
+    from zonegw.servers.restore.plan import Plan
 
     if arguments.dry_run or not any(lacking.resources for _, lacking in plan.lacking.values()):
         return plan, foreseen(cloud, plan)
@@ -386,7 +387,7 @@ def _run_with_progress(
         task = bar.add_task(what, total=len(jobs), failed=0)
         failed = 0
         try:
-            for number, outcome in enumerate(worked_off(jobs, parallel, per_host), 1):
+            for number, outcome in enumerate(run_jobs(jobs, parallel, per_host), 1):
                 record(outcome)
                 if outcome.result == FAILED:
                     failed += 1

@@ -24,7 +24,7 @@ from openstack.config.cloud_region import CloudRegion
 
 from raftreg.service.human_values import keystone_form
 from zonegw.errors import ConfigError
-from zonegw.servers.work import ServerError
+from zonegw.servers.errors import Refused, ServerError
 from zonegw.takeover.login import endpoint_of
 
 Document = dict[str, Any]
@@ -47,19 +47,6 @@ _MESSAGE_CHARS_MAX = 300
 # A project's token ends with the operator's, and Nova uses it until the upload or the download begins.
 _LOGIN_AGE_MAX_S = 300
 _TRUST_S = 24 * 3600
-
-
-class Refused(ServerError):
-    """A service has answered with an error. `status` is None without an answer."""
-
-    def __init__(self, message: str, status: int | None) -> None:
-        super().__init__(message)
-        self.status = status
-
-    @property
-    def is_definite(self) -> bool:
-        """Whether the request has surely had no effect."""
-        return self.status is not None and self.status < 500
 
 
 class Cloud:

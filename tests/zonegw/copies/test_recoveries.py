@@ -25,8 +25,9 @@ from zonegw.blobs.dedup.sweep import Sweep
 from zonegw.blobs.deletions import Deletions
 from zonegw.blobs.ledger import manifests
 from zonegw.copies import replicator
-from zonegw.servers import backups, plan
-from zonegw.servers.work import Outcome
+from zonegw.servers.jobs import Outcome
+from zonegw.servers.model import backups
+from zonegw.servers.restore import plan
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 WEEK_S = 7 * 86_400

@@ -1,7 +1,7 @@
 """Servers as Nova shows them, and their backups as the gateway lists them."""
 
-from zonegw.servers.backups import Backup
-from zonegw.servers.description import describe, properties_of
+from zonegw.servers.model.backups import Backup
+from zonegw.servers.model.description import describe, properties_of
 
 ID = "4fa44310-91b3-4000-8000-000000000001"
 DAY_S = 86_400

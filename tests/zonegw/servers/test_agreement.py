@@ -18,9 +18,9 @@ from tests.raftreg.state.test_findings import finding
 from tests.raftreg.state.test_rules import ZONES, copy, joining, retire, rule, settle
 from tests.raftreg.state.test_servers import ADMIN, BACKUPS, HOUR_US, NO_DOUBTS, TENANT, lease, listed
 from zonegw.data.backups import is_made_in, row_of
-from zonegw.servers import plan
-from zonegw.servers.backups import Backup, by_server
-from zonegw.servers.work import Outcome
+from zonegw.servers.jobs import Outcome
+from zonegw.servers.model.backups import Backup, by_server
+from zonegw.servers.restore import plan
 
 SERVERS = [f"{digit * 8}-0000-4000-8000-000000000000" for digit in "12"]
 TARGETS = ("ams", "lon")

@@ -15,9 +15,9 @@ from tests.zonegw.servers.examples import ID
 from tests.zonegw.servers.test_gateway import listed
 from tests.zonegw.test_zones_that_end import raftreg
 from zonegw.blobs import places
-from zonegw.servers import plan
-from zonegw.servers.backups import by_server
-from zonegw.servers.work import Outcome
+from zonegw.servers.jobs import Outcome
+from zonegw.servers.model.backups import by_server
+from zonegw.servers.restore import plan
 
 pytestmark = pytest.mark.slow
 site = test_last_copies.site

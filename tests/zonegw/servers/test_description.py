@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S, address, properties, server
 from zonegw.database.store import pack
-from zonegw.servers.description import Network, describe, description_in
+from zonegw.servers.model.description import Network, describe, description_in
 
 QUICK = settings(max_examples=60, derandomize=True, deadline=None)
 TEXT = st.text(max_size=20) | st.sampled_from(['"', "a\nb", "\\", "日本 😀", "[red]", " " * 20])

@@ -9,7 +9,7 @@ from tests.zonegw.copies.test_last_copies import DEDUPLICATED, WEEK_S, site  # n
 from tests.zonegw.copies.test_replication import BACKUPS, disk
 from zonegw.blobs.ledger import owners, trash
 from zonegw.data import backups
-from zonegw.servers.backups import Backup
+from zonegw.servers.model.backups import Backup
 
 pytestmark = pytest.mark.slow
 

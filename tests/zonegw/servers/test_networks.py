@@ -12,15 +12,11 @@ from msgspec.structs import replace
 
 from tests.zonegw.servers.examples import ID, MONDAY_S, address, backup, server
 from tests.zonegw.servers.test_plan import flavor
-from zonegw.servers.backups import by_server
-from zonegw.servers.describing import details_of
-from zonegw.servers.description import Description, Flavor, properties_of
-from zonegw.servers.details import FORMAT, KeyPair, details_in, pieces_of
-from zonegw.servers.later import LaterBackups, added_exposures
-from zonegw.servers.matching import Map, Matcher, Offer
-from zonegw.servers.networks.firewall import beyond
-from zonegw.servers.networks.lacking import supply
-from zonegw.servers.networks.topology import (
+from zonegw.servers.backup.server_settings import details_of
+from zonegw.servers.model.backups import by_server
+from zonegw.servers.model.description import Description, Flavor, properties_of
+from zonegw.servers.model.details import FORMAT, KeyPair, details_in, pieces_of
+from zonegw.servers.model.topology import (
     FloatingIp,
     Group,
     Interface,
@@ -33,7 +29,11 @@ from zonegw.servers.networks.topology import (
     Subnet,
     Topology,
 )
-from zonegw.servers.networks.twins import Twins
+from zonegw.servers.restore.matching import Map, Matcher, Offer
+from zonegw.servers.restore.networks.counterparts import Twins
+from zonegw.servers.restore.networks.firewall import beyond
+from zonegw.servers.restore.networks.missing_resources import supply
+from zonegw.servers.restore.newer_backups import LaterBackups, added_exposures
 
 FLAVOR = Flavor("m1.small", 1, 2048, 20)
 PUBLIC = Network(id="public", name="public", owner="admin", is_external=True)

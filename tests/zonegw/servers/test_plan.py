@@ -7,11 +7,11 @@ import pytest
 from raftreg.model.server_description import described
 from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S, address, backup, server
 from zonegw.errors import ConfigError
-from zonegw.servers.backups import by_server
-from zonegw.servers.matching import Map, Matcher, Offer, read_map
-from zonegw.servers.networks.topology import Group, Network, Pool, Subnet, Topology
-from zonegw.servers.plan import Existing, Item, Wanted, choose, losses, settle, without_effect
-from zonegw.servers.work import Outcome
+from zonegw.servers.jobs import Outcome
+from zonegw.servers.model.backups import by_server
+from zonegw.servers.model.topology import Group, Network, Pool, Subnet, Topology
+from zonegw.servers.restore.matching import Map, Matcher, Offer, read_map
+from zonegw.servers.restore.plan import Existing, Item, Wanted, choose, losses, settle, without_effect
 
 
 def chosen(*backups, **wanted):

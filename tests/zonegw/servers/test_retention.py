@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 from raftreg.model.recovery_points import DISK, ORDER
 from raftreg.model.server_description import DESCRIBED, described
 from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S
-from zonegw.servers.retention import Policy, decide
-from zonegw.servers.rotation import OwnBackups, to_delete
+from zonegw.servers.backup.rotation import OwnBackups, to_delete
+from zonegw.servers.model.retention import Policy, decide
 
 STATES = st.fixed_dictionaries({
     "status": st.sampled_from(["active", "active", "queued", "deactivated"]), "size": st.sampled_from([0, 1, 1]),

@@ -14,11 +14,11 @@ from tests.harness.guide import blocks_of
 from tests.zonegw.servers.examples import ID, server
 from zonegw.cli import main
 from zonegw.cli import server as command
-from zonegw.servers.cloud import Refused
-from zonegw.servers.findings import Findings, before_backup
-from zonegw.servers.retention import Policy
-from zonegw.servers.selection import NO_BACKUP, Selection
-from zonegw.servers.work import Job, Outcome, ServerError, worked_off
+from zonegw.servers.backup.findings import Findings, before_backup
+from zonegw.servers.backup.options import NO_BACKUP, Selection
+from zonegw.servers.errors import Refused, ServerError
+from zonegw.servers.jobs import Job, Outcome, run_jobs
+from zonegw.servers.model.retention import Policy
 
 NIGHTLY = Selection("daily", tags=["nightly"], excluded_tags=["large"])
 OURS = NIGHTLY.digest()
@@ -96,7 +96,7 @@ def test_the_default_policy_holds_only_without_a_keep_option(line, policy):
 
 def test_jobs_start_in_their_order_across_hosts():
     jobs = [Job(Outcome(str(place), "", ""), lambda: None, host) for place, host in enumerate("abbbacb")]
-    assert list(worked_off(jobs, 1, 2)) == [job.outcome for job in jobs]
+    assert list(run_jobs(jobs, 1, 2)) == [job.outcome for job in jobs]
 
 
 def test_a_run_fills_its_bounds_keeps_them_and_goes_on_after_failures():
@@ -116,7 +116,7 @@ def test_a_run_fills_its_bounds_keeps_them_and_goes_on_after_failures():
         outcome.end("done")
 
     jobs = [Job(one := Outcome("", "", ""), partial(work, one, host, n), host) for host in "abc" for n in range(9)]
-    assert Counter(one.result for one in worked_off(jobs, 5, 2)) == {"done": 21, "failed": 6}
+    assert Counter(one.result for one in run_jobs(jobs, 5, 2)) == {"done": 21, "failed": 6}
     assert [max(column) for column in zip(*seen, strict=True)] == [2, 5]
 
 

@@ -7,21 +7,21 @@ from types import SimpleNamespace
 import pytest
 
 from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S, backup, server
-from zonegw.servers.backups import Series
-from zonegw.servers.choice import Wanted, add_volumes, choose, newest_of_volumes
-from zonegw.servers.cloud import Refused
-from zonegw.servers.description import VOLUMES, describe
-from zonegw.servers.details import Details
-from zonegw.servers.new_point import NewPoint
-from zonegw.servers.retention import Policy
-from zonegw.servers.rotation import OwnBackups, to_delete
-from zonegw.servers.volumes.attached import why_not
-from zonegw.servers.volumes.creating import VolumeCreator, surviving_originals
-from zonegw.servers.volumes.planning import Planned, VolumeOffer
-from zonegw.servers.volumes.records import Volume
-from zonegw.servers.volumes.saving import why_unsupported
-from zonegw.servers.volumes.temporary import LEASE_S, Temporaries, Temporary
-from zonegw.servers.work import Outcome, ServerError
+from zonegw.servers.backup.attached_volumes import why_not
+from zonegw.servers.backup.new_point import NewPoint
+from zonegw.servers.backup.rotation import OwnBackups, to_delete
+from zonegw.servers.backup.temporaries import LEASE_S, Temporaries, Temporary
+from zonegw.servers.backup.volume_backup import why_unsupported
+from zonegw.servers.errors import Refused, ServerError
+from zonegw.servers.jobs import Outcome
+from zonegw.servers.model.backups import Series
+from zonegw.servers.model.description import VOLUMES, describe
+from zonegw.servers.model.details import Details
+from zonegw.servers.model.retention import Policy
+from zonegw.servers.model.volumes import Volume
+from zonegw.servers.restore.point_selection import Wanted, add_volumes, choose, newest_of_volumes
+from zonegw.servers.restore.volume_plan import Planned, VolumeOffer
+from zonegw.servers.restore.volumes import VolumeCreator, surviving_originals
 
 ROOT, DATA = Volume("root", 1, boot_index=0), Volume("data", 1)
 
@@ -103,7 +103,7 @@ def test_a_return_to_the_first_zone_names_the_volumes_that_have_survived_there()
 
 @pytest.mark.parametrize(("shown", "released"), [(None, ["attachments/stale"]), (server(status="BUILD"), [])])
 def test_a_repetition_releases_a_volume_that_nova_has_reserved_for_a_refused_server(monkeypatch, shown, released):
-    monkeypatch.setattr("zonegw.servers.volumes.creating._RESERVED_MAX_S", 0)
+    monkeypatch.setattr("zonegw.servers.restore.volumes._RESERVED_MAX_S", 0)
     metadata, deleted = {"zonegw_restored_from": "root", "zonegw_restoring": "root 0"}, []
     volume = {"id": "new", "user_id": "me", "status": "reserved", "metadata": metadata, "created_at": ""}
     volume["attachments"] = []

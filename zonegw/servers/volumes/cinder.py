@@ -3,9 +3,10 @@
 from collections import Counter
 from contextlib import suppress
 
-from zonegw.servers.backups import is_nova_id
-from zonegw.servers.cloud import CINDER, ROOT_DEVICE, Cloud, Document, Refused
-from zonegw.servers.description import VOLUMES
+from zonegw.servers.cloud import CINDER, ROOT_DEVICE, Cloud, Document
+from zonegw.servers.errors import Refused
+from zonegw.servers.model.backups import is_nova_id
+from zonegw.servers.model.description import VOLUMES
 
 Quota = Counter[tuple[str, str]]
 """By service and name."""

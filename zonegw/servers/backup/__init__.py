@@ -1,0 +1,1 @@
+"""`zonegw server backup`."""

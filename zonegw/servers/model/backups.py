@@ -1,0 +1,103 @@
+"""The backups that the zone's gateway knows, by server."""
+
+import re
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass
+
+import msgspec
+
+from raftreg.model import recovery_points, server_description, server_disks
+from zonegw.servers.cloud import GATEWAY, Cloud
+from zonegw.servers.errors import ServerError
+from zonegw.servers.model.description import Description, description_in
+from zonegw.servers.model.details import Details, details_in
+from zonegw.servers.model.volumes import Volume
+
+
+class Backup(recovery_points.Backup, kw_only=True):
+    """A row of GET /zonegw/v1/backups."""
+
+    virtual_size: int
+    min_disk: int
+    min_ram: int
+    properties: dict[str, str]
+
+    def name(self) -> str | None:
+        return server_description.name_of(self.properties, self.created_s)
+
+    def description(self) -> Description | None:
+        return description_in(self.properties, self.created_s)
+
+    def details(self) -> Details | None:
+        details = details_in(self.properties, self.description())
+        return None if details is None or details.only_volumes else details
+
+    def volumes(self) -> list[Volume]:
+        """In the backup of a root disk that was made with --volumes: all volumes of its server."""
+        return (details_in(self.properties, self.description()) or Details()).volumes
+
+    @property
+    def is_of_volume(self) -> bool:
+        return bool(self.point and self.properties.get(server_disks.DISK_ID))
+
+    def server_deleted_s(self) -> float | None:
+        """When the backup's server was deleted, if `zonegw server backup` has noted that."""
+        return server_description.time_in(self.properties.get(server_description.DELETED), self.server)
+
+
+@dataclass(frozen=True)
+class Series:
+    """The backups of one server, the newest first."""
+
+    project: str
+    server: str
+    backups: list[Backup]
+
+    def name(self) -> str | None:
+        return next(filter(None, (backup.name() for backup in self.backups)), None)
+
+    def newest(self) -> Backup:
+        """The newest backup that exists, else the newest last copy, else the newest retained one."""
+        return min(self.backups, key=lambda backup: (None, "last", "delay").index(backup.kept))
+
+    def description(self) -> Description | None:
+        """The newest. Only the backups of root disks have one."""
+        return next(filter(None, (backup.description() for backup in self.backups)), None)
+
+    def deleted_s(self) -> float | None:
+        return self.newest().server_deleted_s()
+
+    def has_nova_id(self) -> bool:
+        """Tenants can write any `instance_uuid`, and it goes into paths, queries and tags."""
+        return is_nova_id(self.server)
+
+
+def is_nova_id(text: str) -> bool:
+    return re.fullmatch(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", text) is not None
+
+
+def lend(cloud: Cloud, backup: Backup) -> None:
+    """If the backup is deleted, grant its project temporary access to the retained copy."""
+    if backup.kept:
+        cloud.ask(GATEWAY, "POST", f"zonegw/v1/backups/{backup.id}/lend")
+
+
+def listed(cloud: Cloud, zone: str) -> Iterator[Backup]:
+    """The backups that were made in the zone."""
+    after: dict[str, str] | None = {}
+    while after is not None:
+        if (page := cloud.find(GATEWAY, "zonegw/v1/backups", "GET", None, zone=zone, **after)) is None:
+            raise ServerError("this zone's gateway is of an earlier release: upgrade it")
+        yield from msgspec.convert(page["backups"], list[Backup])
+        after = {"after": page["next"]} if page["next"] else None
+
+
+def by_server(backups: Iterable[Backup], admin_projects: Collection[str]) -> list[Series]:
+    """A backup that is not trusted counts for the project that owns it. All of `admin_projects` are trusted."""
+    found: dict[tuple[str, str], list[Backup]] = {}
+    for listed_backup in recovery_points.newest_first(backups):
+        by_admin = listed_backup.by_admin or listed_backup.owner in admin_projects
+        backup = msgspec.structs.replace(listed_backup, by_admin=by_admin)
+        project = backup.project if backup.is_trusted else backup.owner
+        found.setdefault((project or "", backup.server), []).append(backup)
+    return [Series(*key, own) for key, own in sorted(found.items())]

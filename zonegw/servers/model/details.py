@@ -1,0 +1,141 @@
+"""A server's *details*: its ports, its volumes, its project's topology, and its settings beyond the description.
+
+They are properties of each backup, so they are copied, retained and deleted with it. `server_more_0`, `server_more_1`
+and so on hold JSON, compressed with zlib, in base64. The description has their format and their number.
+"""
+
+import base64
+import hashlib
+import re
+import zlib
+from collections.abc import Mapping
+from typing import Annotated, cast
+
+import msgspec
+from msgspec.structs import replace
+
+from zonegw.servers.model.description import PIECE_CHARS, Description
+from zonegw.servers.model.topology import AnyResource, Group, Network, Port, Resource, ServerGroup, Topology
+from zonegw.servers.model.volumes import Volume
+
+FORMAT = 1
+PREFIX = "server_more_"
+# With the description, this leaves over half of an image's 128 properties.
+PIECES_MAX = 40
+# They bound the work that an edited backup causes. Real details reach PIECES_MAX first.
+_JSON_BYTES_MAX, _RESOURCES_MAX, _ADDRESSES_MAX, _RULES_MAX = 256 * 1024, 500, 500, 5000
+_ONLY_USED = "its project's networks are too large for a backup, which has only those that the server uses"
+_NO_DETAILS = "its networks and rules are too large for a backup: a restore needs them prepared, and can't compare them"
+_NO_METADATA = "the metadata of its volumes are too large for a backup, which has only the properties hw_* and os_*"
+
+
+class KeyPair(msgspec.Struct, frozen=True):
+    name: Annotated[str, msgspec.Meta(pattern=r"[^.]")]
+    public_key: str
+    type: str = "ssh"
+
+    @property
+    def receipt(self) -> str:
+        """A name for this key that no other pair has; see `key_pairs`."""
+        return f"zonegw-{hashlib.sha256(msgspec.json.encode(self)).hexdigest()[:32]}"
+
+    @property
+    def is_receipt(self) -> bool:
+        return re.fullmatch("zonegw-[0-9a-f]{32}", self.name) is not None
+
+
+class Details(msgspec.Struct, omit_defaults=True):
+    """`ports` and `server_group` are IDs in `resources`. `lock` is the reason, if the server is locked.
+    `remarks` say what no restore can give back. With `only_volumes`, the rest was too large."""
+
+    resources: list[AnyResource] = []
+    ports: list[str] = []
+    server_group: str | None = None
+    key_pair: KeyPair | None = None
+    lock: str | None = None
+    hostname: str | None = None
+    description: str | None = None
+    extra_specs: dict[str, str] = {}
+    remarks: list[str] = []
+    volumes: list[Volume] = []
+    only_volumes: bool = False
+
+    def topology(self) -> Topology:
+        return Topology(self.resources)
+
+    def used(self) -> Topology:
+        """The part that the server needs. Raises KeyError if a reference leads nowhere."""
+        whole = self.topology()
+        roots: list[Resource] = [whole.table(Port)[key] for key in self.ports]
+        return whole.part(roots + [whole.table(ServerGroup)[key] for key in filter(None, [self.server_group])])
+
+    def is_bounded(self) -> bool:
+        """A rule counts for each port that has it. Raises KeyError as `used` does."""
+        whole = self.topology()
+        addresses = sum(len(port.addresses) for port in whole.all(Port))
+        rules = sum(1 + len(whole.table(Group)[key].rules) for port in whole.all(Port) for key in port.security_groups)
+        return len(self.resources) <= _RESOURCES_MAX and addresses <= _ADDRESSES_MAX and rules <= _RULES_MAX
+
+    def holding(self, topology: Topology) -> "Details":
+        return replace(self, resources=cast("list[AnyResource]", list(topology)))
+
+
+def pieces_of(details: Details) -> dict[str, str]:
+    """Return the properties; none if the details are too large."""
+    encoded = msgspec.json.encode(details)
+    text = base64.b64encode(zlib.compress(encoded, 9)).decode()
+    starts = range(0, len(text), PIECE_CHARS)
+    if len(starts) > PIECES_MAX or len(encoded) > _JSON_BYTES_MAX or not details.is_bounded():
+        return {}
+    return {f"{PREFIX}{number}": text[start : start + PIECE_CHARS] for number, start in enumerate(starts)}
+
+
+def fitting_pieces(details: Details) -> tuple[dict[str, str], list[str]]:
+    """Return the properties with as much of the details as fits, and notes on the rest."""
+    notes = []
+    if not 0 < len(pieces_of(Details(volumes=details.volumes))) <= PIECES_MAX // 2:
+        notes.append(_NO_METADATA)
+        details = replace(details, volumes=list(map(_shortened, details.volumes)), remarks=details.remarks + notes)
+    if pieces := pieces_of(details):
+        return pieces, notes
+    if pieces := pieces_of(replace(details, remarks=[*details.remarks, _ONLY_USED]).holding(details.used())):
+        return pieces, [*notes, _ONLY_USED]
+    pieces = pieces_of(Details(volumes=details.volumes, only_volumes=True)) if details.volumes else {}
+    return pieces, [*notes, _NO_DETAILS]
+
+
+def _shortened(volume: Volume) -> Volume:
+    needed = {key: value[:PIECE_CHARS] for key, value in volume.image_metadata.items() if key[:3] in ("hw_", "os_")}
+    return replace(volume, description="", metadata={}, image_metadata=needed)
+
+
+def details_in(properties: Mapping[str, str], description: Description | None) -> Details | None:
+    """None unless the description announces details, and they can be read."""
+    if description is None or description.details is None or description.details[0] != FORMAT:
+        return None
+    try:
+        text = "".join(properties[f"{PREFIX}{number}"] for number in range(min(description.details[1], PIECES_MAX)))
+        encoded = (stream := zlib.decompressobj()).decompress(base64.b64decode(text), _JSON_BYTES_MAX)
+        details = msgspec.json.decode(encoded, type=Details)
+        if not details.is_bounded():
+            return None
+        details.used()
+    except (KeyError, ValueError, RecursionError, zlib.error, msgspec.DecodeError):
+        return None
+    is_whole = stream.eof and not details.topology().dangling() and len({*details.ports}) == len(details.ports)
+    return details if is_whole else None
+
+
+def assumed(description: Description, server: str) -> Details:
+    """For a backup without details, as of release 0.3.0: ports without MAC addresses, each with all groups."""
+    groups = [Group(id=f"group-{number}", name=name) for number, name in enumerate(description.groups or ["default"])]
+    details, networks = Details(resources=[*groups]), dict[str, Network]()
+    for number, old in enumerate(description.networks):
+        network = networks.setdefault(
+            old.name, Network(id=f"network-{number}", name=old.name, owner="" if old.is_own else "unknown")
+        )
+        keys = [group.id for group in groups]
+        port = Port(id=f"{server}:{number}", network_id=network.id, addresses=old.addresses, security_groups=keys)
+        details.resources += [network, port]
+        details.ports.append(port.id)
+    return details

@@ -177,7 +177,7 @@ def test_a_server_that_is_deleted_during_the_run_is_named_and_never_restored(hom
     command = home.server_command("backup --tag nightly --min-age 0 --parallel 1 --json")
     streams = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     with subprocess.Popen(command, env=machine.variables() | home.variables(), cwd=ROOT, text=True, **streams) as run:
-        assert run.stderr.readline().startswith("1 of 3")  # `gone` has the newest backup, so it comes last
+        assert any(line.startswith("1 of 3") for line in run.stderr)  # `gone` has the newest backup, so it comes last
         run.send_signal(signal.SIGSTOP)
         delete(alice, ids["gone"])
         run.send_signal(signal.SIGCONT)

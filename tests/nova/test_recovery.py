@@ -14,7 +14,7 @@ from tests.harness.guide import blocks_of
 from tests.nova.conftest import NEEDS, TIMEOUT_S
 from tests.nova.operators import Operator, act, create, delete, settled
 from tests.nova.projects import Tenant
-from zonegw.servers.cloud import seconds_of
+from zonegw.servers.adapters.client import seconds_of
 from zonegw.servers.model.description import description_in
 
 pytestmark = [NEEDS, pytest.mark.timeout(2 * TIMEOUT_S), pytest.mark.release]

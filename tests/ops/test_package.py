@@ -20,7 +20,7 @@ from chaos.cluster.cluster import READY_TIMEOUT_S, Cluster
 from ops.dev import setup
 from ops.package import deb, manuals, release
 from tests.harness import network
-from zonegw.cli.server import EXIT_SKIPPED
+from zonegw.cli.server.report import EXIT_SKIPPED
 
 pytestmark = pytest.mark.slow
 

@@ -24,6 +24,7 @@ from openstack.config.cloud_region import CloudRegion
 
 from raftreg.service.human_values import keystone_form
 from zonegw.errors import ConfigError
+from zonegw.servers.adapters.cloud import Cloud as TypedCloud
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.takeover.login import endpoint_of
 
@@ -49,11 +50,12 @@ _LOGIN_AGE_MAX_S = 300
 _TRUST_S = 24 * 3600
 
 
-class Cloud:
+class Cloud(TypedCloud):
     """Logs in, and checks the user, the gateway and the role: raises ConfigError. Methods raise ServerError, and may be
     called from any thread. `role` is that of a project's members."""
 
     def __init__(self, session: Session, chosen: CloudRegion, role: str) -> None:
+        super().__init__(session, chosen, role)
         self._session, self._role = session, role
         self._lock = threading.Lock()
         self._tokens: dict[tuple[str, bool], str] = {}
@@ -61,7 +63,7 @@ class Cloud:
         self._projects_by_token: dict[str | None, str] = {}
         self._trusts: dict[str, str] = {}
         self._logged_in_s, self._clock_s = time.monotonic(), time.time() - time.monotonic()
-        self.joined: list[str] = []
+        self.joined = self.keystone.joined
         """The projects in which the user has been given the role."""
         if not isinstance(auth := session.auth, BaseIdentityPlugin):
             raise ConfigError("this command needs a login at Keystone: name a cloud with a user and a password")

@@ -1,4 +1,4 @@
-"""Work on many servers at once, in which one server's failure stops no other."""
+"""Runs the work on many servers in parallel, so that one server's failure stops no other."""
 
 import queue
 import threading
@@ -9,16 +9,20 @@ from dataclasses import dataclass, field
 
 from raftreg.model.findings import Lack
 from zonegw.servers.errors import ServerError
+from zonegw.servers.log import log, working_on
 from zonegw.servers.model.retention import Decision
 
-FAILED, SKIPPED = "failed", "skipped"
-# Between two looks at a server. Short jobs are noticed soon, and long ones cost Nova little.
-_PAUSE_MIN_S, _PAUSE_MAX_S, _PAUSE_GROWTH = 0.5, 15.0, 1.5
+FAILED = "failed"
+SKIPPED = "skipped"
+# The pause between two polls grows, so that short operations are noticed soon, and long ones cause few requests.
+_PAUSE_MIN_S = 0.5
+_PAUSE_MAX_S = 15.0
+_PAUSE_GROWTH = 1.5
 
 
 @dataclass
 class Outcome:
-    """One server's line of the report. `server` is the ID that its backups name."""
+    """One server's line of the report, and its entry in the output of --json. `server` is the ID in its backups."""
 
     server: str
     name: str
@@ -39,12 +43,13 @@ class Outcome:
     quiesced: bool | None = None
 
     def end(self, result: str, reason: str = "") -> None:
-        self.result, self.reason = result, reason
+        self.result = result
+        self.reason = reason
 
 
 @dataclass(frozen=True)
 class Job:
-    """`run` ends the outcome, or raises ServerError. Jobs with the same `host` share a bound."""
+    """The work on one server. `run` ends the outcome, or raises ServerError. Jobs of one `host` share a bound."""
 
     outcome: Outcome
     run: Callable[[], None]
@@ -54,37 +59,48 @@ class Job:
 def run_jobs(jobs: Sequence[Job], parallel: int, per_host: int) -> Iterator[Outcome]:
     """Start the jobs in their order, as the bounds allow, and yield each outcome. The threads end with the process."""
     waiting: dict[Hashable, deque[int]] = {}
-    for place, job in enumerate(jobs):
-        waiting.setdefault(job.host, deque()).append(place)
+    for position, job in enumerate(jobs):
+        waiting.setdefault(job.host, deque()).append(position)
     running: Counter[Hashable] = Counter()
     ended: queue.SimpleQueue[Job] = queue.SimpleQueue()
     for _ in jobs:
-        while running.total() < parallel and (free := [host for host in waiting if running[host] < per_host]):
-            host = min(free, key=lambda one: waiting[one][0])
-            running[host] += 1
-            threading.Thread(target=_run, args=(jobs[waiting[host].popleft()], ended), daemon=True).start()
+        while running.total() < parallel:
+            free_hosts = [host for host in waiting if running[host] < per_host]
+            if not free_hosts:
+                break
+            host = min(free_hosts, key=lambda host: waiting[host][0])
+            job = jobs[waiting[host].popleft()]
             if not waiting[host]:
                 del waiting[host]
+            running[host] += 1
+            threading.Thread(target=_run, args=(job, ended), daemon=True).start()
         job = ended.get()
         running[job.host] -= 1
         yield job.outcome
 
 
 def _run(job: Job, ended: queue.SimpleQueue[Job]) -> None:
-    try:
-        job.run()
-    except ServerError as error:
-        job.outcome.end(FAILED, str(error))
-    except Exception as error:  # such as an answer of another shape
-        job.outcome.end(FAILED, f"unexpected error: {error!r}")
+    outcome = job.outcome
+    with working_on(server=outcome.server, name=outcome.name):
+        try:
+            job.run()
+        except ServerError as error:
+            outcome.end(FAILED, str(error))
+            log.debug("the work on the server has ended with an error", exc_info=True)
+        except Exception as error:
+            outcome.end(FAILED, f"unexpected error: {error!r}; report it with the traceback in the log")
+            log.exception("unexpected error")
+        if outcome.result == FAILED:
+            log.error("failed: %s", outcome.reason)
     ended.put(job)
 
 
 def poll(timeout_s: float) -> Iterator[float]:
-    """For a loop that waits: yields the seconds so far, with growing pauses, until the time is over."""
-    began, pause_s = time.monotonic(), _PAUSE_MIN_S
+    """Pace a polling loop: yield the elapsed seconds, first at once and then with growing pauses, until the timeout."""
+    began_s = time.monotonic()
+    pause_s = _PAUSE_MIN_S
     yield 0.0
-    while (left_s := began + timeout_s - time.monotonic()) > 0:
+    while (left_s := began_s + timeout_s - time.monotonic()) > 0:
         time.sleep(min(pause_s, left_s))
         pause_s = min(pause_s * _PAUSE_GROWTH, _PAUSE_MAX_S)
-        yield time.monotonic() - began
+        yield time.monotonic() - began_s

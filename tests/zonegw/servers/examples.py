@@ -1,7 +1,12 @@
 """Servers as Nova shows them, and their backups as the gateway lists them."""
 
+from types import SimpleNamespace
+
+from zonegw.servers.backup.new_point import NewPoint
 from zonegw.servers.model.backups import Backup
-from zonegw.servers.model.description import describe, properties_of
+from zonegw.servers.model.description import VOLUMES, describe, properties_of
+from zonegw.servers.model.details import Details
+from zonegw.servers.model.volumes import Volume
 
 ID = "4fa44310-91b3-4000-8000-000000000001"
 DAY_S = 86_400
@@ -34,3 +39,19 @@ def backup(day=0, shown=None, **fields):
         "created_us": at_s * 1_000_000, "size": 1000, "virtual_size": 0, "min_disk": 20, "min_ram": 0, "kept": None,
         "copies": ["ams", "fra"], "properties": {"instance_uuid": ID} | properties(shown or server(), at_s),
     } | fields)  # fmt: skip
+
+
+ROOT, DATA = Volume("root", 1, boot_index=0), Volume("data", 1)
+
+
+def night(day, volumes=(ROOT, DATA), **details):
+    """The backups of a recovery point, the root disk first. Each upload takes two hours."""
+    shown, clock = server(image="", **{VOLUMES: []}), SimpleNamespace(now_s=lambda: now_s)
+    now_s, backups = MONDAY_S + day * DAY_S, []
+    point = NewPoint(clock, shown, "daily", describe(shown, "demo", set()), Details(volumes=list(volumes), **details))
+    for volume in point.saved:
+        properties = point.properties(volume) | {"instance_uuid": ID}
+        place = {"point": properties["server_point"].split()[1], "disk": properties["server_disk"]}
+        backups.append(backup(id=f"{volume.id} {day}", created_us=now_s * 10**6, properties=properties, **place))
+        now_s += 7200
+    return backups

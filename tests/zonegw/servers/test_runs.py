@@ -14,6 +14,7 @@ from tests.harness.guide import blocks_of
 from tests.zonegw.servers.examples import ID, server
 from zonegw.cli import main
 from zonegw.cli import server as command
+from zonegw.cli.server import arguments, backup, report
 from zonegw.servers.backup.findings import Findings, before_backup
 from zonegw.servers.backup.options import NO_BACKUP, Selection
 from zonegw.servers.errors import Refused, ServerError
@@ -91,7 +92,7 @@ def test_findings_that_the_gateway_refuses_stop_no_run_and_are_posted_again(stat
 
 @pytest.mark.parametrize(("line", "policy"), [("", None), ("--keep-weekly 2", Policy(weekly=2))])
 def test_the_default_policy_holds_only_without_a_keep_option(line, policy):
-    assert command._policy(main.parser().parse_args(["server", "backup", *line.split()])) == policy
+    assert backup._policy(main.parser().parse_args(["server", "backup", *line.split()])) == policy
 
 
 def test_jobs_start_in_their_order_across_hosts():
@@ -122,9 +123,9 @@ def test_a_run_fills_its_bounds_keeps_them_and_goes_on_after_failures():
 
 @pytest.mark.parametrize(("terminal", "shown"), [("1", "2/2"), ("0", "2 of 2: web (id): failed")])
 def test_progress_is_a_bar_on_a_terminal_and_lines_in_a_log(monkeypatch, capsys, terminal, shown):
-    monkeypatch.setattr(command, "progress_console", lambda: Console(stderr=True, force_terminal=terminal == "1"))
+    monkeypatch.setattr(report, "progress_console", lambda: Console(stderr=True, force_terminal=terminal == "1"))
     monkeypatch.setenv("TERM", "xterm")
-    command._run_with_progress("backups", [Job(Outcome("id", "web", ""), lambda: None)] * 2, 1, 1)
+    report.run_with_progress("backups", [Job(Outcome("id", "web", ""), lambda: None)] * 2, 1, 1)
     assert shown in capsys.readouterr().err
 
 
@@ -132,8 +133,8 @@ def test_progress_is_a_bar_on_a_terminal_and_lines_in_a_log(monkeypatch, capsys,
 def test_names_stay_text_in_the_report_and_results_decide_the_exit_status(capsys, result, status):
     name = '"a"\nfailed: [red]語[/x]\x1b[2J:smile:\\'
     outcomes = [Outcome(name, name, name, result, name, [name], flavor=name, networks=[name])]
-    cloud = SimpleNamespace(joined=[], zone="fra")
-    assert command._report(argparse.Namespace(json=False), cloud, outcomes, outcomes) == status
+    cloud = SimpleNamespace(keystone=SimpleNamespace(joined=[]), zone="fra")
+    assert report.print_report(argparse.Namespace(json=False), cloud, outcomes, outcomes) == status
     printed = capsys.readouterr().out
     assert "\\\\" not in printed
     assert printed.count('"a"�failed: [red]語[/x]�[2J:smile:\\') == printed.count("語") >= 11
@@ -161,4 +162,4 @@ def test_the_examples_of_the_help_and_the_guide_are_understood():
     ]
     parser = main.parser()
     times = {vars(parser.parse_args(words[1:])).get("at") for words in lines}
-    assert (len(lines) > 10, times) == (True, {None, command._time("2026-01-31 13:00+01:00")})
+    assert (len(lines) > 10, times) == (True, {None, arguments.parse_time("2026-01-31 13:00+01:00")})

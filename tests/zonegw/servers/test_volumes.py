@@ -1,42 +1,18 @@
-"""The decisions about volumes that need no cloud. tests/nova has the backups and restores."""
+"""A restore's decisions about volumes that need no cloud. tests/nova has the backups and restores."""
 
 import os
-import subprocess
 from types import SimpleNamespace
 
 import pytest
 
-from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S, backup, server
-from zonegw.servers.backup.attached_volumes import why_not
-from zonegw.servers.backup.new_point import NewPoint
-from zonegw.servers.backup.rotation import OwnBackups, to_delete
-from zonegw.servers.backup.temporaries import LEASE_S, Temporaries, Temporary
-from zonegw.servers.backup.volume_backup import why_unsupported
-from zonegw.servers.errors import Refused, ServerError
+from tests.zonegw.servers.examples import DATA, ID, MONDAY_S, ROOT, backup, night, server
+from zonegw.servers.errors import ServerError
 from zonegw.servers.jobs import Outcome
 from zonegw.servers.model.backups import Series
-from zonegw.servers.model.description import VOLUMES, describe
-from zonegw.servers.model.details import Details
-from zonegw.servers.model.retention import Policy
 from zonegw.servers.model.volumes import Volume
 from zonegw.servers.restore.point_selection import Wanted, add_volumes, choose, newest_of_volumes
 from zonegw.servers.restore.volume_plan import Planned, VolumeOffer
 from zonegw.servers.restore.volumes import VolumeCreator, surviving_originals
-
-ROOT, DATA = Volume("root", 1, boot_index=0), Volume("data", 1)
-
-
-def night(day, volumes=(ROOT, DATA), **details):
-    """The backups of a recovery point, the root disk first. Each upload takes two hours."""
-    shown, clock = server(image="", **{VOLUMES: []}), SimpleNamespace(now_s=lambda: now_s)
-    now_s, backups = MONDAY_S + day * DAY_S, []
-    point = NewPoint(clock, shown, "daily", describe(shown, "demo", set()), Details(volumes=list(volumes), **details))
-    for volume in point.saved:
-        properties = point.properties(volume) | {"instance_uuid": ID}
-        place = {"point": properties["server_point"].split()[1], "disk": properties["server_disk"]}
-        backups.append(backup(id=f"{volume.id} {day}", created_us=now_s * 10**6, properties=properties, **place))
-        now_s += 7200
-    return backups
 
 
 def planned(backups, **options):
@@ -136,51 +112,6 @@ def test_the_volumes_survive_details_that_are_too_large():
     item = planned(night(0, [root, DATA], description=noise))
     assert item.details is None
     assert [volume.old.image_metadata for volume in item.volumes] == [{"hw_firmware_type": "uefi"}, {}]
-
-
-def as_images(backups):
-    common = {"owner": "demo", "status": "active", "size": 1, "protected": False}
-    return OwnBackups(
-        part.properties | common | {"id": part.id, "created_at": part.properties["server_described"].split()[1]}
-        for part in backups
-    )
-
-
-@pytest.mark.parametrize(("attached", "is_covered"), [("data", True), ("new", False), ("secret", False)])
-def test_a_run_without_volumes_sees_which_ones_a_recent_point_covers(attached, is_covered):
-    own = as_images(night(0, [ROOT, DATA, Volume("secret", 1, omitted="encrypted")]))
-    assert own.covers(own.points[0], ["root", attached]) == is_covered
-
-
-def test_rotation_counts_only_complete_points_and_deletes_the_others():
-    own = as_images(night(0) + night(1) + night(2)[1:] + night(3) + night(4)[:1])
-    assert own.partial() == {"data 2", "root 4"}
-    assert {*to_delete(own.rotated(Policy(2), own.points[0]))} == {"root 0", "data 0", "data 2", "root 4"}
-
-
-@pytest.mark.parametrize("omitted", ["encrypted", "excluded"])
-def test_a_server_has_no_recovery_point_without_its_boot_volume(omitted):
-    assert omitted in why_not(server(image=""), [Volume("root", 1, boot_index=0, omitted=omitted), DATA])
-    assert why_not(server(image=""), [ROOT, Volume("data", 1, omitted=omitted)]) is None
-
-
-@pytest.mark.parametrize(("level", "reason"), [(None, "upgrade it"), (5, "needs feature level 6"), (6, "None")])
-def test_volumes_need_a_gateway_that_checks_their_sizes(level, reason):
-    def ask(*_, **__):
-        if level is None:
-            raise Refused("", 404)
-        return {"level": level}
-
-    assert reason in str(why_unsupported(SimpleNamespace(ask=ask)))
-
-
-@pytest.mark.parametrize(("age_s", "is_leased"), [(LEASE_S - 1, True), (LEASE_S, False)])
-def test_another_machine_s_snapshots_are_abandoned_only_after_their_lease(age_s, is_leased):
-    with subprocess.Popen(["true"]) as ended:
-        name = f"zonegw-temporary.{ID}.{'0' * 16}.{ended.pid}.{'0' * 8}"
-    snapshot = Temporary("snapshot", name, ID, {"metadata": {"zonegw_renewed": str(MONDAY_S)}})
-    clone = Temporary("volume", name, ID, {"created_at": "2000-01-01T00:00:00.000000"})
-    assert bool(Temporaries(SimpleNamespace(now_s=lambda: MONDAY_S + age_s)).in_use([clone, snapshot])) == is_leased
 
 
 def test_an_unfinished_volume_is_reused_only_with_the_planned_type():

@@ -88,7 +88,7 @@ class BackupRun:
     def _read_series(self) -> dict[tuple[str, str], Series]:
         """Return the series that have a backup with data, by project and server."""
         try:
-            found = backups.by_server(backups.listed(self._cloud, self._cloud.zone), [self._cloud.project])
+            found = backups.by_server(self._cloud.gateway.list_backups(self._cloud.zone), [self._cloud.project])
         except ServerError as error:
             self.problems.add(f"the backups can't be listed, so deleted servers may not be noted: {error}")
             return {}

@@ -1,14 +1,12 @@
 """The backups that the zone's gateway knows, by server."""
 
 import re
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
 import msgspec
 
 from raftreg.model import recovery_points, server_description, server_disks
-from zonegw.servers.cloud import GATEWAY, Cloud
-from zonegw.servers.errors import ServerError
 from zonegw.servers.model.description import Description, description_in
 from zonegw.servers.model.details import Details, details_in
 from zonegw.servers.model.volumes import Volume
@@ -17,6 +15,8 @@ from zonegw.servers.model.volumes import Volume
 class Backup(recovery_points.Backup, kw_only=True):
     """A row of GET /zonegw/v1/backups."""
 
+    project: str | None = None
+    owner: str | None = None
     virtual_size: int
     min_disk: int
     min_ram: int
@@ -74,22 +74,6 @@ class Series:
 
 def is_nova_id(text: str) -> bool:
     return re.fullmatch(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", text) is not None
-
-
-def lend(cloud: Cloud, backup: Backup) -> None:
-    """If the backup is deleted, grant its project temporary access to the retained copy."""
-    if backup.kept:
-        cloud.ask(GATEWAY, "POST", f"zonegw/v1/backups/{backup.id}/lend")
-
-
-def listed(cloud: Cloud, zone: str) -> Iterator[Backup]:
-    """The backups that were made in the zone."""
-    after: dict[str, str] | None = {}
-    while after is not None:
-        if (page := cloud.find(GATEWAY, "zonegw/v1/backups", "GET", None, zone=zone, **after)) is None:
-            raise ServerError("this zone's gateway is of an earlier release: upgrade it")
-        yield from msgspec.convert(page["backups"], list[Backup])
-        after = {"after": page["next"]} if page["next"] else None
 
 
 def by_server(backups: Iterable[Backup], admin_projects: Collection[str]) -> list[Series]:

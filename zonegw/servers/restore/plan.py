@@ -131,7 +131,7 @@ class Plan:
             )
         if wanted.availability_zone:
             self._check_availability_zone(wanted.availability_zone)
-        found = backups.by_server(backups.listed(cloud, wanted.zone), self._providers)
+        found = backups.by_server(cloud.gateway.list_backups(wanted.zone), self._providers)
         self._successors = _successors(found)
         self.remarks = list(without_effect(wanted, found))
         by_project = {project: list(series) for project, series in groupby(found, lambda series: series.project)}

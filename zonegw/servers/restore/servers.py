@@ -16,7 +16,6 @@ from functools import partial
 from zonegw.servers.cloud import GATEWAY, NOVA, TASK, Cloud, Document
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.jobs import FAILED, Job, Outcome, poll
-from zonegw.servers.model.backups import lend
 from zonegw.servers.model.description import DRILL, RESTORED_FROM, UNFINISHED, VOLUMES, is_drill, is_own_tag
 from zonegw.servers.restore.key_pairs import KeyPairs
 from zonegw.servers.restore.networks.creation import Creator
@@ -45,7 +44,7 @@ class Builder:
         cloud, description = self.cloud, item.description
         server = {"flavorRef": (item.match.flavor or {})["id"], "networks": "none"} | fields
         if not item.backup.is_of_volume:
-            lend(cloud, item.backup)
+            cloud.gateway.grant_access(item.backup)
             server["imageRef"] = item.backup.id
             root = {"source_type": "image", "destination_type": "local", "uuid": item.backup.id, "boot_index": 0}
             disks = [root | {"delete_on_termination": True}, *disks] if disks else []

@@ -13,7 +13,7 @@ from zonegw.servers.cloud import CINDER, Cloud, Document
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.jobs import poll
 from zonegw.servers.model import volumes as records
-from zonegw.servers.model.backups import is_nova_id, lend
+from zonegw.servers.model.backups import is_nova_id
 from zonegw.servers.model.description import DRILL
 from zonegw.servers.model.volumes import DISK_ID, SOURCE, UNFINISHED
 from zonegw.servers.restore.volume_plan import Planned
@@ -134,7 +134,7 @@ class VolumeCreator:
         return [row for row in own if row["status"] != "deleting"]
 
     def _create(self, volume: Planned, name: str | None, metadata: dict[str, str]) -> str:
-        lend(self._cloud, volume.backup)
+        self._cloud.gateway.grant_access(volume.backup)
         fields = {"imageRef": volume.backup.id, "size": volume.size, "name": name, "metadata": metadata}
         fields |= {"description": volume.old.description, "volume_type": volume.type}
         fields["availability_zone"] = self._availability_zone()

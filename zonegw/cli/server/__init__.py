@@ -1,0 +1,23 @@
+"""`zonegw server`: backs up a zone's Nova servers, and restores them in another zone."""
+
+from zonegw.cli.connection import Commands, add_noun
+from zonegw.cli.server import backup, restore
+
+_EXAMPLES = """\
+  zonegw server backup --os-cloud fra --volumes
+  zonegw server backup --os-cloud fra --project shop --tag nightly --keep 14
+  zonegw server backup --os-cloud fra --keep-daily 7 --keep-weekly 4 --dry-run
+  zonegw server backup --os-cloud fra --type before-upgrade --min-age 0 web
+  zonegw server restore --os-cloud ams --from fra --dry-run
+  zonegw server restore --os-cloud ams --from fra --map fra.toml
+  zonegw server restore --os-cloud ams --from fra --create-networks --floating-ips
+  zonegw server restore --os-cloud ams --from fra --networks-only
+  zonegw server restore --os-cloud ams --from fra --at 2026-01-31T12:00Z web
+  zonegw server restore --os-cloud ams --from fra --drill
+"""
+
+
+def add(commands: Commands) -> None:
+    verbs = add_noun(commands, "server", "back up this zone's servers, or restore those of another zone", _EXAMPLES)
+    backup.add_command(verbs)
+    restore.add_command(verbs)

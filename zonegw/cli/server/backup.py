@@ -1,0 +1,110 @@
+"""`zonegw server backup`: backs up the servers of a zone."""
+
+from __future__ import annotations
+
+import argparse
+from typing import TYPE_CHECKING
+
+from zonegw.cli.connection import Commands
+from zonegw.cli.server.arguments import (
+    add_verb,
+    log_in,
+    parse_count,
+    parse_duration,
+    parse_expiry,
+    parse_pair,
+    parse_timeout,
+    parse_word,
+)
+from zonegw.cli.server.report import print_report, run_with_progress
+from zonegw.servers.model.retention import KEPT, Policy
+
+if TYPE_CHECKING:
+    pass
+
+
+def add_command(verbs: Commands) -> None:
+    add = add_verb(verbs, "backup", "back up the servers, and delete their oldest backups; it can be repeated", _backup)
+    add("--volumes", action="store_true", help="also back up unencrypted Cinder volumes, boot and attached")
+    add("--tag", action="append", default=[], help="only servers with this tag; if repeated, all tags must match")
+    text = "only servers with this metadata; if repeated, all pairs must match"
+    add("--metadata", action="append", default=[], type=parse_pair, metavar="KEY=VALUE", help=text)
+    add("--availability-zone", metavar="NAME", help="only servers in this Nova availability zone")
+    add(
+        "--exclude",
+        action="append",
+        default=[],
+        metavar="SERVER",
+        help="skip the server with this name or ID; may be repeated",
+    )
+    text = "skip servers with this tag, like those tagged zonegw-no-backup, unless given as SERVER; may be repeated"
+    add("--exclude-tag", action="extend", type=lambda tags: tags.split(","), default=[], metavar="TAG", help=text)
+    text = "a label for the backups; each type is rotated separately; default: scheduled"
+    add("--type", default="scheduled", type=parse_word, metavar="WORD", help=text)
+    text = f"keep each server's last N backups of this type; default: {KEPT}, unless another keep option is given"
+    add("--keep", "--keep-last", default=0, type=parse_count, metavar="N", help=text)
+    for option, periods in (("daily", "days"), ("weekly", "weeks"), ("monthly", "months")):
+        text = f"keep the newest backup in each of the last N {periods} that have one, in UTC"
+        add(f"--keep-{option}", default=0, type=parse_count, metavar="N", help=text)
+    text = "delete the backups of this type once their server has been deleted for so long, like 30d; default: never"
+    add("--expire-deleted", type=parse_expiry, metavar="AGE", help=text)
+    text = "skip a server whose last backup of this type is younger than AGE; default: 12h"
+    add("--min-age", default="12h", type=parse_duration, metavar="AGE", help=text)
+    add("--per-host", default=2, type=parse_count, metavar="N", help="concurrent backups per compute host; default: 2")
+    add(
+        "--timeout",
+        default="6h",
+        type=parse_timeout,
+        metavar="TIME",
+        help="time limit per server and step; default: 6h",
+    )
+    add(
+        "--deadline", default="20h", type=parse_timeout, metavar="TIME", help="time limit for all servers; default: 20h"
+    )
+    add("--dry-run", action="store_true", help="only show what would be backed up, kept and deleted, and why")
+
+
+def _backup(arguments: argparse.Namespace) -> int:
+    from zonegw.servers.backup.options import Selection, Wanted
+    from zonegw.servers.backup.run import BackupRun
+    from zonegw.servers.backup.server_backup import DONE, RECENT
+
+    cloud = log_in(arguments)
+    selection = Selection(
+        kind=arguments.type,
+        servers=arguments.servers,
+        projects=list(map(cloud.project_named, arguments.project)),
+        tags=arguments.tag,
+        metadata=dict(arguments.metadata),
+        availability_zone=arguments.availability_zone,
+        excluded=arguments.exclude,
+        excluded_tags=arguments.exclude_tag,
+    )
+    wanted = Wanted(
+        selection,
+        _policy(arguments),
+        min_age_s=arguments.min_age,
+        timeout_s=arguments.timeout,
+        deadline_s=arguments.deadline,
+        expire_deleted_s=arguments.expire_deleted,
+        is_dry=arguments.dry_run,
+        volumes=arguments.volumes,
+    )
+    run = BackupRun(cloud, wanted)
+    with run.posting():
+        run.remove_temporaries(is_last=False)
+        run_with_progress("backups", run.jobs, arguments.parallel, arguments.per_host, run.record)
+        run.remove_temporaries(is_last=True)
+        run.settle_deleted(arguments.parallel)
+    rows = [outcome for outcome in run.outcomes if wanted.is_dry or outcome.result not in (DONE, RECENT)]
+    status = print_report(arguments, cloud, run.outcomes, rows, run.remarks())
+    if not run.jobs:
+        raise RuntimeError(
+            f"nothing was backed up: {cloud.zone} has no server that matches the options and is not excluded"
+        )
+    return 1 if run.problems or run.findings.has_failed else status
+
+
+def _policy(arguments: argparse.Namespace) -> Policy | None:
+    counts = arguments.keep, arguments.keep_daily, arguments.keep_weekly, arguments.keep_monthly
+    return Policy(*counts) if any(counts) else None

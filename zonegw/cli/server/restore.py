@@ -1,0 +1,208 @@
+"""`zonegw server restore`: restores the servers of a lost zone, or tries that in a drill."""
+
+from __future__ import annotations
+
+import argparse
+import re
+import sys
+from collections.abc import Iterator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from raftreg.service import human_values, mistakes
+from raftreg.service.printing import printable
+from zonegw.cli.connection import Commands
+from zonegw.cli.server.arguments import (
+    add_verb,
+    log_in,
+    parse_count,
+    parse_pattern,
+    parse_time,
+    parse_timeout,
+)
+from zonegw.cli.server.report import EXIT_SKIPPED, print_report, run_with_progress
+from zonegw.errors import ConfigError
+from zonegw.servers.errors import ServerError
+from zonegw.servers.jobs import FAILED, SKIPPED, Outcome
+
+if TYPE_CHECKING:
+    from zonegw.servers.cloud import Cloud
+    from zonegw.servers.restore.network_setup import Creation
+    from zonegw.servers.restore.plan import Plan, Wanted
+
+_DRILL_COUNT_DEFAULT = 5
+_RESTORE_TIMEOUT_S = 7200
+_DRILL_TIMEOUT_S = 1800
+
+
+def add_command(verbs: Commands) -> None:
+    add = add_verb(
+        verbs, "restore", "start a lost zone's servers here from their backups; it can be repeated", _restore
+    )
+    add("--from", dest="zone", required=True, metavar="ZONE", help="the zone in which the backups were made")
+    add("--dry-run", action="store_true", help="only show the restore plan, and what this zone lacks for it")
+    text = "take the last backups before this time, like 2026-01-31T12:00Z or '2026-01-31 13:00+01:00'"
+    add("--at", type=parse_time, metavar="TIME", help=text)
+    text = "also use retained copies of deleted backups, and copies that are in the lost zone's storage"
+    add("--any-copy", action="store_true", help=text)
+    add(
+        "--map",
+        type=Path,
+        metavar="FILE",
+        help="TOML file that maps the old names of flavors, networks, security groups, server groups and volume types "
+        "to this zone's",
+    )
+    text = "create the networks, subnets, routers, security groups and server groups that this zone lacks"
+    add("--create-networks", action="store_true", help=text)
+    text = "as --create-networks, but start no server; this also works while the other zone is alive"
+    add("--networks-only", action="store_true", help=text)
+    add(
+        "--floating-ips",
+        action="store_true",
+        help="assign a new floating IP for each one that a server had, and list the old and new addresses",
+    )
+    text = "restore the chosen servers even if their networks or security groups here allow more traffic than before"
+    add("--accept-exposure", action="store_true", help=text)
+    add(
+        "--flavor",
+        metavar="NAME",
+        help="flavor for servers whose backups don't record it; default: the smallest that fits, preferably without "
+        "extra specs",
+    )
+    add(
+        "--network", metavar="NAME", help="network for servers whose backups don't record their networks; default: none"
+    )
+    text = (
+        "trust this project's backups of other projects' servers; may be repeated. The login's project is always "
+        "trusted"
+    )
+    add("--admin-project", action="append", default=[], metavar="PROJECT", help=text)
+    add("--availability-zone", metavar="NAME", help="the Nova availability zone for the new servers")
+    add("--force", action="store_true", help="restore even if the source zone is alive; its servers may then run twice")
+    add("--drill", action="store_true", help="boot some servers without networks, remove them, and record the result")
+    text = f"with --drill: boot this many random servers; default: {_DRILL_COUNT_DEFAULT}, or all that are named"
+    add("--count", type=parse_count, metavar="N", help=text)
+    text = "with --drill: console text that proves a boot; '' trusts Nova's ACTIVE; default: login:"
+    add("--expect", type=parse_pattern, metavar="REGEX", help=text)
+    add(
+        "--timeout",
+        type=parse_timeout,
+        metavar="TIME",
+        help="time limit per server and step; default: 2h, in a drill 30m",
+    )
+
+
+def _restore(arguments: argparse.Namespace) -> int:
+    from zonegw.servers.restore.lease import restore_lease
+    from zonegw.servers.restore.matching import Map, read_map
+    from zonegw.servers.restore.plan import Wanted
+
+    if not arguments.drill and (arguments.count or arguments.expect):
+        raise ConfigError("--count and --expect are for a drill: add --drill")
+    if arguments.drill and (arguments.create_networks or arguments.networks_only or arguments.floating_ips):
+        raise ConfigError("a drill's servers have no network: leave out --drill, or the options for networks")
+    with mistakes.collected(lambda sentence: print(f"zonegw: warning: {sentence}", file=sys.stderr)):
+        names = read_map(arguments.map) if arguments.map else Map()
+    cloud = log_in(arguments)
+    wanted = Wanted(
+        zone=arguments.zone,
+        servers=arguments.servers,
+        projects=list(map(cloud.project_named, arguments.project)),
+        at_s=arguments.at,
+        names=names,
+        flavor=arguments.flavor,
+        network=arguments.network,
+        admin_projects=list(map(cloud.project_named, arguments.admin_project)),
+        is_drill=arguments.drill,
+        availability_zone=arguments.availability_zone,
+        any_copy=arguments.any_copy,
+        create_networks=arguments.create_networks or arguments.networks_only,
+        floating_ips=arguments.floating_ips,
+        accept_exposure=arguments.accept_exposure,
+    )
+    if arguments.dry_run or arguments.drill:
+        return _plan_and_restore(arguments, cloud, wanted)
+    timeout_s = arguments.timeout or _RESTORE_TIMEOUT_S
+    with restore_lease(cloud, wanted.projects, timeout_s, lambda line: print(printable(line), file=sys.stderr)):
+        return _plan_and_restore(arguments, cloud, wanted)
+
+
+def _plan_and_restore(arguments: argparse.Namespace, cloud: Cloud, wanted: Wanted) -> int:
+    from zonegw.servers.restore.plan import LEFT_OUT, READY, Plan
+    from zonegw.servers.restore.servers import Builder, Drill, Restore
+
+    plan = Plan(cloud, wanted)
+    remarks = plan.remarks
+    if not (arguments.drill or arguments.networks_only or arguments.force) and plan.is_alive(wanted.zone):
+        if wanted.zone == cloud.zone:
+            remarks.append(f"this login is for {cloud.zone} itself: log in to another zone, or insist with --force")
+        else:
+            remarks.append(
+                f"{wanted.zone} is alive, so its servers would run twice: try --drill, or insist with --force"
+            )
+        if not arguments.dry_run:
+            raise RuntimeError(f"nothing was restored: {remarks[-1]}")
+    default_timeout_s = _DRILL_TIMEOUT_S if arguments.drill else _RESTORE_TIMEOUT_S
+    builder = Builder(cloud, arguments.timeout or default_timeout_s, arguments.availability_zone)
+    work = partial(run_with_progress, parallel=arguments.parallel, per_host=arguments.parallel)
+    plan, creations = _create_networks(arguments, cloud, wanted, plan)
+    outcomes = plan.outcomes
+    if arguments.dry_run or arguments.networks_only:
+        for outcome in outcomes:
+            if outcome.result == READY and outcome.reason:  # a real run leaves quotas to Nova
+                outcome.result = FAILED
+    elif arguments.drill:
+        drill = Drill(builder, arguments.expect or parse_pattern("login:"))
+        removed = work("leftovers", drill.leftovers())
+        try:
+            removed += work("leftover volumes", drill.leftover_volumes())
+        except ServerError as error:
+            remarks.append(f"an earlier drill may have left volumes: {error}")
+        count = arguments.count or len(arguments.servers) or _DRILL_COUNT_DEFAULT
+        work("drills", drill.jobs(plan.items, count))
+        outcomes = removed + [outcome for outcome in outcomes if outcome.result != READY]
+        if len(plan.items) > count:
+            remarks.append(f"the drill has tried {count} of {len(plan.items)} servers; raise --count to try more")
+    else:
+        work("servers", Restore(builder).jobs(plan.items + plan.existing))
+    remarks += _advice(wanted, outcomes)
+    incomplete = 0 if arguments.drill else sum(outcome.result != FAILED for outcome in plan.incomplete)
+    if incomplete:
+        remarks.append(f"no backup holds the volumes or the vTPM state of {human_values.counted(incomplete, 'server')}")
+    status = print_report(arguments, cloud, outcomes, outcomes, remarks, creations)
+    if status == 0 and incomplete:
+        status = EXIT_SKIPPED
+    if all(outcome.result in (LEFT_OUT, SKIPPED) for outcome in plan.outcomes):
+        raise RuntimeError("there is no server to start: all are left out or skipped")
+    return status
+
+
+def _create_networks(
+    arguments: argparse.Namespace, cloud: Cloud, wanted: Wanted, plan: Plan
+) -> tuple[Plan, list[Creation]]:
+    """Create the networks, security groups and server groups that a restore lacks. Return the plan to follow, and the
+    result for each created resource.
+
+    Afterwards a new plan is made from what really exists. A dry run creates nothing, and predicts the results.
+    """
+    from zonegw.servers.restore.network_setup import foreseen, prepare
+    from zonegw.servers.restore.plan import Plan
+
+    if arguments.dry_run or not any(lacking.resources for _, lacking in plan.lacking.values()):
+        return plan, foreseen(cloud, plan)
+    print("creating the networks and groups", file=sys.stderr, flush=True)
+    try:
+        creations = prepare(cloud, plan, partial(Plan, cloud, wanted), arguments.parallel)
+    except KeyboardInterrupt:
+        raise RuntimeError("interrupted: some networks and groups may exist; repeat the command to finish") from None
+    return Plan(cloud, wanted, is_prepared=True), creations
+
+
+def _advice(wanted: Wanted, outcomes: Sequence[Outcome]) -> Iterator[str]:
+    failed = [outcome for outcome in outcomes if outcome.result == FAILED]
+    creatable = re.compile("[:;] (network|a subnet|security group|server group) '?")
+    if not wanted.create_networks and any(creatable.search(row.reason.partition("more exposed")[0]) for row in failed):
+        yield "--create-networks creates a project's missing networks and groups, if its backups hold them"
+    if not wanted.accept_exposure and any(outcome.exposures for outcome in failed):
+        yield "for a server that would be more exposed, remove the difference, or name it with --accept-exposure"

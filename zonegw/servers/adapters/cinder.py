@@ -1,0 +1,132 @@
+"""The adapter for Cinder, and the arithmetic of its quotas."""
+
+from collections import Counter
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Literal
+
+from zonegw.servers.adapters.cinder_records import CinderVolume, Message, QuotaUsage, Snapshot
+from zonegw.servers.adapters.client import Client, Fields, Service, Token, ignoring
+from zonegw.servers.errors import Refused
+
+# The microversion of Queens, which has multiattach volumes.
+CINDER = Service("Cinder", "block-storage", "volume 3.50")
+
+Kind = Literal["volume", "snapshot"]
+Quota = Counter[tuple[str, str]]
+"""Amounts of quota, by the names of the service and of the quota."""
+
+
+def quota_for(kind: Kind, size_gib: int, volume_type: str) -> Quota:
+    """Return the quota that one volume or snapshot uses."""
+    amounts = {f"{kind}s": 1, "gigabytes": size_gib}
+    amounts |= {f"{name}_{volume_type}": amount for name, amount in amounts.items()}
+    return Counter({(CINDER.name, name): amount for name, amount in amounts.items()})
+
+
+def fits(needs: Quota, free: Quota) -> bool:
+    """Return whether the free quota covers `needs`. A quota that `free` lacks has no limit."""
+    return all(needs[key] <= free[key] for key in needs.keys() & free.keys())
+
+
+class Cinder:
+    """The volumes and snapshots of the zone. `exists` is whether the service catalogue has Cinder."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self.exists = bool(client.url)
+        self._request_ids: dict[str, str | None] = {}
+        """The request with which this command has last created or uploaded each volume or snapshot."""
+
+    # Volumes.
+
+    def get_volume(self, volume_id: str) -> CinderVolume:
+        return self._client.get(f"volumes/{volume_id}").read(CinderVolume, "volume")
+
+    def find_volume(self, volume_id: str) -> CinderVolume | None:
+        return self._client.find(CinderVolume, f"volumes/{volume_id}", "volume")
+
+    def list_volumes(self, **filters: str) -> list[CinderVolume]:
+        """Return the volumes of all projects that match the filters."""
+        query = {"all_tenants": 1, **filters}
+        return self._client.list_all(list[CinderVolume], "volumes/detail", "volumes", query=query)
+
+    def list_own_volumes(self) -> list[CinderVolume]:
+        """Return the volumes of the operator's project."""
+        return self._client.list_all(list[CinderVolume], "volumes/detail", "volumes")
+
+    def clone_snapshot(self, snapshot_id: str, size_gib: int, name: str) -> str:
+        """Begin to create a volume from the snapshot, and return its ID."""
+        return self._create("volume", {"snapshot_id": snapshot_id, "size": size_gib, "name": name})
+
+    def upload_volume(self, volume_id: str, image_name: str) -> str:
+        """Begin to upload the volume as a private raw image, and return the image's ID."""
+        action = "os-volume_upload_image"
+        image = {"image_name": image_name, "disk_format": "raw", "container_format": "bare", "visibility": "private"}
+        response = self._client.request("POST", f"volumes/{volume_id}/action", {action: image})
+        self._request_ids[volume_id] = response.headers.get("X-OpenStack-Request-ID")
+        return response.read(str, action, "image_id")
+
+    def set_image_metadata(self, volume_id: str, metadata: Mapping[str, str], token: Token | None = None) -> None:
+        self._run_action(volume_id, "os-set_image_metadata", {"metadata": metadata}, token)
+
+    def unset_image_metadata(self, volume_id: str, key: str, token: Token | None = None) -> None:
+        with ignoring(404):
+            self._run_action(volume_id, "os-unset_image_metadata", {"key": key}, token)
+
+    def _run_action(self, volume_id: str, action: str, arguments: Fields, token: Token | None) -> None:
+        """Run an idempotent action on the volume."""
+        self._client.request("POST", f"volumes/{volume_id}/action", {action: arguments}, token=token, retry=True)
+
+    # Snapshots.
+
+    def list_own_snapshots(self) -> list[Snapshot]:
+        """Return the snapshots of the operator's project."""
+        return self._client.list_all(list[Snapshot], "snapshots/detail", "snapshots")
+
+    def create_snapshot(self, volume_id: str, name: str) -> str:
+        """Begin a snapshot of the volume, which may be attached, and return its ID."""
+        return self._create("snapshot", {"volume_id": volume_id, "name": name, "force": True})
+
+    def set_snapshot_metadata(self, snapshot_id: str, metadata: Mapping[str, str]) -> None:
+        self._client.request("POST", f"snapshots/{snapshot_id}/metadata", {"metadata": metadata})
+
+    # Volumes and snapshots alike.
+
+    def _create(self, kind: Kind, fields: Fields, token: Token | None = None) -> str:
+        response = self._client.request("POST", f"{kind}s", {kind: fields}, token=token)
+        resource_id = response.read(str, kind, "id")
+        self._request_ids[resource_id] = response.headers.get("X-OpenStack-Request-ID")
+        return resource_id
+
+    def delete(self, kind: Kind, resource_id: str, token: Token | None = None) -> None:
+        self._client.delete(f"{kind}s/{resource_id}", token=token)
+
+    def force_delete(self, kind: Kind, resource_id: str) -> None:
+        """Begin to delete a volume or snapshot, whatever its status is."""
+        self._client.request("POST", f"{kind}s/{resource_id}/action", {"os-force_delete": {}})
+
+    def list_messages(self, resource_id: str, token: Token | None = None) -> list[Message]:
+        """Return Cinder's messages about a volume or snapshot, newest first; none if they can't be read."""
+        with suppress(Refused):
+            response = self._client.get("messages", query={"resource_uuid": resource_id}, token=token)
+            return response.read(list[Message], "messages")
+        return []
+
+    def explain_failure(self, resource_id: str, token: Token | None = None) -> str:
+        """Return what Cinder shows about the last failure of a volume or snapshot, and where to read more."""
+        message = next(iter(self.list_messages(resource_id, token)), Message())
+        request_id = message.request_id or self._request_ids.get(resource_id)
+        advice = f"see the log of cinder-volume for {request_id or resource_id}"
+        return f"{message.user_message.rstrip('.')}; {advice}" if message.user_message else advice
+
+    # Projects.
+
+    def free_quota(self, project: str) -> Quota:
+        """Return the project's unused quota. Quotas without a limit are left out."""
+        response = self._client.get(f"os-quota-sets/{project}", query={"usage": "true"})
+        free: Quota = Counter()
+        for name, usage in response.read(dict[str, QuotaUsage | str], "quota_set").items():
+            if isinstance(usage, QuotaUsage) and usage.limit >= 0:
+                free[CINDER.name, name] = usage.limit - usage.in_use - usage.reserved
+        return free

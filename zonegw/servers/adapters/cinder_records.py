@@ -1,0 +1,80 @@
+"""The records that Cinder's adapter returns. They declare only the fields that the commands use."""
+
+from msgspec import Struct, field
+
+# Cinder adds these facts about a volume's source image to its image metadata.
+_SOURCE_FIELDS = {
+    "checksum",
+    "container_format",
+    "disk_format",
+    "image_id",
+    "image_name",
+    "min_disk",
+    "min_ram",
+    "size",
+}
+
+
+class Attachment(Struct):
+    server_id: str = ""
+    device: str = ""
+
+
+class CinderVolume(Struct):
+    """A volume as Cinder shows it to an administrator. `size` is in GiB, and `host` is `HOST@BACKEND#POOL`."""
+
+    id: str
+    status: str
+    size: int = 0
+    name: str | None = None
+    description: str | None = None
+    project: str = field(name="os-vol-tenant-attr:tenant_id", default="")
+    user_id: str = ""
+    created_at: str = ""
+    updated_at: str = ""
+    host: str = field(name="os-vol-host-attr:host", default="")
+    availability_zone: str = ""
+    volume_type: str = ""
+    snapshot_id: str | None = None
+    bootable: bool = False
+    multiattach: bool = False
+    encrypted: bool = False
+    attachments: list[Attachment] = []
+    metadata: dict[str, str] = {}
+    image_metadata: dict[str, str | int] = field(name="volume_image_metadata", default={})
+
+    @property
+    def image_id(self) -> str:
+        """The ID of the image from which the volume was created, or an empty string. Tenants can edit it."""
+        return str(self.image_metadata.get("image_id", ""))
+
+    @property
+    def image_properties(self) -> dict[str, str]:
+        """The image metadata that an upload of the volume would inherit."""
+        return {key: str(value) for key, value in self.image_metadata.items() if key not in _SOURCE_FIELDS}
+
+
+class Snapshot(Struct):
+    id: str
+    status: str
+    volume_id: str = ""
+    name: str | None = None
+    created_at: str = ""
+    updated_at: str = ""
+    metadata: dict[str, str] = {}
+
+
+class Message(Struct):
+    """Cinder's explanation of an asynchronous failure."""
+
+    user_message: str = ""
+    event_id: str = ""
+    request_id: str = ""
+
+
+class QuotaUsage(Struct):
+    """One quota of a project. A negative `limit` means that there is none."""
+
+    limit: int
+    in_use: int = 0
+    reserved: int = 0

@@ -1,0 +1,151 @@
+"""The adapter for the zone's gateway: its Images API, and its own routes for backups and restores."""
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Literal, TypeVar
+from urllib.parse import quote
+
+import msgspec
+
+from raftreg.model.findings import Lack, Result
+from zonegw.errors import ConfigError
+from zonegw.servers.adapters.client import Client, Service, Token, ignoring, seconds_of
+from zonegw.servers.errors import ServerError
+from zonegw.servers.model.backups import Backup
+
+GATEWAY = Service("the gateway", "image")
+T = TypeVar("T")
+RunEvent = Literal["began", "ended"]
+
+
+class Image(msgspec.Struct):
+    """An image of the Images API. `properties` is its whole document, which has the free-form properties too."""
+
+    id: str
+    status: str
+    created_at: str
+    properties: dict[str, Any]
+    name: str = ""
+    owner: str | None = None
+    size: int | None = None
+    protected: bool = False
+    disk_format: str | None = None
+    checksum: str | None = None
+
+    @classmethod
+    def from_document(cls, document: dict[str, Any]) -> "Image":
+        return msgspec.convert(document | {"properties": {"owner": None, "size": None} | document}, cls)
+
+    @property
+    def created_s(self) -> float:
+        return seconds_of(self.created_at)
+
+
+class Finding(msgspec.Struct, kw_only=True):
+    """A backup run's result for one server (see `raftreg.model.findings`), with the digest of the run's `selection`."""
+
+    server: str
+    project: str
+    name: str
+    result: Result
+    reason: str = ""
+    lacks: list[Lack] = []
+    time: int = 0
+    selection: str = ""
+
+
+class _Overview(msgspec.Struct):
+    zone: str
+    status: object = None
+
+
+class _Page(msgspec.Struct):
+    next: str | int | None = None
+
+
+class Gateway:
+    """The images, backups, findings and restore leases of the zone."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    def now_s(self) -> float:
+        """Return the time by the gateway's clock, which dates the images."""
+        return self._client.now_s()
+
+    def read_zone_name(self, user_name: str | None) -> str:
+        """Return the gateway's zone. Raises ConfigError if this is no gateway, or the user may not operate it."""
+        overview = self._client.find(_Overview, "zonegw/v1/overview")
+        if overview is None:
+            raise ConfigError(f"{self._client.url} is no gateway: choose a cloud whose image service is one")
+        if overview.status is None:
+            raise ConfigError(
+                f"{user_name} is no administrator of this zone: log in as one, or see `operate_zone` in policy"
+            )
+        return overview.zone
+
+    def is_alive(self, zone: str) -> bool:
+        return self._client.get(f"zonegw/v1/zones/{quote(zone, safe='')}").read(bool, "alive")
+
+    # Images.
+
+    def find_image(self, image_id: str) -> Image | None:
+        document = self._client.find(dict[str, Any], f"v2/images/{image_id}")
+        return None if document is None else Image.from_document(document)
+
+    def list_images(self, **filters: str) -> list[Image]:
+        documents = self._client.list_all(list[dict[str, Any]], "v2/images", "images", query=filters)
+        return list(map(Image.from_document, documents))
+
+    def set_property(self, image_id: str, name: str, value: str) -> None:
+        self._client.request("PATCH", f"v2/images/{image_id}", [{"op": "add", "path": f"/{name}", "value": value}])
+
+    def delete_image(self, image_id: str, token: Token | None = None) -> None:
+        self._client.delete(f"v2/images/{image_id}", token=token)
+
+    # Backups.
+
+    def list_backups(self, zone: str) -> list[Backup]:
+        """Return the backups that were made in `zone`."""
+        with ignoring(404):
+            return list(self._list(list[Backup], "backups", zone=zone))
+        raise ServerError("this zone's gateway is of an earlier release: upgrade it")
+
+    def list_findings(self) -> list[Finding]:
+        return list(self._list(list[Finding], "findings"))
+
+    def _list(self, kind: type[list[T]], collection: str, **filters: str) -> Iterator[T]:
+        after = None
+        while True:
+            page = self._client.get(f"zonegw/v1/{collection}", query={**filters, "after": after})
+            yield from page.read(kind, collection)
+            after = page.read(_Page).next
+            if not after:
+                return
+
+    def post_findings(self, findings: Sequence[Finding], run: RunEvent | None = None) -> int:
+        """Report findings and the start or end of a nightly run. Return the feature level that the gateway knows."""
+        body = {"findings": msgspec.to_builtins(findings), "run": run}
+        response = self._client.request("POST", "zonegw/v1/findings", body, retry=True, is_change=bool(findings or run))
+        return response.read(int, "level")
+
+    # Restores.
+
+    def grant_access(self, backup: Backup) -> None:
+        """Grant a deleted backup's project temporary access to its retained copy. Other backups need nothing."""
+        if backup.kept:
+            self._client.request("POST", f"zonegw/v1/backups/{backup.id}/lend")
+
+    def record_drill(self, backup_id: str, failure: str | None) -> None:
+        self._client.request("POST", "zonegw/v1/drills", {"backup": backup_id, "failure": failure})
+
+    def request_lease(self, run: str, projects: Sequence[str]) -> str:
+        """Take or renew the restore lease of the projects, or of all if none is given. Return the run that holds it."""
+        response = self._client.request("PUT", _lease_path(run), {"projects": projects}, is_change=False)
+        return response.read(str, "holder")
+
+    def release_lease(self, run: str) -> None:
+        self._client.delete(_lease_path(run), retry=False, is_change=False)
+
+
+def _lease_path(run: str) -> str:
+    return f"zonegw/v1/restore-leases/{quote(run, safe='')}"

@@ -1,0 +1,153 @@
+"""The adapter for Nova."""
+
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import cached_property
+from urllib.parse import quote
+
+from keystoneauth1.adapter import Adapter
+from keystoneauth1.discover import normalize_version_number
+from keystoneauth1.exceptions import ClientException
+from openstack.utils import maximum_supported_microversion
+
+from zonegw.servers.adapters.client import Client, Fields, Service, Token
+from zonegw.servers.adapters.nova_records import (
+    Action,
+    ComputeService,
+    Hypervisor,
+    NovaKeyPair,
+    NovaServerGroup,
+    Server,
+    VolumeAttachment,
+)
+from zonegw.servers.errors import Refused
+
+# Rocky's microversion, which lists flavors with their extra specs.
+NOVA = Service("Nova", "compute", "compute 2.61")
+# The highest microversion that the commands know. It shows the properties of a server's image.
+_VERSION_MAX = "2.98"
+_DISCOVERY_PAUSES_S = (0, 0.5, 1, 2)
+# Nova's own rotation counts unfinished images as backups, and also runs after some failures.
+_NEVER_ROTATE = 2**31 - 1
+
+
+class Nova:
+    """The servers, hosts, flavors, key pairs and server groups of the zone."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    @cached_property
+    def _microversion(self) -> str:
+        """The highest microversion that both Nova and the commands know."""
+        client = self._client
+        adapter = Adapter(
+            client.session, NOVA.type, endpoint_override=client.url, min_version="2.1", max_version="2.latest"
+        )
+        for pause_s in _DISCOVERY_PAUSES_S:  # openstacksdk neither retries discovery nor reports why it has failed
+            time.sleep(pause_s)
+            with suppress(ClientException):
+                if version := maximum_supported_microversion(adapter, _VERSION_MAX):
+                    return version
+        client.get("flavors", query={"limit": 1})  # raises a precise error if Nova is down
+        raise Refused(f"Nova at {client.url} shows no microversions: see `openstack versions show`", None)
+
+    @property
+    def _latest(self) -> str:
+        return f"compute {self._microversion}"
+
+    def supports(self, microversion: str) -> bool:
+        return normalize_version_number(self._microversion) >= normalize_version_number(microversion)
+
+    # Reading servers.
+
+    def list_servers(self, **filters: str) -> list[Server]:
+        """Return the servers of all projects that match the filters. Nova omits those of a cell that is down."""
+        query = {"all_tenants": 1, **filters}
+        return self._client.list_all(list[Server], "servers/detail", "servers", query=query, version=self._latest)
+
+    def find_server(self, server_id: str) -> Server | None:
+        """Return the server, or None if it doesn't exist. Raises Refused if its cell is down."""
+        # From microversion 2.69 on, Nova would return a partial record instead.
+        return self._client.find(Server, f"servers/{server_id}", "server")
+
+    def lock_reason(self, server_id: str) -> str:
+        if not self.supports("2.73"):
+            return ""
+        return self._client.get(f"servers/{server_id}", version=self._latest).read(Server, "server").locked_reason
+
+    def list_attachments(self, server_id: str) -> list[VolumeAttachment]:
+        """Return the server's volume attachments. A deleted server has none."""
+        path = f"servers/{server_id}/os-volume_attachments"
+        return self._client.find(list[VolumeAttachment], path, "volumeAttachments", version=self._latest) or []
+
+    def explain_failure(self, server: Server, action_name: str) -> str:
+        """Return what Nova shows about the failure of the server's last action of this name, and where to read more.
+
+        Nova keeps the reason only in the action's events, and shows it from microversion 2.84 on.
+        """
+        path = f"servers/{server.id}/os-instance-actions"
+        advice = f"see the log of nova-compute on {server.host}" if server.host else "see the log of nova-conductor"
+        with suppress(Refused, StopIteration):
+            actions = self._client.get(path).read(list[Action], "instanceActions")
+            request_id = next(action.request_id for action in actions if action.action == action_name)
+            advice += f" for {request_id}"
+            action = self._client.get(f"{path}/{request_id}", version=self._latest).read(Action, "instanceAction")
+            reason = next(event.details for event in action.events if event.details)
+            return f"{reason}; {advice}"
+        return advice
+
+    # Backing up servers.
+
+    def create_backup(self, server_id: str, name: str, kind: str, properties: Mapping[str, str], token: Token) -> str:
+        """Begin the backup of a local root disk, and return its image's ID. Nova deletes no older backup."""
+        backup = {"name": name, "backup_type": kind, "rotation": _NEVER_ROTATE, "metadata": properties}
+        response = self._client.request("POST", f"servers/{server_id}/action", {"createBackup": backup}, token=token)
+        return response.read(str, "image_id")
+
+    def create_image(self, server_id: str, name: str, properties: Mapping[str, str]) -> str:
+        """Snapshot all volumes of a volume-backed server, and return the ID of the empty image that lists them."""
+        body = {"createImage": {"name": name, "metadata": properties}}
+        return self._client.request("POST", f"servers/{server_id}/action", body).read(str, "image_id")
+
+    # Hosts.
+
+    def list_compute_services(self) -> list[ComputeService]:
+        return self._client.get("os-services", query={"binary": "nova-compute"}).read(list[ComputeService], "services")
+
+    def list_hypervisors(self) -> list[Hypervisor]:
+        return self._client.list_all(list[Hypervisor], "os-hypervisors/detail", "hypervisors")
+
+    # Server groups.
+
+    def list_server_groups(self, token: Token | None = None) -> list[NovaServerGroup]:
+        """Return the server groups of the token's project, or else of all projects. This list has no marker."""
+        groups: list[NovaServerGroup] = []
+        scope = {} if token else {"all_projects": True}
+        while True:
+            query = {**scope, "offset": len(groups)}
+            response = self._client.get("os-server-groups", query=query, token=token, version=self._latest)
+            page = response.read(list[NovaServerGroup], "server_groups")
+            if not page:
+                return groups
+            groups += page
+
+    def create_server_group(self, name: str, policy: str, rules: Mapping[str, int], token: Token) -> None:
+        """Create a server group. Before microversion 2.64, it gets no rules."""
+        group: Fields = {"name": name, "policy": policy}
+        if not self.supports("2.64"):
+            group = {"name": name, "policies": [policy]}
+        elif rules:
+            group = {**group, "rules": rules}
+        self._client.request("POST", "os-server-groups", {"server_group": group}, token=token, version=self._latest)
+
+    # Key pairs.
+
+    def find_key_pair(self, name: str, user_id: str | None = None) -> NovaKeyPair | None:
+        """Return a key pair of the user, by default of the operator's, or None if it doesn't exist."""
+        return self._client.find(NovaKeyPair, _key_pair_path(name), "keypair", query={"user_id": user_id})
+
+
+def _key_pair_path(name: str) -> str:
+    return f"os-keypairs/{quote(name, safe='')}"

@@ -9,6 +9,7 @@ cloud      has all parts; cuts, heals and burns zones
 identity   the Keystones, their users and catalogues
 nova       Placement and Nova of one zone; `serve` runs them in the environment of OpenStack
 services   Neutron and Cinder of one zone
+ovn        OVN's control plane, an optional backend of Neutron
 libvirt, mariadb, guest, machine      what Nova needs
 drivers, unwired, stand_in            what differs from a real cloud
 """

@@ -25,6 +25,7 @@ from ops.cloud.identity import Identity, Way
 from ops.cloud.machine import LOOK_EVERY_S, WAIT_MAX_S
 from ops.cloud.mariadb import MariaDb
 from ops.cloud.nova import USER, Nova, Settings, Site, disks_in
+from ops.cloud.ovn import Ovn
 from ops.cloud.services import Cinder, Neutron, Service
 from ops.dev.barbican import Barbican
 from ops.dev.keystone import PASSWORD, TOKEN_LIFE_S
@@ -54,6 +55,8 @@ class Plan:
     """Keystone's default, which hardened clouds turn off. The commands of release 0.3.0 need it."""
     barbicans: bool = False
     """Whether each zone has a Barbican, which its gateways, Nova and Cinder use."""
+    ovn_zones: tuple[str, ...] = ()
+    """The zones whose Neutron uses the ML2/OVN driver, each with its own OVN."""
 
 
 class Cloud:
@@ -83,6 +86,7 @@ class Cloud:
         )
         stack.callback(self.cluster.stop)
         self.cluster.prepare()
+        self.ovns = {zone: Ovn(zone, sockets / f"{zone}-ovn", self.logs, stack) for zone in plan.ovn_zones}
         self.neutrons: dict[str, Service] = {}
         self.cinders: dict[str, Service] = {}
         self._stand_ins = {
@@ -106,7 +110,7 @@ class Cloud:
             disks = disks_in(self.cephs[zone], zone) if self._ceph_of(zone) else {}
             settings = disks, self.identity.nova_settings(zone), plan.nova
             self.novas[zone] = Nova(site, stack, self.cephs.get(zone), *settings)
-            self.neutrons[zone] = Neutron(site, stack)
+            self.neutrons[zone] = Neutron(site, stack, self.ovns.get(zone))
             if plan.barbicans:
                 self.barbicans[zone] = Barbican(base / zone / "barbican", site.auth_url, stack)
             if plan.volumes:
@@ -125,7 +129,9 @@ class Cloud:
         self._database.start()
         keystones = [partial(keystone.start, region=zone) for zone, keystone in self.identity.own.items()]
         barbicans = [barbican.start for barbican in self.barbicans.values()]
-        self._together(self._rabbit.start, *keystones, *barbicans, *(nova.prepare for nova in self.novas.values()))
+        ovns = [ovn.start for ovn in self.ovns.values()]
+        novas = [nova.prepare for nova in self.novas.values()]
+        self._together(self._rabbit.start, *keystones, *barbicans, *ovns, *novas)
         for service in (service for zone in ZONES for service in self.services(zone).values()):
             service.create_database()
             self.cluster.adopt([service])
@@ -151,6 +157,7 @@ class Cloud:
         others += [keystone.process for keystone in self.identity.own.values()]
         others += [barbican.process for barbican in self.barbicans.values()]
         others += [process for nova in self.novas.values() for process in nova.processes]
+        others += [process for ovn in self.ovns.values() for process in ovn.processes]
         for zone, cluster in self.cephs.items():
             for daemon in (cluster.monitor, cluster.osd, cluster.manager):
                 daemon.name = f"{zone}-{daemon.name}"  # the state file needs unique names
@@ -239,6 +246,8 @@ class Cloud:
         self.novas[zone].destroy()
         for service in self.services(zone).values():
             service.kill()
+        if zone in self.ovns:
+            self.ovns[zone].kill()
         if zone in self.barbicans:
             self.barbicans[zone].process.kill()
         if own := self.cephs.get(zone):

@@ -11,9 +11,26 @@ from chaos.cluster import ceph as cephs
 from chaos.cluster.ports import HOST, Reservation
 from ops.cloud.machine import Machine
 from ops.cloud.nova import USER, Settings, Site, configure, privsep_command, serve_command
+from ops.cloud.ovn import Ovn
 from ops.dev import setup
 
 _ETC = setup.OPENSTACK.path / "etc"
+_NEUTRON: Settings = {
+    "DEFAULT": {"core_plugin": "ml2", "dhcp_agent_notification": False, "rpc_workers": 0},
+    "ml2": {"extension_drivers": "port_security"},
+}
+_UNWIRED_DRIVER: Settings = {
+    "DEFAULT": {"service_plugins": "router"},
+    "ml2": {"mechanism_drivers": "unwired", "type_drivers": "flat,vxlan", "tenant_network_types": "vxlan"},
+    "ml2_type_vxlan": {"vni_ranges": "1:1000"},
+}
+_OVN_DRIVER: Settings = {
+    "DEFAULT": {"service_plugins": "ovn-router"},
+    "ml2": {"mechanism_drivers": "ovn", "type_drivers": "flat,geneve", "tenant_network_types": "geneve"},
+    "ml2_type_geneve": {"vni_ranges": "1:1000", "max_header_size": 38},
+    # As in production, a port for the metadata service then takes an address in each IPv4 subnet with DHCP.
+    "ovn": {"ovn_metadata_enabled": True},
+}
 
 
 class Service(Machine):
@@ -34,32 +51,32 @@ class Service(Machine):
         super().__init__(f"{site.zone}-{name}", command, log=Path(f"{log_prefix}.log"), env=env)
         stack.callback(self.kill)
 
-    def _configure(self, settings: Settings) -> None:
+    def _configure(self, *settings: Settings) -> None:
         own: Settings = {
             "DEFAULT": {"api_paste_config": _ETC / self._service / "api-paste.ini"},
             "database": {"connection": self._site.database.url(self._database)},
             "nova": self._site.account,
         }
-        configure(self._directory / f"{self._service}.conf", self._site, own, settings)
+        configure(self._directory / f"{self._service}.conf", self._site, own, *settings)
 
     def create_database(self) -> None:
         self._site.database.execute(f"CREATE DATABASE {self._database}")
 
 
 class Neutron(Service):
-    """The API with ML2, routers, port security and the default policy."""
+    """The API with ML2, routers, port security and the default policy. Without `ovn`, its driver is `unwired`."""
 
-    def __init__(self, site: Site, stack: ExitStack) -> None:
-        super().__init__("neutron", site, stack)
-        plugins = {"core_plugin": "ml2", "service_plugins": "router"}
-        drivers = {"type_drivers": "flat,vxlan", "mechanism_drivers": "unwired", "extension_drivers": "port_security"}
-        self._configure(
-            {
-                "DEFAULT": {**plugins, "dhcp_agent_notification": False, "rpc_workers": 0},
-                "ml2": drivers | {"tenant_network_types": "vxlan"},
-                "ml2_type_vxlan": {"vni_ranges": "1:1000"},
-            }
-        )
+    def __init__(self, site: Site, stack: ExitStack, ovn: Ovn | None) -> None:
+        # Outside uWSGI and Apache, the OVN driver reads the number of API workers from this variable.
+        super().__init__("neutron", site, stack, ("env", "ASGI_WORKERS=1") if ovn else ())
+        if ovn:
+            connections = {"ovn_nb_connection": ovn.remote, "ovn_sb_connection": ovn.remote}
+            self._configure(_NEUTRON, _OVN_DRIVER, {"ovn": connections})
+        else:
+            self._configure(_NEUTRON, _UNWIRED_DRIVER)
+            self._install_unwired_driver()
+
+    def _install_unwired_driver(self) -> None:
         # Neutron finds a driver only by an entry point.
         shutil.copy(Path(__file__).with_name("unwired.py"), self._modules)
         (package := self._modules / "unwired-1.dist-info").mkdir()

@@ -37,6 +37,8 @@ CONDA_PACKAGES = {
 }
 GUEST_DIR = setup.RUN_DIR / "guest"
 GUEST_AGENT = GUEST_DIR / "usr/sbin/qemu-ga"
+OVN_DIR = setup.RUN_DIR / "ovn"
+OVN_NORTHD = OVN_DIR / "usr/bin/ovn-northd"
 RABBITMQ_DIR = setup.RUN_DIR / "rabbitmq"
 RABBITMQ_SCRIPT = "usr/lib/rabbitmq/lib/rabbitmq_server-*/sbin/rabbitmq-server"
 ERLANG_PARTS = ("eldap", "inets", "mnesia", "os-mon", "parsetools", "ssl", "syntax-tools", "tools", "xmerl")
@@ -373,6 +375,21 @@ def linux_guest() -> str:
     return f"unpacked into {GUEST_DIR}"
 
 
+def ovn() -> str:
+    """Install OVN's tools and database server, whose packages have no services, and unpack `ovn-northd` into .run.
+
+    Installing the package of `ovn-northd` would start it as a service.
+    """
+    if OVN_NORTHD.exists() and program("ovsdb-server") and program("ovn-trace"):
+        return "is installed"
+    or_else = "nothing else will do, as its test needs Debian"
+    _install_package("openvswitch-common", "ovn-common", or_else=or_else)
+    shutil.rmtree(OVN_DIR, ignore_errors=True)
+    OVN_DIR.mkdir(parents=True, exist_ok=True)
+    _unpack_package("ovn-central", OVN_DIR, or_else=or_else)
+    return f"unpacked into {OVN_DIR}"
+
+
 def openstack() -> str:
     """The Python environment with OpenStack's services."""
     try:
@@ -409,6 +426,7 @@ DEPENDENCIES = (
     Dependency("RabbitMQ", "tests of notifications, and make cloud", rabbitmq),
     Dependency("libvirt, qemu and MariaDB", "make cloud and its tests", hypervisor_and_database),
     Dependency("a Linux guest", "the test of restored volumes with ext4", linux_guest),
+    Dependency("OVN", "the test of restored firewalls", ovn),
     Dependency("Chromium", "tests of the console in a browser", chromium),
     Dependency("Toxiproxy", "tests of links with Toxiproxy beside the built-in proxy", toxiproxy),
     Dependency("Keystone, Nova, Neutron and Cinder", "make cloud and its tests", openstack),

@@ -35,6 +35,7 @@ PROGRAMS = {
     "chromium": ("chromium|chromium-browser",),
     "linux guest": ("ldd", "mattrib", "mcopy", "mformat", "mke2fs", "mmove", "syslinux"),
     "nova": ("as", "libvirtd", "mariadb", "mariadbd", "objcopy", "qemu-img", "qemu-system-x86_64", "unshare", "uptime"),
+    "ovn": ("ovn-nbctl", "ovn-sbctl", "ovn-trace", "ovsdb-client", "ovsdb-server", "ovsdb-tool"),
     "prometheus": ("prometheus", "promtool"),
     "rabbitmq": ("epmd", "erl"),
     "small disks": ("mkfs.ext4", "mount", "umount"),
@@ -59,6 +60,7 @@ FILES = {
     "image-manager": setup.IMAGE_MANAGER.stamp,
     "docs": setup.DOCS.stamp,
     "linux guest": deps.GUEST_AGENT,
+    "ovn": deps.OVN_NORTHD,
     "rabbitmq": Path(deps.rabbitmq_server() or deps.RABBITMQ_DIR / "rabbitmq-server"),
 }
 # A link of such a name to an empty file hides the library from a child.

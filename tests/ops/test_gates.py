@@ -14,7 +14,8 @@ pytestmark = pytest.mark.slow
 # These build the package and earlier releases, make up requests or data, or measure. No site has them.
 TOOLS = {"dpkg", "dpkg-deb", "git", "linux guest", "schemathesis", "wrk"}
 # Horizon takes minutes to install and start. The gate of every change tests the requests that it depends on.
-ONLY_FOR_RELEASES = {"horizon"}
+# OVN needs a cloud of its own, and the product reaches it only through Neutron.
+ONLY_FOR_RELEASES = {"horizon", "ovn"}
 COLLECT = """
 import json, sys, pytest
 from tests.harness import needs

@@ -1,15 +1,28 @@
-"""Reads a project's topology from Neutron and Nova, as the operator. It changes nothing."""
+"""Reads a project's topology from Neutron and Nova, as the operator. It changes nothing in that project."""
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from functools import cached_property
 
-import msgspec
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
-from zonegw.servers.cloud import NEUTRON, NOVA, Cloud, Document
+from zonegw.servers.adapters.cloud import Cloud
+from zonegw.servers.adapters.neutron import PARENT_GROUP
+from zonegw.servers.adapters.neutron_records import (
+    NeutronFloatingIp,
+    NeutronGroup,
+    NeutronNetwork,
+    NeutronPort,
+    NeutronResource,
+    NeutronRouter,
+    NeutronRule,
+    NeutronSubnet,
+    RbacPolicy,
+)
+from zonegw.servers.adapters.nova_records import NovaServerGroup
 from zonegw.servers.errors import ServerError
 from zonegw.servers.model.topology import (
+    UNKNOWN_OWNER,
     FloatingIp,
     Group,
     Interface,
@@ -23,183 +36,193 @@ from zonegw.servers.model.topology import (
     ServerGroup,
     Subnet,
     Topology,
-    fields_in,
+    family,
+    parse_mark,
 )
 
 FUTURE_DEFAULT = "default"
-"""The ID of the group `default` of a project for which Neutron has not created it yet."""
-# A request line may have 8 KiB.
-_IDS_IN_QUERY_MAX = 100
-# Resources can be deleted between two lists.
+"""The placeholder ID of a project's security group `default` that Neutron has not created yet."""
+# A read is repeated if resources were created or deleted between two of its lists.
 _READS_MAX = 3
-_ROUTER_PORTS = ("network:router_interface", "network:ha_router_replicated_interface")
-_NOT_RESTORED = {
-    "qos_policy_id": "QoS policy", "trunk_details": "trunk", "extra_dhcp_opts": "DHCP options",
-    "dns_domain": "DNS domain", "subnetpool_id": "subnet pool", "segment_id": "segment",
-    "service_types": "service types", "vlan_transparent": "VLAN transparency", "flavor_id": "flavor",
-    "provider:physical_network": "physical network", "numa_affinity_policy": "NUMA policy",
-    "device_profile": "device profile",
-}  # fmt: skip
-_STANDARD_RULES = [
-    {"direction": direction, "ethertype": ethertype, "remote_group_id": remote}
-    for direction, remote in (("egress", None), ("ingress", "PARENT"))
-    for ethertype in ("IPv4", "IPv6")
-]
+_SHARED = "access_as_shared"
+_EXTERNAL = "access_as_external"
 
 
 class Inventory:
-    """What is common to all projects is read once. Methods raise ServerError."""
+    """Reads the topologies of projects. Methods raise ServerError.
+
+    The zone's RBAC policies, default rules and server groups are read only once for each Inventory.
+    """
 
     def __init__(self, cloud: Cloud) -> None:
         self._cloud = cloud
+        self._neutron = cloud.neutron
 
     def of(self, project: str) -> Topology:
-        """Return the project's resources, those that are shared with it, and all ports in its networks."""
+        """Return the project's resources, the resources that are shared with it, and all ports in its networks."""
         for _ in range(_READS_MAX):
-            topology = Topology(self._resources(project))
-            for kind, key in topology.dangling():
-                if kind is Group:  # the project may not read it
-                    topology.add(Group(id=key, owner="unknown"))
+            topology = Topology(self._read_resources(project))
+            for kind, resource_id in topology.dangling():
+                if kind is Group:  # a port or rule can name a group that the project may not read
+                    topology.add(Group(id=resource_id, owner=UNKNOWN_OWNER))
             if not topology.dangling():
                 return topology
         raise ServerError("its project's networks changed while they were read: repeat the command")
 
-    def _resources(self, project: str) -> Iterator[Resource]:
-        listed = self._cloud.in_neutron
-        ports = listed("ports", project_id=project)
-        networks = listed("networks", project_id=project)
-        own = {network["id"] for network in networks}
-        ports += [port for port in self._among("ports", "network_id", own) if port["project_id"] != project]
-        floating = listed("floatingips", project_id=project)
-        links = [port for port in ports if port["device_owner"].startswith(_ROUTER_PORTS)]
-        routers = listed("routers", project_id=project)
-        routers += self._among("routers", "id", {port["device_id"] for port in links} - {row["id"] for row in routers})
-        used = {port["network_id"] for port in ports} | {row["floating_network_id"] for row in floating}
-        used |= {row["external_gateway_info"]["network_id"] for row in routers if row["external_gateway_info"]}
-        networks += self._among("networks", "id", (used | self._offered("network", project)) - own)
-        for row in networks:
-            users = self._shares["network", "access_as_shared"].get(row["id"], set()) - {row["project_id"]}
-            visible = users if row["id"] in own else users & {"*", project}
-            yield _record(Network, row, project, is_external=row.get("router:external"), shared_with=sorted(visible))
-        for row in self._among("subnets", "network_id", [network["id"] for network in networks]):
-            yield _record(Subnet, row | ({"project_id": project} if row["network_id"] in own else {}), project)
-        for row in routers:
-            yield from _router(row, project, [port for port in links if port["device_id"] == row["id"]], own)
-        yield from self._groups(project, {group for port in ports for group in port.get("security_groups", ())})
-        forwarded = {rule["internal_ip_address"] for row in floating for rule in row.get("port_forwardings", ())}
-        yield from (_port(row, project, forwarded) for row in ports)
-        yield from (_record(FloatingIp, row, project) for row in floating)
-        yield from server_groups_in(self._server_groups.get(project, ()))
+    def _read_resources(self, project: str) -> Iterator[Resource]:
+        neutron = self._neutron
+        ports = neutron.list_all(NeutronPort, project_id=project)
+        networks = neutron.list_all(NeutronNetwork, project_id=project)
+        own_networks = {network.id for network in networks}
+        attached_ports = neutron.list_by_ids(NeutronPort, "network_id", own_networks)
+        ports += [port for port in attached_ports if port.project_id != project]
+        floating_ips = neutron.list_all(NeutronFloatingIp, project_id=project)
 
-    def _among(self, collection: str, field: str, values: Collection[str]) -> list[Document]:
-        ordered = sorted(values)
-        batches = (ordered[start : start + _IDS_IN_QUERY_MAX] for start in range(0, len(ordered), _IDS_IN_QUERY_MAX))
-        return [row for batch in batches for row in self._cloud.in_neutron(collection, **{field: batch})]
+        router_ports = [port for port in ports if port.is_router_interface]
+        routers = neutron.list_all(NeutronRouter, project_id=project)
+        foreign_routers = {port.device_id for port in router_ports} - {router.id for router in routers}
+        routers += neutron.list_by_ids(NeutronRouter, "id", foreign_routers)
+
+        usable_networks = self._shared_with(project, NeutronNetwork)
+        usable_networks.update(port.network_id for port in ports)
+        usable_networks.update(floating_ip.floating_network_id for floating_ip in floating_ips)
+        usable_networks.update(filter(None, (router.external_gateway_info.network_id for router in routers)))
+        networks += neutron.list_by_ids(NeutronNetwork, "id", usable_networks - own_networks)
+
+        yield from (self._convert_network(network, project) for network in networks)
+        for subnet in neutron.list_by_ids(NeutronSubnet, "network_id", [network.id for network in networks]):
+            owner = project if subnet.network_id in own_networks else subnet.project_id
+            yield _convert(Subnet, replace(subnet, project_id=owner), project)
+        for router in routers:
+            interfaces = [port for port in router_ports if port.device_id == router.id]
+            yield from _convert_router(router, project, interfaces, own_networks)
+        yield from self._read_groups(project, {group_id for port in ports for group_id in port.security_groups})
+        forwarded = {rule.internal_ip_address for floating_ip in floating_ips for rule in floating_ip.port_forwardings}
+        yield from (_convert_port(port, project, forwarded) for port in ports)
+        yield from (_convert(FloatingIp, floating_ip, project) for floating_ip in floating_ips)
+        yield from rank_server_groups(self._server_groups_by_project.get(project, ()))
 
     @cached_property
-    def _shares(self) -> dict[tuple[str, str], dict[str, set[str]]]:
-        """The projects that may use each object, by type and action. The field `shared` is about the caller only."""
-        found: dict[tuple[str, str], dict[str, set[str]]] = defaultdict(dict)
-        for row in self._cloud.in_neutron("rbac-policies"):
-            target = row.get("target_tenant") or row["target_project"]
-            found[row["object_type"], row["action"]].setdefault(row["object_id"], set()).add(target)
-        return found
+    def _grants(self) -> dict[tuple[str, str], dict[str, set[str]]]:
+        """The projects that may use each shared resource: by resource type and RBAC action, and then by resource ID.
 
-    def _offered(self, kind: str, project: str) -> set[str]:
-        shares = (self._shares[kind, action] for action in ("access_as_shared", "access_as_external"))
-        return {key for users in shares for key in users if users[key] & {"*", project}}
+        Neutron's field `shared` can't replace this, because it describes only the caller's access.
+        """
+        grants: dict[tuple[str, str], dict[str, set[str]]] = defaultdict(dict)
+        for policy in self._neutron.list_all(RbacPolicy):
+            grants[policy.object_type, policy.action].setdefault(policy.object_id, set()).add(policy.target)
+        return grants
 
-    def _groups(self, project: str, in_use: set[str]) -> Iterator[Group]:
-        # A list creates the group `default` for the first project of its filter.
-        rows = self._cloud.in_neutron("security-groups", project_id=[self._cloud.project, project])
-        rows = [row for row in rows if row["project_id"] == project]
-        if not any(row["name"] == "default" for row in rows):
+    def _shared_with(self, project: str, kind: type[NeutronResource]) -> set[str]:
+        """Return the IDs of the resources of this kind that RBAC policies offer the project as shared or external."""
+        return {
+            resource_id
+            for action in (_SHARED, _EXTERNAL)
+            for resource_id, projects in self._grants[kind.noun, action].items()
+            if projects & {"*", project}
+        }
+
+    def _convert_network(self, network: NeutronNetwork, project: str) -> Network:
+        users = self._grants[network.noun, _SHARED].get(network.id, set()) - {network.project_id}
+        if network.project_id != project:  # the project must not learn who else uses a foreign network
+            users &= {"*", project}
+        return _convert(Network, network, project, shared_with=sorted(users))
+
+    def _read_groups(self, project: str, used_ids: set[str]) -> Iterator[Group]:
+        # A list creates the group `default` for the first project of its filter, so the operator's comes first.
+        groups = self._neutron.list_all(NeutronGroup, project_id=[self._cloud.project, project])
+        groups = [group for group in groups if group.project_id == project]
+        if not any(group.name == "default" for group in groups):
             yield Group(id=FUTURE_DEFAULT, name="default", rules=self._default_rules, is_untouched=True)
-        shared = self._offered("security_group", project) - {row["id"] for row in rows}
-        for row in rows + self._among("security-groups", "id", shared):
-            rules = row["security_group_rules"]
-            is_untouched = row["name"] == "default" and row.get("revision_number", 2) <= 1 and row["id"] not in in_use
-            group = _record(Group, row, project, is_untouched=is_untouched)
-            lost = ["link to address groups"] * any(rule.get("remote_address_group_id") for rule in rules)
-            lost += ["sharing"] * (row["id"] in self._shares["security_group", "access_as_shared"] and not group.owner)
-            yield replace(
-                group, lost=lost, rules=sorted((part for rule in rules for part in self._rules(rule)), key=str)
-            )
+        foreign_ids = self._shared_with(project, NeutronGroup) - {group.id for group in groups}
+        for group in groups + self._neutron.list_by_ids(NeutronGroup, "id", foreign_ids):
+            lost = []
+            if any(rule.remote_address_group_id for rule in group.security_group_rules):
+                lost.append("link to address groups")
+            if group.project_id == project and group.id in self._grants[group.noun, _SHARED]:
+                lost.append("sharing")
+            rules = sorted(self._expand_rules(group.security_group_rules), key=str)
+            is_untouched = group.name == "default" and group.is_unchanged and group.id not in used_ids
+            yield _convert(Group, group, project, rules=rules, is_untouched=is_untouched, lost=lost)
 
-    def _rules(self, row: Document) -> list[Rule]:
-        """A rule with an address group becomes one for each of its ranges."""
-        if not (key := row.get("remote_address_group_id")):
-            return [rule_in(row)]
-        ranges = self._cloud.ask(NEUTRON, "GET", f"v2.0/address-groups/{key}")["address_group"]["addresses"]
-        is_six = row["ethertype"] == "IPv6"
-        return [rule_in(row | {"remote_ip_prefix": cidr}) for cidr in ranges if (":" in cidr) == is_six]
+    def _expand_rules(self, rules: Iterable[NeutronRule]) -> Iterator[Rule]:
+        """Convert Neutron's rules. A rule with an address group becomes one rule for each range of its IP version."""
+        for rule in rules:
+            if not rule.remote_address_group_id:
+                yield rule.to_rule()
+                continue
+            for cidr in self._neutron.list_address_ranges(rule.remote_address_group_id):
+                if rule.ethertype == f"IPv{family(cidr)}":
+                    yield replace(rule, remote_ip_prefix=cidr).to_rule()
 
     @cached_property
     def _default_rules(self) -> list[Rule]:
-        found = self._cloud.find(NEUTRON, "v2.0/default-security-group-rules")
-        rows = found["default_security_group_rules"] if found else _STANDARD_RULES
-        rules = [rule for row in rows if row.get("used_in_default_sg", True) for rule in self._rules(row)]
+        """The rules that Neutron will give a project's security group `default`."""
         return [
-            replace(rule, remote_group_id=FUTURE_DEFAULT) if rule.remote_group_id == "PARENT" else rule
-            for rule in rules
+            replace(rule, remote_group_id=FUTURE_DEFAULT) if rule.remote_group_id == PARENT_GROUP else rule
+            for rule in self._expand_rules(self._neutron.list_default_rules())
         ]
 
     @cached_property
-    def _server_groups(self) -> dict[str, list[Document]]:
-        """By project. Nova has neither a filter nor a marker for this list."""
-        cloud, found, offset = self._cloud, defaultdict(list), 0
-        query: Document = {"all_projects": True, "version": cloud.nova_version}
-        while page := cloud.ask(NOVA, "GET", "os-server-groups", offset=offset, **query)["server_groups"]:
-            offset += len(page)
-            for row in page:
-                found[row["project_id"]].append(row)
-        return found
+    def _server_groups_by_project(self) -> dict[str, list[NovaServerGroup]]:
+        groups = defaultdict(list)
+        for group in self._cloud.nova.list_server_groups():  # Nova has no filter for a project
+            groups[group.project_id].append(group)
+        return groups
 
 
-def server_groups_in(rows: Iterable[Document]) -> Iterator[ServerGroup]:
-    """`rows` are one project's, as Nova lists them."""
-    seen: Counter[tuple[str, str]] = Counter()
-    for row in sorted(rows, key=lambda row: row["id"]):
-        key = name, policy = row["name"], row.get("policy") or row["policies"][0]
-        rules = {rule: int(value) for rule, value in row.get("rules", {}).items()}
-        yield ServerGroup(id=row["id"], name=name, policy=policy, rules=rules, rank=seen[key], members=row["members"])
-        seen[key] += 1
+def rank_server_groups(groups: Iterable[NovaServerGroup]) -> Iterator[ServerGroup]:
+    """Convert all server groups of one project, and number those with equal name and policy in the order of IDs."""
+    counts: Counter[tuple[str, str]] = Counter()
+    for group in sorted(groups, key=lambda group: group.id):
+        rank = counts[group.name, group.policy]
+        counts[group.name, group.policy] += 1
+        yield ServerGroup(
+            id=group.id, name=group.name, policy=group.policy, rules=group.rules, rank=rank, members=group.members
+        )
 
 
-def rule_in(row: Document) -> Rule:
-    return msgspec.convert([row.get(field) for field in Rule.__struct_fields__], Rule)
+def _convert(kind: type[R], record: NeutronResource, project: str, **overrides: object) -> R:
+    """Convert Neutron's record to a resource of the project's topology. Fields with equal names are copied.
 
-
-def _record(kind: type[R], row: Document, project: str, **more: object) -> R:
-    """Another project's mark counts for nothing, and its notes stay out of this project's backups."""
-    if row["project_id"] == project:
-        more |= fields_in(row.get("description") or "")
-        more["lost"] = [feature for field, feature in _NOT_RESTORED.items() if row.get(field)]
+    A foreign resource loses its description and tags: they don't belong in this project's backups, and a restore mark
+    in them can't be trusted.
+    """
+    fields = {name: value for name, value in asdict(record).items() if name in kind.__struct_fields__}
+    if record.project_id == project:
+        fields.update(parse_mark(record.description)._asdict(), lost=record.unrestorable_features())
     else:
-        more |= {"owner": row["project_id"] or "unknown", "description": "", "tags": []}
-    return msgspec.convert({key: value for key, value in (row | more).items() if value is not None}, kind)
+        fields.update(owner=record.project_id or UNKNOWN_OWNER, description="", tags=[])
+    fields.update(overrides)
+    return kind(**fields)
 
 
-def _router(row: Document, project: str, ports: list[Document], networks: set[str]) -> Iterator[Resource]:
-    gateway = row["external_gateway_info"] or {}
-    router = _record(Router, row, project, gateway=gateway.get("network_id"), has_snat=gateway.get("enable_snat"))
-    features = {
-        "interface in another project's network": any(port["network_id"] not in networks for port in ports),
-        "further gateways": len(row.get("external_gateways", ())) > 1,
-    }
-    lost = router.lost + [feature for feature in features if features[feature]]
+def _convert_router(
+    record: NeutronRouter, project: str, ports: list[NeutronPort], own_networks: set[str]
+) -> Iterator[Resource]:
+    """Yield the router, and an Interface for each address that its `ports` have in the project's own networks."""
+    gateway = record.external_gateway_info
+    router = _convert(Router, record, project, gateway=gateway.network_id, has_snat=gateway.enable_snat)
+    own_ports = [port for port in ports if port.network_id in own_networks]
+    lost = list(router.lost)
+    if len(own_ports) < len(ports):
+        lost.append("interface in another project's network")
+    if len(record.external_gateways) > 1:
+        lost.append("further gateways")
     yield replace(router, name="", routes=[]) if router.owner else replace(router, lost=lost)
-    for fixed in (fixed for port in ports if port["network_id"] in networks for fixed in port["fixed_ips"]):
-        subnet, address = fixed["subnet_id"], fixed["ip_address"]
-        yield Interface(id=f"{subnet}:{address}", router_id=router.id, subnet_id=subnet, address=address)
+    for port in own_ports:
+        for fixed in port.fixed_ips:
+            interface_id = f"{fixed.subnet_id}:{fixed.ip_address}"
+            yield Interface(id=interface_id, router_id=router.id, subnet_id=fixed.subnet_id, address=fixed.ip_address)
 
 
-def _port(row: Document, project: str, forwarded: set[str]) -> Port:
-    addresses = [fixed["ip_address"] for fixed in row["fixed_ips"]]
-    device = row["device_id"] or row["device_owner"]
-    port = _record(Port, row, project, addresses=addresses, device=device, vnic_type=row.get("binding:vnic_type"))
-    pairs = (
-        Pair(pair.ip_address) if pair.mac_address == port.mac_address else pair for pair in port.allowed_address_pairs
+def _convert_port(record: NeutronPort, project: str, forwarded_addresses: set[str]) -> Port:
+    addresses = [fixed.ip_address for fixed in record.fixed_ips]
+    pairs = sorted(
+        Pair(pair.ip_address) if pair.mac_address == record.mac_address else pair
+        for pair in record.allowed_address_pairs
     )
-    lost = port.lost + ["port forwarding"] * bool(forwarded & {*addresses})
-    return replace(port, allowed_address_pairs=sorted(pairs), lost=lost)
+    port = _convert(Port, record, project, addresses=addresses, device=record.device, allowed_address_pairs=pairs)
+    if forwarded_addresses.isdisjoint(addresses):
+        return port
+    return replace(port, lost=[*port.lost, "port forwarding"])

@@ -8,12 +8,14 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from ipaddress import ip_address, ip_network
-from typing import Any, ClassVar, Literal, TypeVar
+from typing import Any, ClassVar, Literal, NamedTuple, TypeVar
 
 import msgspec
 
 from zonegw.servers.model.description import RESTORED_FROM, UNFINISHED
 
+UNKNOWN_OWNER = "unknown"
+"""The owner of a resource that is not the project's own, if its real owner is not known."""
 _DESCRIPTION_CHARS_MAX = 255
 _ID = r"[\w:.-]{1,100}"
 _MARK = re.compile(rf"(?s)(.*?) ?{RESTORED_FROM}({_ID})( {UNFINISHED})?")
@@ -62,10 +64,18 @@ class Resource(msgspec.Struct, kw_only=True, omit_defaults=True, frozen=True, ta
         return (self.description[: _DESCRIPTION_CHARS_MAX - len(mark)] + mark).lstrip()
 
 
-def fields_in(description: str) -> dict[str, Any]:
-    """The reverse of `marked_description`."""
-    found = _MARK.fullmatch(description)
-    return {"description": found[1], "origin": found[2], "is_unfinished": bool(found[3])} if found else {}
+class Mark(NamedTuple):
+    """The parts of a description in Neutron: the tenant's own text, and what a restore has appended to it."""
+
+    description: str
+    origin: str = ""
+    is_unfinished: bool = False
+
+
+def parse_mark(description: str) -> Mark:
+    """Split a result of `Resource.marked_description` into its parts. Any other description has no `origin`."""
+    match = _MARK.fullmatch(description)
+    return Mark(match[1], match[2], bool(match[3])) if match else Mark(description)
 
 
 class Network(Resource, kw_only=True, frozen=True):

@@ -1,18 +1,28 @@
 """Creates planned resources in a project, with a member's rights.
 
-A resource has its mark from its first moment. If it takes several requests, the mark says `unfinished` until the last.
+The request that creates a Neutron resource also puts the restore's mark into its description. If the resource needs
+further requests, the mark says that it is unfinished until the last of them. So a later run can continue a killed run.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from functools import partial
-from typing import Any
+from typing import TypeVar
 
-import msgspec
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
-from zonegw.servers.adapters.inventory import FUTURE_DEFAULT, rule_in, server_groups_in
-from zonegw.servers.cloud import NEUTRON, NOVA, Cloud, Document
+from zonegw.servers.adapters.client import Fields, Token
+from zonegw.servers.adapters.cloud import Cloud
+from zonegw.servers.adapters.inventory import FUTURE_DEFAULT, rank_server_groups
+from zonegw.servers.adapters.neutron_records import (
+    NeutronFloatingIp,
+    NeutronGroup,
+    NeutronNetwork,
+    NeutronPort,
+    NeutronResource,
+    NeutronRouter,
+    NeutronRule,
+    NeutronSubnet,
+)
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.model.topology import (
     FloatingIp,
@@ -26,44 +36,49 @@ from zonegw.servers.model.topology import (
     Subnet,
     Topology,
     family,
-    fields_in,
+    parse_mark,
 )
 from zonegw.servers.restore.networks.firewall import normal
 from zonegw.servers.restore.networks.missing_resources import NEW
 
-NOUNS: dict[type[Resource], str] = {
-    Network: "network", Subnet: "subnet", Router: "router", Group: "security_group", Port: "port",
-    FloatingIp: "floatingip",
-}  # fmt: skip
-"""As in Neutron's requests and quotas."""
-_SUBNET_FIELDS = ("name", "cidr", "gateway_ip", "allocation_pools", "enable_dhcp", "dns_nameservers", "host_routes")
+N = TypeVar("N", bound=NeutronResource)
 
-
-def _collection(resource: Resource) -> str:
-    return f"{NOUNS[type(resource)]}s".replace("_", "-")
-
-
-def _fields(resource: Resource, *names: str) -> Document:
-    return {name: msgspec.to_builtins(getattr(resource, name)) for name in names}
-
-
-def _takes_several_requests(resource: Resource) -> bool:
-    return bool(resource.tags) or isinstance(resource, Group | Router)
+_NEUTRON_KINDS: dict[type[Resource], type[NeutronResource]] = {
+    Network: NeutronNetwork,
+    Subnet: NeutronSubnet,
+    Router: NeutronRouter,
+    Group: NeutronGroup,
+    Port: NeutronPort,
+    FloatingIp: NeutronFloatingIp,
+}
+NOUNS = {kind: neutron_kind.noun for kind, neutron_kind in _NEUTRON_KINDS.items()}
+"""The name of Neutron's quota for each type of resource that has its own quota."""
 
 
 class Creator:
-    """`target` is the project's topology with the planned resources. Methods raise ServerError."""
+    """Creates one project's planned resources, and finishes those that an earlier run has begun.
+
+    `target` is the project's topology, including the planned resources. Methods raise ServerError.
+    """
 
     def __init__(self, cloud: Cloud, project: str, target: Topology) -> None:
-        self._cloud, self._project, self._target = cloud, project, target
-        self._ids: dict[str, str] = {}
+        self._cloud = cloud
+        self._neutron = cloud.neutron
+        self._project = project
+        self._target = target
+        self._real_ids: dict[str, str] = {}
 
     def create_all(self, resources: Sequence[Resource]) -> dict[str, str]:
-        """Return the errors by the resources' IDs. One stops only the resources that need it."""
+        """Create or finish the resources, and return the error messages by their planned IDs.
+
+        A failure stops only the resources that depend on the failed resource.
+        """
         errors: dict[str, str] = {}
-        steps: tuple[Callable[[Resource], None], ...] = self._begin, self._finish
-        for step in steps:
-            for resource in (resource for resource in resources if resource.id not in errors):
+        # Rules can name any group, and routes need their router's interfaces, so all resources are begun first.
+        for step in (self._begin, self._finish):
+            for resource in resources:
+                if resource.id in errors:
+                    continue
                 try:
                     step(resource)
                 except ServerError as error:
@@ -73,7 +88,10 @@ class Creator:
         return errors
 
     def port(self, port: Port, temporary_address: str | None = None) -> str:
-        """Return the ID of a server's port, which is created unless it exists."""
+        """Create the port unless it exists, and return its ID.
+
+        With a `temporary_address`, the port stays unfinished until `remove_temporary_address`.
+        """
         if port.id.startswith(NEW):
             self._begin(port)
         if temporary_address:
@@ -81,190 +99,242 @@ class Creator:
             self._update(port, {"fixed_ips": fixed_ips, "description": port.marked_description(is_unfinished=True)})
         elif port.id.startswith(NEW) or port.is_unfinished:
             self._finish(replace(port, is_unfinished=False))
-        return self._id(port.id)
+        return self._real_id(port.id)
 
     def remove_temporary_address(self, port: Port) -> None:
+        """Remove the address that the port needed only for Nova's check of the request, and finish the port."""
         self._update(port, {"fixed_ips": []})
-        self._finish(replace(port, id=self._id(port.id), is_unfinished=False))
+        self._finish(replace(port, id=self._real_id(port.id), is_unfinished=False))
 
     def remove_free(self, ports: Sequence[Port]) -> None:
-        """Delete the ports that have the mark of one of these, and no server."""
+        """Delete each port of the project that has the same mark as one of `ports`, and that no device uses."""
         for port in ports:
-            for row in self._marked(port):
-                if not (row["device_id"] or row["device_owner"]):
-                    self._delete(f"ports/{row['id']}")
+            for record in self._list_marked(NeutronPort, port):
+                if not record.device:
+                    self._neutron.delete(NeutronPort, record.id, self._token())
 
     def floating_ip(self, floating: FloatingIp) -> str:
-        """Assign the floating IP, and return its address."""
-        fields = {"port_id": self._id(floating.port_id)}
+        """Assign the floating IP to its port, and return its address. It is allocated unless it exists."""
+        port_id = self._real_id(floating.port_id)
+        fields = {"port_id": port_id}
         if "/" not in floating.fixed_ip_address:
             fields["fixed_ip_address"] = floating.fixed_ip_address
         if floating.id.startswith(NEW):
-            row = self._create(floating, fields | _fields(floating, "floating_network_id"), port_id=fields["port_id"])
+            fields["floating_network_id"] = floating.floating_network_id
+            record = self._create(NeutronFloatingIp, floating, fields, port_id=port_id)
         else:
-            row = self._update(floating, fields)
+            record = self._neutron.update(NeutronFloatingIp, floating.id, fields, self._token())
         if floating.id.startswith(NEW) or floating.is_unfinished:
             self._finish(replace(floating, is_unfinished=False))
-        return str(row["floating_ip_address"])
+        return record.floating_ip_address
 
-    def _token(self) -> str:
-        return self._cloud.token_in(self._project, only_member=True)
-
-    def _ask(self, method: str, path: str, body: Document | None = None, **query: Any) -> Any:
-        return self._cloud.ask(NEUTRON, method, f"v2.0/{path}", body, self._token(), **query)
-
-    def _delete(self, path: str) -> None:
-        self._cloud.find(NEUTRON, f"v2.0/{path}", "DELETE", self._token())
-
-    def _update(self, resource: Resource, fields: Document) -> Document:
-        noun = NOUNS[type(resource)]
-        return dict(self._ask("PUT", f"{_collection(resource)}/{self._id(resource.id)}", {noun: fields})[noun])
-
-    def _id(self, key: str) -> str:
-        if key == FUTURE_DEFAULT and key not in self._ids:  # the list creates it
-            found = self._ask("GET", "security-groups", project_id=self._project, name="default")["security_groups"]
-            self._ids[key] = found[0]["id"]
-        if key.startswith(NEW) and key not in self._ids:
-            raise ServerError("it needs another resource that could not be created")
-        return self._ids.get(key, key)
-
-    def _marked(self, resource: Resource, **query: str) -> list[Document]:
-        """Those with the resource's mark, the oldest first."""
-        marks = [resource.marked_description(is_unfinished=state) for state in (False, True)]
-        rows = self._cloud.in_neutron(_collection(resource), project_id=self._project, description=marks, **query)
-        rows = [row for row in rows if fields_in(row["description"]).get("origin") == resource.identity]
-        return sorted(rows, key=lambda row: (row["created_at"], row["id"]))
-
-    def _create(self, resource: Resource, fields: Document, **query: str) -> Document:
-        """Neutron has no idempotency key, and the request of a killed or concurrent run may have its effect after this
-        run's plan. All runs keep the oldest resource that the plan has not seen."""
-        noun, refusal = NOUNS[type(resource)], ServerError(f"its new {resource.title} was deleted meanwhile")
-        fields = fields | {"description": resource.marked_description(is_unfinished=_takes_several_requests(resource))}
-        try:
-            self._ask("POST", _collection(resource), {noun: fields})
-        except Refused as error:
-            refusal = error
-        found = [row for row in self._marked(resource, **query) if row["id"] not in self._target.table(type(resource))]
-        if not found:
-            raise refusal
-        for double in found[1:]:
-            if not double.get("device_id"):
-                with suppress(Refused):  # it is in use
-                    self._delete(f"{_collection(resource)}/{double['id']}")
-        self._ids[resource.id] = found[0]["id"]
-        return found[0]
+    # The two steps for each resource.
 
     def _begin(self, resource: Resource) -> None:
+        """Create a planned resource. An existing security group is marked as unfinished, before its rules change."""
+        if not resource.id.startswith(NEW):
+            if isinstance(resource, Group):
+                description = resource.marked_description(is_unfinished=True)
+                self._update(resource, {"description": description, **_statefulness(resource)})
+            return
         match resource:
-            case Group() if not resource.id.startswith(NEW):
-                self._update(
-                    resource, {"description": resource.marked_description(is_unfinished=True)} | _state(resource)
-                )
-            case _ if not resource.id.startswith(NEW):
-                pass
             case Network():
-                self._network(resource)
+                self._create_network(resource)
             case Subnet():
-                modes = (name for name in ("ipv6_address_mode", "ipv6_ra_mode") if getattr(resource, name))
-                place = {"network_id": self._id(resource.network_id), "ip_version": family(resource.cidr)}
-                self._create(resource, _fields(resource, *_SUBNET_FIELDS, *modes) | place)
+                self._create_subnet(resource)
             case Group():
-                self._create(resource, {"name": resource.name} | _state(resource))
+                self._create(NeutronGroup, resource, {"name": resource.name, **_statefulness(resource)})
             case Router():
-                gateway = {"external_gateway_info": {"network_id": resource.gateway}} if resource.gateway else {}
-                self._create(resource, _fields(resource, "name", "admin_state_up") | gateway)
+                self._create_router(resource)
             case Interface():
-                self._interface(resource)
+                self._create_interface(resource)
             case Port():
-                self._create(resource, self._port_fields(resource), network_id=self._id(resource.network_id))
+                self._create_port(resource)
             case ServerGroup():
-                self._server_group(resource)
+                self._create_server_group(resource)
 
     def _finish(self, resource: Resource) -> None:
+        """Set the resource's rules, tags and routes, and mark it as finished.
+
+        A security group that the plan leaves unfinished gets only its rules.
+        """
         if isinstance(resource, Group):
             self._set_rules(resource)
-        if type(resource) not in NOUNS or resource.is_unfinished:
+        kind = _NEUTRON_KINDS.get(type(resource))
+        if kind is None or resource.is_unfinished:
             return
         if resource.tags:
-            self._ask("PUT", f"{_collection(resource)}/{self._id(resource.id)}/tags", _fields(resource, "tags"))
+            self._neutron.set_tags(kind, self._real_id(resource.id), resource.tags, self._token())
         if _takes_several_requests(resource) or not resource.id.startswith(NEW):
-            routes = _fields(resource, "routes") if isinstance(resource, Router) and resource.routes else {}
-            self._update(resource, routes | {"description": resource.marked_description()})
+            fields: dict[str, object] = {"description": resource.marked_description()}
+            if isinstance(resource, Router) and resource.routes:
+                fields["routes"] = resource.routes
+            self._update(resource, fields)
 
-    def _network(self, network: Network) -> None:
-        fields = _fields(
-            network, "name", "admin_state_up", *["port_security_enabled"] * (not network.port_security_enabled)
-        )
+    # The requests for each type.
+
+    def _create_network(self, network: Network) -> None:
+        fields = _fields_of(network, "name", "admin_state_up")
+        if not network.port_security_enabled:
+            fields["port_security_enabled"] = False
+        mtu = {"mtu": network.mtu} if network.mtu else {}
         try:
-            self._create(network, fields | ({"mtu": network.mtu} if network.mtu else {}))
+            self._create(NeutronNetwork, network, fields | mtu)
         except Refused as error:
             if error.status != 400:
                 raise
-            self._create(network, fields)  # no API shows this zone's highest MTU; the plan notes a difference
+            # The MTU may exceed this zone's maximum, which no API shows. The next plan notes the difference.
+            self._create(NeutronNetwork, network, fields)
+
+    def _create_subnet(self, subnet: Subnet) -> None:
+        fields = _fields_of(
+            subnet, "name", "cidr", "gateway_ip", "allocation_pools", "enable_dhcp", "dns_nameservers", "host_routes"
+        )
+        fields |= _nonempty_fields_of(subnet, "ipv6_address_mode", "ipv6_ra_mode")
+        fields["network_id"] = self._real_id(subnet.network_id)
+        fields["ip_version"] = family(subnet.cidr)
+        self._create(NeutronSubnet, subnet, fields)
+
+    def _create_router(self, router: Router) -> None:
+        fields = _fields_of(router, "name", "admin_state_up")
+        if router.gateway:
+            fields["external_gateway_info"] = {"network_id": router.gateway}
+        self._create(NeutronRouter, router, fields)
+
+    def _create_interface(self, interface: Interface) -> None:
+        """Attach a router to a subnet. Any address other than the subnet's gateway address needs a port first."""
+        subnet = self._target.table(Subnet)[interface.subnet_id]
+        router_id = self._real_id(interface.router_id)
+        fields = {"subnet_id": self._real_id(subnet.id)}
+        if interface.address != subnet.gateway_ip:
+            port = Port(
+                id=interface.id,
+                origin=interface.origin,
+                network_id=subnet.network_id,
+                addresses=[interface.address],
+                port_security_enabled=False,
+            )
+            leftovers = self._list_marked(NeutronPort, port, network_id=self._real_id(subnet.network_id))
+            fields = {"port_id": leftovers[0].id if leftovers else self.port(port)}
+        self._neutron.add_router_interface(router_id, fields, self._token())
 
     def _set_rules(self, group: Group) -> None:
-        """Neutron gives a new group rules that the old one may have lacked."""
-        key = self._id(group.id)
-        rules = (
-            replace(rule, remote_group_id=rule.remote_group_id and self._id(rule.remote_group_id))
+        """Give the security group exactly its planned rules. This also deletes unwanted default rules of Neutron."""
+        group_id = self._real_id(group.id)
+        rules = [
+            replace(rule, remote_group_id=self._real_id(rule.remote_group_id)) if rule.remote_group_id else rule
             for rule in group.rules
-        )
-        wanted = {normal(rule): rule for rule in rules}
-        for row in self._ask("GET", f"security-groups/{key}")["security_group"]["security_group_rules"]:
-            if row.get("remote_address_group_id") or not wanted.pop(normal(rule_in(row)), None):
-                self._delete(f"security-group-rules/{row['id']}")
-        rows = [
-            asdict(rule) | {"security_group_id": key, "description": rule.description or ""} for rule in wanted.values()
         ]
-        if rows:
-            self._ask("POST", "security-group-rules", {"security_group_rules": rows})
+        missing = {normal(rule): rule for rule in rules}
+        for existing in self._neutron.list_rules(group_id, self._token()):
+            rule = normal(existing.to_rule())
+            if rule in missing and not existing.remote_address_group_id:
+                del missing[rule]
+            else:
+                self._neutron.delete(NeutronRule, existing.id, self._token())
+        if missing:
+            self._neutron.create_rules(group_id, missing.values(), self._token())
 
-    def _interface(self, link: Interface) -> None:
-        subnet, path = self._target.table(Subnet)[link.subnet_id], f"routers/{self._id(link.router_id)}"
-        request = {"subnet_id": self._id(subnet.id)}
-        if link.address != subnet.gateway_ip:
-            port = Port(id=link.id, origin=link.origin, network_id=subnet.network_id, addresses=[link.address])
-            left = self._marked(port, network_id=self._id(subnet.network_id))
-            request = {"port_id": left[0]["id"] if left else self.port(replace(port, port_security_enabled=False))}
-        self._ask("PUT", f"{path}/add_router_interface", request, repeat=False)
-
-    def _port_fields(self, port: Port) -> Document:
-        """Neutron's policy refuses some fields in another project's network, whatever their values."""
-        network, subnets = self._target.table(Network)[port.network_id], self._target.subnets(port.network_id)
-        fields = _fields(
-            port, "name", "admin_state_up", *filter(partial(getattr, port), ("mac_address", "allowed_address_pairs"))
-        )
-        fields |= {"network_id": self._id(network.id), "security_groups": list(map(self._id, port.security_groups))}
+    def _create_port(self, port: Port) -> None:
+        network = self._target.table(Network)[port.network_id]
+        network_id = self._real_id(network.id)
+        fields = _fields_of(port, "name", "admin_state_up")
+        fields["network_id"] = network_id
+        fields["security_groups"] = [self._real_id(group_id) for group_id in port.security_groups]
+        # In another project's network, Neutron's policy refuses some fields even if they have their default values.
+        fields |= _nonempty_fields_of(port, "mac_address", "allowed_address_pairs")
         if port.port_security_enabled != network.port_security_enabled:
             fields["port_security_enabled"] = port.port_security_enabled
         if port.vnic_type != "normal":
             fields["binding:vnic_type"] = port.vnic_type
-        families = sorted({family(subnet.cidr) for subnet in subnets})
-        if network.owner and port.addresses and sorted(map(family, port.addresses)) == families:
-            return fields  # Neutron finds a subnet with free addresses, and the host's segment
-        return fields | {"fixed_ips": self._fixed_ips(network.id, port.addresses)}
+        versions = sorted({family(subnet.cidr) for subnet in self._target.subnets(network.id)})
+        has_one_address_per_version = port.addresses and sorted(map(family, port.addresses)) == versions
+        # Without `fixed_ips`, Neutron finds a subnet that has free addresses, and is in the host's segment.
+        if not (network.owner and has_one_address_per_version):
+            fields["fixed_ips"] = self._fixed_ips(network.id, port.addresses)
+        self._create(NeutronPort, port, fields, network_id=network_id)
 
-    def _fixed_ips(self, network: str, addresses: list[str]) -> list[Document]:
-        return [
-            {"subnet_id": self._id(subnet.id)}
-            | ({} if subnet.is_automatic or "/" in address else {"ip_address": address})
-            for address in addresses
-            for subnet in self._target.subnets(network)
-            if address == subnet.cidr or subnet.has(address)
-        ]
+    def _fixed_ips(self, network_id: str, addresses: list[str]) -> list[Fields]:
+        """Return a port's `fixed_ips` for the planned addresses. For a subnet's range, Neutron chooses the address."""
+        fixed_ips: list[Fields] = []
+        for address in addresses:
+            for subnet in self._target.subnets(network_id):
+                if address == subnet.cidr or (subnet.is_automatic and subnet.has(address)):
+                    fixed_ips.append({"subnet_id": self._real_id(subnet.id)})
+                elif subnet.has(address):
+                    fixed_ips.append({"subnet_id": self._real_id(subnet.id), "ip_address": address})
+        return fixed_ips
 
-    def _server_group(self, group: ServerGroup) -> None:
-        cloud = self._cloud
-        ask = partial(cloud.ask, NOVA, path="os-server-groups", token=self._token(), version=cloud.nova_version)
-        existing = server_groups_in(ask(method="GET")["server_groups"])
-        if not any(
-            (other.name, other.policy, other.rank) == (group.name, group.policy, group.rank) for other in existing
-        ):
-            policy = _fields(group, "policy", *["rules"] * bool(group.rules))
-            fields = {"name": group.name} | (policy if cloud.has_nova("2.64") else {"policies": [group.policy]})
-            ask(method="POST", body={"server_group": fields})
+    def _create_server_group(self, group: ServerGroup) -> None:
+        """Create the server group, unless another run has done so since the plan was made."""
+        nova = self._cloud.nova
+        for existing in rank_server_groups(nova.list_server_groups(self._token())):
+            if (existing.name, existing.policy, existing.rank) == (group.name, group.policy, group.rank):
+                return
+        nova.create_server_group(group.name, group.policy, group.rules, self._token())
+
+    # The requests for any type.
+
+    def _create(self, kind: type[N], resource: Resource, fields: Fields, **filters: str) -> N:
+        """Create the resource with its mark, delete unused duplicates that match `filters`, and return its record.
+
+        Neutron has no idempotency key, and a request of a killed or concurrent run may take effect after this run's
+        plan was made. So all runs keep the oldest marked resource that their plan has not seen.
+        """
+        description = resource.marked_description(is_unfinished=_takes_several_requests(resource))
+        failure = ServerError(f"its new {resource.title} was deleted by another client: repeat the command")
+        try:
+            self._neutron.create(kind, {**fields, "description": description}, self._token())
+        except Refused as error:
+            failure = error
+        known = self._target.table(type(resource))
+        created = [record for record in self._list_marked(kind, resource, **filters) if record.id not in known]
+        if not created:
+            raise failure
+        oldest, *duplicates = created
+        for duplicate in duplicates:
+            # Neutron refuses to delete other resources that are in use, but would delete a server's port.
+            if not (isinstance(duplicate, NeutronPort) and duplicate.device_id):
+                with suppress(Refused):
+                    self._neutron.delete(kind, duplicate.id, self._token())
+        self._real_ids[resource.id] = oldest.id
+        return oldest
+
+    def _list_marked(self, kind: type[N], resource: Resource, **filters: str) -> list[N]:
+        """Return the project's records that have the resource's mark, finished or not, with the oldest first."""
+        descriptions = [resource.marked_description(), resource.marked_description(is_unfinished=True)]
+        records = self._neutron.list_all(kind, project_id=self._project, description=descriptions, **filters)
+        marked = [record for record in records if parse_mark(record.description).origin == resource.identity]
+        return sorted(marked, key=lambda record: (record.created_at, record.id))
+
+    def _update(self, resource: Resource, fields: Fields) -> None:
+        self._neutron.update(_NEUTRON_KINDS[type(resource)], self._real_id(resource.id), fields, self._token())
+
+    def _real_id(self, planned_id: str) -> str:
+        """Return Neutron's ID for an ID in the plan. For FUTURE_DEFAULT, this creates the security group `default`."""
+        if planned_id not in self._real_ids:
+            if planned_id.startswith(NEW):
+                raise ServerError("it needs another resource that could not be created")
+            if planned_id == FUTURE_DEFAULT:
+                self._real_ids[planned_id] = self._neutron.ensure_default_group(self._token())
+        return self._real_ids.get(planned_id, planned_id)
+
+    def _token(self) -> Token:
+        return self._cloud.keystone.member_token(self._project)
 
 
-def _state(group: Group) -> Document:
-    """Only a Neutron with stateless groups knows the field."""
+def _fields_of(resource: Resource, *names: str) -> dict[str, object]:
+    return {name: getattr(resource, name) for name in names}
+
+
+def _nonempty_fields_of(resource: Resource, *names: str) -> dict[str, object]:
+    return {name: value for name, value in _fields_of(resource, *names).items() if value}
+
+
+def _takes_several_requests(resource: Resource) -> bool:
+    return bool(resource.tags) or isinstance(resource, Group | Router)
+
+
+def _statefulness(group: Group) -> Fields:
+    """Return the field `stateful` for a stateless group. A Neutron without stateless groups refuses that field."""
     return {} if group.stateful else {"stateful": False}

@@ -216,7 +216,7 @@ class Imports:
 
     def check_new(self, request: Request, attributes: Attributes, wanted: ImportRequest) -> None:
         """Check that the import would be allowed for an image that is about to be created with these attributes."""
-        new = {**attributes, "uuid": "", "status": "queued", "size": None, "locations": []}
+        new = {**attributes, "uuid": "", "status": "queued", "size": None, "properties": {}, "locations": []}
         self._check_import(request, cast("Image", new), wanted)
 
     def _check_import(self, request: Request, image: Image, wanted: ImportRequest) -> list[str]:

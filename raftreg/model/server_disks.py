@@ -34,6 +34,10 @@ DISK_BYTES = "server_disk_bytes"
 
 It can't be changed until the image has its data.
 """
+DISK_DEVICE = "server_disk_device"
+"""The image property that identifies the device whose measured size is in DISK_BYTES, so that the next backup of that
+device needs no measurement. Only backups of measured volumes have it.
+"""
 QUIESCED = "server_quiesced"
 """The root disk's property that is `true` if the guest's file systems were frozen for the snapshots, else `false`."""
 SHARES = "server_shares"
@@ -77,7 +81,7 @@ def without_inherited(properties: dict[str, str], image_name: str | None) -> dic
     size = size_in(properties)
     if size is None or properties[DISK_BYTES] == stated_size(size, image_name or ""):
         return properties
-    inherited = {*DEFAULTS}
+    inherited = {*DEFAULTS, DISK_DEVICE}
     if server_description.time_in(properties.get(POINT), properties.get("instance_uuid")):  # else Nova has set these
         inherited |= {"instance_uuid", "image_type", "backup_type"}
     return {name: value for name, value in properties.items() if name not in inherited}

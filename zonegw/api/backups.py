@@ -1,27 +1,33 @@
-"""Routes outside the Images API that `zonegw server` uses to list backups, get temporary access to them, and check
-whether a zone is alive.
-"""
+"""Routes outside the Images API that `zonegw server` uses to make and restore backups."""
 
 from dataclasses import dataclass
 
+import msgspec
 from aiohttp import web
 
+from zonegw.access.policy import Policy
 from zonegw.api.context import identity, json_response
 from zonegw.data.backups import Backups
+from zonegw.data.refused_sizes import RefusedSizes
+
+REFUSED_SIZE_PATH = "/zonegw/v1/backups/{image}/refused-size"
 
 
 @dataclass(slots=True)
 class BackupsApi:
-    """Handlers with which `zonegw server` lists backups, gets temporary access to them, and checks whether a zone is
-    alive.
+    """Handlers with which `zonegw server` lists backups, gets temporary access to them, reads the sizes of
+    refused uploads, and checks whether a zone is alive.
     """
 
     backups: Backups
+    refused_sizes: RefusedSizes
+    policy: Policy
 
     def routes(self) -> list[web.RouteDef]:
         return [
             web.get("/zonegw/v1/backups", self.page, allow_head=False),
             web.post("/zonegw/v1/backups/{image}/lend", self.lend),
+            web.get(REFUSED_SIZE_PATH, self.refused_size, allow_head=False),
             web.get("/zonegw/v1/zones/{zone}", self.zone, allow_head=False),
         ]
 
@@ -32,6 +38,10 @@ class BackupsApi:
     async def lend(self, request: web.Request) -> web.Response:
         await self.backups.grant_temporary_access(identity(request), request.match_info["image"])
         return web.Response(status=204)
+
+    async def refused_size(self, request: web.Request) -> web.Response:
+        self.policy.require("operate_zone", identity(request))
+        return json_response(msgspec.to_builtins(self.refused_sizes.get(request.match_info["image"])))
 
     async def zone(self, request: web.Request) -> web.Response:
         return json_response({"alive": await self.backups.is_alive(identity(request), request.match_info["zone"])})

@@ -55,9 +55,12 @@ def impossible_disk(image: Image, size: int, find: Callable[[str], Image | None]
     """Return the reason why a raw snapshot of a server can't have `size` bytes, or None if the size is plausible.
 
     Nova raises `min_disk` to the flavor's disk size, which is a whole number of GiB. If that size is 0, the server's
-    disk is as large as its base image, which `find` looks up by UUID.
+    disk is as large as its base image, which `find` looks up by UUID. A volume's backup can have any size that it
+    states.
     """
     if not size or not is_snapshot(image) or (image["disk_format"], image["container_format"]) != ("raw", "bare"):
+        return None
+    if size == server_disks.size_in(image["properties"]):
         return None
     if size % SECTOR_BYTES:
         return f"{size} bytes are not a whole number of sectors"

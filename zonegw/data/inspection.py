@@ -243,7 +243,7 @@ class Inspection:
             raise BadRequest(f"{self._problem}. Nothing was kept of them")
         found = {inspector.NAME: inspector for inspector in self._inspectors if _matches(inspector)}
         self.found = set(found)
-        if self._is_volume and (nested := self.found & _NOT_RAW_FOR_CINDER):
+        if self._is_volume and self._format == "raw" and (nested := self.found & _NOT_RAW_FOR_CINDER):
             raise BadRequest(
                 f"The volume begins with a {min(nested)} header, so Cinder would refuse to restore its backup. Exclude "
                 "it with the metadata zonegw-no-backup=true, and use `openstack volume backup create` for it"

@@ -32,7 +32,9 @@ class DataUseCases(Subsystem):
         self.undelete = Undelete(images, ledger.trash, blobs.deletions, own, ledger.garbage)
         self.backups = Backups(images, ledger.trash, blobs.machine.link.client.reaches)
         self.late_hashes = LateHashes(images, own, blobs.machine.findings, adopted)
-        blobs.steps.add(self.image_data, UploadSteps(images, ledger, blobs.leases, self.stores, config.inspection))
+        uploads = UploadSteps(images, ledger, blobs.leases, self.stores, config.inspection)
+        self.refused_sizes = uploads.refused_sizes
+        blobs.steps.add(self.image_data, uploads)
 
     def tasks(self) -> Tasks:
         return self._db.at_leader({"late hashes": self.late_hashes.run})

@@ -20,6 +20,7 @@ from zonegw.config.quotas import SIZE, STAGE
 from zonegw.data import completeness
 from zonegw.data.completeness import MaybeARest
 from zonegw.data.inspection import ANY_DATA
+from zonegw.data.refused_sizes import RefusedSize, RefusedSizes
 from zonegw.data.store_names import StoreNames
 from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, GatewayError, QuotaExceeded, StorageFull, Unavailable
@@ -131,6 +132,7 @@ class UploadSteps:
         self._leases = leases
         self._stores = stores
         self._checks_raw = "raw" not in inspection.off
+        self.refused_sizes = RefusedSizes()
 
     def handlers(self) -> Handlers:
         return {BeginUpload: self._begin, NoteAttempt: self._note, FinishUpload: self._finish}
@@ -201,8 +203,6 @@ class UploadSteps:
         if upload.changes:
             image = images.check_update(who, image, upload.changes)
         _check_queued(image, upload)
-        if upload.size:
-            completeness.check_stated_size(image, upload.size)
         return image
 
     def _allowance(self, txn: Txn, upload: Upload, owner: str | None) -> Allowance | None:
@@ -272,7 +272,12 @@ class UploadSteps:
     def _check_complete(self, txn: Txn, image: Image, step: FinishUpload) -> None:
         upload = step.upload
         size = step.placed["size"] or 0
-        completeness.check_stated_size(image, size)
+        try:
+            # An announced size is not checked earlier, because only the data reveal their virtual size.
+            completeness.check_stated_size(image, size)
+        except BadRequest:
+            self.refused_sizes.record(upload.uuid, RefusedSize(size, step.virtual_size))
+            raise
         if completeness.is_wrongly_empty(image, size):
             is_meant = upload.may_be_empty and not upload.is_staged and image["disk_format"] in ANY_DATA
             if not is_meant or completeness.is_snapshot(image):

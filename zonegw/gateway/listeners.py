@@ -102,7 +102,7 @@ class Listeners:
         )
         routes += Drills(role.uplink, self._config.policy, self._config.limits).routes()
         routes += RestoreLeases(self._config.policy, self._config.limits).routes()
-        routes += BackupsApi(role.data.backups).routes()
+        routes += BackupsApi(role.data.backups, role.data.refused_sizes, self._config.policy).routes()
         routes += FindingsApi(role.copies.findings, role.store, self._config).routes()
         # In a group, the leader's setting decides what the catalogue holds.
         if self._config.learn_tenants or self._config.group or learnt_projects.is_partial(role.store.committed()):

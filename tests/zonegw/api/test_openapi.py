@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from raftreg.model.server_disks import stated_size
 from tests.harness.gateway import PATCH_TYPE, Zone, running
 from tests.harness.openapi_document import Document, walk
 from tests.harness.parked import parked_create
@@ -386,6 +387,12 @@ async def exercise_drills(described_api: DescribedApi) -> None:
     await described_api("GET", "/zonegw/v1/findings?after=a", 200, user="root")
     await described_api("GET", "/zonegw/v1/zones/ams", 200, user="root")
     await described_api("POST", f"/zonegw/v1/backups/{backup['id']}/lend", 404, user="root")
+    volume = await zone.create(**FORMATS, name="db", server_disk_bytes=stated_size(1, "db"))
+    refused_size = f"/zonegw/v1/backups/{volume['id']}/refused-size"
+    await described_api("GET", refused_size, 404, user="root")
+    await described_api("PUT", f"{volume['self']}/file", 400, data=b"disk", headers=OCTETS)
+    await described_api("GET", refused_size, 403)
+    await described_api("GET", refused_size, 200, user="root")
 
 
 async def exercise_metadefs(described_api: DescribedApi) -> None:

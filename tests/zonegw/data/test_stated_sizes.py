@@ -72,3 +72,24 @@ async def test_a_volume_that_begins_like_a_disk_image_is_refused(tmp_path, setti
             image = await zone.create(**volume(**{DISK_BYTES: stated_size(len(data), "web ß")}))
             status, text = await send(zone, image, data)
             assert (status, f"a {header} header" in text) == ((204, False) if header in ("raw", "iso") else (400, True))
+
+
+async def test_a_boot_volume_may_have_a_stated_size_that_is_no_whole_number_of_gib(tmp_path):
+    async with running(tmp_path) as zone:
+        assert (await send(zone, await zone.create(**volume(min_disk=1)), DATA))[0] == 204
+
+
+@pytest.mark.parametrize("settings", ["", '[inspection]\noff = ["raw", "qcow2"]\n'])
+async def test_the_sizes_of_a_refused_upload_outlive_its_image_but_a_truncated_qcow2_gives_none(tmp_path, settings):
+    async def refuse(data, disk_format, chunked):
+        image = await zone.create(**volume(disk_format=disk_format, **{DISK_BYTES: stated_size(1, "web ß")}))
+        assert (await send(zone, image, data, chunked=chunked))[0] == 400
+        assert await zone.status("DELETE", image["self"]) == 204
+        return f"/zonegw/v1/backups/{image['id']}/refused-size"
+
+    qcow2, virtual_size = SAFE["qcow2"]
+    async with running(tmp_path, more=settings) as zone:
+        for chunked in (True, False):
+            assert (await zone.get(await refuse(DATA, "raw", chunked), user="root"))["size"] == len(DATA)
+            assert (await zone.get(await refuse(qcow2, "qcow2", chunked), user="root"))["virtual_size"] == virtual_size
+            assert await zone.status("GET", await refuse(qcow2[512:] + DATA, "qcow2", chunked), user="root") == 404

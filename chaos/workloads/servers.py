@@ -32,7 +32,8 @@ from raftreg import errors
 from raftreg.state.schema import Rule
 from zonegw.servers.jobs import Outcome
 from zonegw.servers.model.backups import Backup, by_server
-from zonegw.servers.restore import plan
+from zonegw.servers.restore.options import RestoreOptions
+from zonegw.servers.restore.point_selection import choose_point
 
 # The retention period: longer than a fault, but short enough to expire during a run.
 KEEP_S = 8
@@ -326,7 +327,7 @@ class Servers(Workload):
         """
         cluster = site.cluster
         (target, *_, home) = site.cluster.gateways
-        wanted = plan.Wanted(cluster.zone_of(home))
+        wanted = RestoreOptions(cluster.zone_of(home))
         here = cluster.zone_of(target)
         operation = site.history.invoke(self.name, PLAN)
         rows = []
@@ -340,7 +341,7 @@ class Servers(Workload):
                     break
                 query = query | {"after": page["next"]}
         items = (
-            plan.choose(series, wanted, here.__eq__, Outcome(series.server, "", "")) for series in by_server(rows, ())
+            choose_point(series, wanted, here.__eq__, Outcome(series.server, "", "")) for series in by_server(rows, ())
         )
         planned = {item.series.server: item.backup.id for item in items if item}
         site.history.ok(operation, copies=planned)

@@ -23,6 +23,7 @@ from pathlib import Path
 import requests
 
 import zonegw.servers.backup.run
+import zonegw.servers.restore.plan
 import zonegw.servers.restore.servers  # noqa: F401
 from zonegw.cli.main import main
 from zonegw.servers.backup import volume_backup as saving

@@ -27,7 +27,8 @@ from zonegw.blobs.ledger import manifests
 from zonegw.copies import replicator
 from zonegw.servers.jobs import Outcome
 from zonegw.servers.model import backups
-from zonegw.servers.restore import plan
+from zonegw.servers.restore.options import RestoreOptions
+from zonegw.servers.restore.point_selection import choose_point
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 WEEK_S = 7 * 86_400
@@ -134,7 +135,7 @@ class Nights:
         ams, found, stored = self.ams.clients, dict.fromkeys(SERVERS, 0), await self.in_store()
         listed = (await ams.get("/zonegw/v1/backups?zone=fra", user="root"))["backups"]
         for series in backups.by_server(msgspec.convert(listed, list[backups.Backup]), ()):
-            item = plan.choose(series, plan.Wanted("fra"), "ams".__eq__, Outcome(series.server, "", "demo"))
+            item = choose_point(series, RestoreOptions("fra"), "ams".__eq__, Outcome(series.server, "", "demo"))
             if item is None or (made := self.ledger.made[item.backup.id]) not in stored:
                 continue
             disks = []

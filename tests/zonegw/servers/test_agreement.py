@@ -20,7 +20,8 @@ from tests.raftreg.state.test_servers import ADMIN, BACKUPS, HOUR_US, NO_DOUBTS,
 from zonegw.data.backups import is_made_in, row_of
 from zonegw.servers.jobs import Outcome
 from zonegw.servers.model.backups import Backup, by_server
-from zonegw.servers.restore import plan
+from zonegw.servers.restore.options import RestoreOptions
+from zonegw.servers.restore.point_selection import choose_point
 
 SERVERS = [f"{digit * 8}-0000-4000-8000-000000000000" for digit in "12"]
 TARGETS = ("ams", "lon")
@@ -123,7 +124,7 @@ class History:
             if is_made_in(image, "fra")
         ]
         every = by_server(msgspec.convert(found, list[Backup]), ())
-        items = (plan.choose(series, plan.Wanted("fra"), self.is_live, Outcome("", "", "")) for series in every)
+        items = (choose_point(series, RestoreOptions("fra"), self.is_live, Outcome("", "", "")) for series in every)
         return {(item.series.project, item.series.server): item.backup for item in items if item}
 
     def check(self):

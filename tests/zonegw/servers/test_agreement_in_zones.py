@@ -17,7 +17,8 @@ from tests.zonegw.test_zones_that_end import raftreg
 from zonegw.blobs import places
 from zonegw.servers.jobs import Outcome
 from zonegw.servers.model.backups import by_server
-from zonegw.servers.restore import plan
+from zonegw.servers.restore.options import RestoreOptions
+from zonegw.servers.restore.point_selection import choose_point
 
 pytestmark = pytest.mark.slow
 site = test_last_copies.site
@@ -25,7 +26,7 @@ site = test_last_copies.site
 
 async def planned(site, **wanted):
     (series,) = by_server(await listed(site.ams, "fra"), ())
-    plan.choose(series, plan.Wanted("fra", **wanted), "ams".__eq__, outcome := Outcome(ID, "", ""))
+    choose_point(series, RestoreOptions("fra", **wanted), "ams".__eq__, outcome := Outcome(ID, "", ""))
     return outcome
 
 

@@ -29,11 +29,12 @@ from zonegw.servers.model.topology import (
     Subnet,
     Topology,
 )
-from zonegw.servers.restore.matching import Map, Matcher, Offer
+from zonegw.servers.restore.matching import Matcher, Offer
 from zonegw.servers.restore.networks.counterparts import Twins
 from zonegw.servers.restore.networks.firewall import beyond
 from zonegw.servers.restore.networks.missing_resources import supply
 from zonegw.servers.restore.newer_backups import LaterBackups, added_exposures
+from zonegw.servers.restore.options import NameMap
 
 FLAVOR = Flavor("m1.small", 1, 2048, 20)
 PUBLIC = Network(id="public", name="public", owner="admin", is_external=True)
@@ -66,8 +67,8 @@ def supplied(target, details=DETAILS, names=None):
 
 
 def matched(target, details=DETAILS, hosts=1, pairs=None):
-    matcher = Matcher(Offer([flavor("m1.small", extra_specs={})], target, hosts, pairs or {}, bool), Map(), [], [])
-    return matcher.detailed(backup(), FLAVOR, details, None, floating=True)
+    matcher = Matcher(Offer([flavor("m1.small", extra_specs={})], target, hosts, pairs or {}, bool), NameMap(), [], [])
+    return matcher.match_details(backup(), FLAVOR, details, None, floating=True)
 
 
 def test_details_hold_the_whole_project_and_count_only_in_their_format_and_complete():

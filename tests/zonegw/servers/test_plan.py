@@ -7,17 +7,21 @@ import pytest
 from raftreg.model.server_description import described
 from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S, address, backup, server
 from zonegw.errors import ConfigError
+from zonegw.servers.adapters.nova_records import NovaFlavor
 from zonegw.servers.jobs import Outcome
 from zonegw.servers.model.backups import by_server
 from zonegw.servers.model.topology import Group, Network, Pool, Subnet, Topology
-from zonegw.servers.restore.matching import Map, Matcher, Offer, read_map
-from zonegw.servers.restore.plan import Existing, Item, Wanted, choose, losses, settle, without_effect
+from zonegw.servers.restore.existing_servers import end_if_existing
+from zonegw.servers.restore.matching import Matcher, Offer
+from zonegw.servers.restore.options import NameMap, RestoreOptions, read_map, unused_option_remarks
+from zonegw.servers.restore.point_selection import choose_point
+from zonegw.servers.restore.server_plan import ExistingServer, ServerPlan, loss_notes
 
 
-def chosen(*backups, **wanted):
+def chosen(*backups, **options):
     (series,) = by_server(backups, ["admin"])
     outcome = Outcome(series.server, "", series.project)
-    choose(series, Wanted("fra", **wanted), lambda zone: zone == "ams", outcome)
+    choose_point(series, RestoreOptions("fra", **options), lambda zone: zone == "ams", outcome)
     return outcome
 
 
@@ -76,9 +80,9 @@ def test_a_server_that_was_asked_for_and_does_not_come_back_is_never_just_left_o
 )
 def test_an_existing_server_counts_only_if_it_works_and_is_of_the_time_that_was_asked_for(found, at_s, result):
     (series,) = by_server([backup()], [])
-    item = Item(series, backup(), None, Outcome(ID, "", "", result=None))
-    is_settled = settle(item, [Existing("new", *one) for one in found], Wanted("fra", at_s=at_s))
-    assert (is_settled, item.outcome.result) == (result is not None, result)
+    plan = ServerPlan(series, backup(), None, Outcome(ID, "", "", result=None))
+    is_settled = end_if_existing(plan, [ExistingServer("new", *one) for one in found], RestoreOptions("fra", at_s=at_s))
+    assert (is_settled, plan.outcome.result) == (result is not None, result)
 
 
 def test_a_newer_snapshot_gives_the_data_and_the_last_described_backup_the_rest():
@@ -108,7 +112,7 @@ def test_edited_names_and_ids_reach_nova_only_in_a_form_that_it_accepts():
 
 
 def flavor(name, ram=2048, disk=20, **more):
-    return {"id": f"id of {name}", "name": name, "vcpus": 1, "ram": ram, "disk": disk, **more}
+    return NovaFlavor(f"id of {name}", name, 1, ram, disk, **more)
 
 
 def network(name, **fields):
@@ -126,12 +130,14 @@ def network(name, **fields):
 def matcher(names=None, flavors=None, networks=None, groups=("www",)):
     named = [Group(id=f"{name}-{number}", name=name) for number, name in enumerate(("default", *groups))]
     topology = Topology([*named, *(networks or network("private"))])
-    return Matcher(Offer(flavors or [flavor("m1.small")], topology, 1, {}, bool), names or Map(), [], ["192.168.1.99"])
+    return Matcher(
+        Offer(flavors or [flavor("m1.small")], topology, 1, {}, bool), names or NameMap(), [], ["192.168.1.99"]
+    )
 
 
 def matched(matcher, **fields):
     one = backup(shown=server(**fields))
-    return matcher.described(one, one.description(), None)
+    return matcher.match_description(one, one.description(), None)
 
 
 def ports(match):
@@ -140,12 +146,12 @@ def ports(match):
 
 def test_equal_names_match_and_one_server_gets_an_address():
     match = matched(both := matcher())
-    assert (match.flavor["name"], match.missing, match.exposures) == ("m1.small", [], [])
+    assert (match.flavor.name, match.missing, match.exposures) == ("m1.small", [], [])
     assert ports(match) == [("private-id", ["192.168.1.77"], ["default-0", "www-1"])]
     others = matched(both), matched(both, addresses={"private": [address("10.0.0.1"), address("x")]})
     assert [ports(other)[0][1] for other in others] == [["192.168.1.98"], ["192.168.1.97", "192.168.1.96"]]
     assert all("does not keep the address" in other.notes[1] for other in others)
-    assert [line.split()[1] for line in losses(backup().description(), None)] == ["volume", "gets"]
+    assert [line.split()[1] for line in loss_notes(backup().description(), None)] == ["volume", "gets"]
 
 
 def test_all_that_is_missing_is_named_and_nothing_is_guessed():
@@ -166,24 +172,24 @@ def test_a_backup_without_details_does_not_lose_its_firewall_either():
 def test_only_the_map_leads_to_a_network_that_another_tenant_offers(name):
     wish, offered = {"addresses": {name: [address("10.0.0.1")]}}, network("theirs", owner="shop", shared_with=["demo"])
     assert ports(matched(matcher(networks=offered), **wish)) == []
-    mapped = matcher(Map(networks={name: "theirs-id"}), networks=offered)
+    mapped = matcher(NameMap(networks={name: "theirs-id"}), networks=offered)
     assert ports(matched(mapped, **wish))[0][:2] == ("theirs-id", ["192.168.1.0/24"])
 
 
 def test_the_map_replaces_and_leaves_out():
-    names = Map({"m1.small": "id of large"}, security_groups={"default": "", "www": "web"})
+    names = NameMap({"m1.small": "id of large"}, security_groups={"default": "", "www": "web"})
     match = matched(matcher(names, flavors=[flavor("large", 4096)], groups=["web"]))
-    assert (match.flavor["name"], ports(match)[0][2]) == ("large", ["web-1"])
+    assert (match.flavor.name, ports(match)[0][2]) == ("large", ["web-1"])
     assert "its flavor had 1 vCPU, 2048 MiB" in match.notes[1]
-    assert ports(matched(matcher(Map(networks={"private": ""})))) == []
+    assert ports(matched(matcher(NameMap(networks={"private": ""})))) == []
 
 
 def test_names_and_options_that_apply_to_no_server_are_remarked():
-    def remarks(*backups, **wanted):
-        return list(without_effect(Wanted("fra", **wanted), by_server(backups, [])))
+    def remarks(*backups, **options):
+        return list(unused_option_remarks(RestoreOptions("fra", **options), by_server(backups, [])))
 
-    assert remarks(backup(), names=Map({"m1.small": "a"}, {"private": ""}, {"www": "b"})) == []
-    mistyped = remarks(backup(), names=Map({"m1.smal": "a"}, {"privat": ""}, {"ww": "b"}))
+    assert remarks(backup(), names=NameMap({"m1.small": "a"}, {"private": ""}, {"www": "b"})) == []
+    mistyped = remarks(backup(), names=NameMap({"m1.smal": "a"}, {"privat": ""}, {"ww": "b"}))
     assert [one.partition("did you mean ")[2] for one in mistyped] == ["'m1.small'?", "'private'?", "'www'?"]
     assert "use --map" in remarks(backup(), network="provider")[0]
     assert remarks(backup(), backup(server="old", properties={}), network="provider") == []
@@ -192,18 +198,18 @@ def test_names_and_options_that_apply_to_no_server_are_remarked():
 def test_a_backup_without_a_description_gets_the_smallest_plain_flavor_that_fits():
     flavors = [flavor("none", disk=0), flavor("small", disk=10), flavor("gpu", 512, extra_specs={"a": "b"})]
     offered = matcher(flavors=[*flavors, flavor("huge", disk=80), flavor("fits")])
-    assert offered.undescribed(backup(), None, None, None).flavor["name"] == "fits"
-    assert ports(offered.undescribed(backup(), "huge", "private", None)) == [
+    assert offered.match_undescribed(backup(), None, None, None).flavor.name == "fits"
+    assert ports(offered.match_undescribed(backup(), "huge", "private", None)) == [
         ("private-id", ["192.168.1.98"], ["default-0"])
     ]
-    assert offered.undescribed(backup(virtual_size=99 << 30), None, None, None).missing == [
+    assert offered.match_undescribed(backup(virtual_size=99 << 30), None, None, None).missing == [
         "a flavor with 99 GiB of disk"
     ]
 
 
 def test_a_map_is_read_as_people_type_it(tmp_path):
     (file := tmp_path / "map").write_bytes('\ufeff[flavors]\r\nm1.small = "a"\r\n"m1.large" = "b"\r\n'.encode())
-    assert read_map(file) == Map({"m1.small": "a", "m1.large": "b"})
+    assert read_map(file) == NameMap({"m1.small": "a", "m1.large": "b"})
 
 
 @pytest.mark.parametrize(
@@ -212,7 +218,7 @@ def test_a_map_is_read_as_people_type_it(tmp_path):
         ('[flavours]\na = "b"', "flavors"),
         ("[flavors]\n\na = 1", ":3: flavors.a must be a name or ID in double quotes"),
         ("[flavors]\na = b", "put a string in double quotes"),
-        ('[flavors]\na.b = "c"\n"a.b" = "d"', "flavors.a.b stands twice"),
+        ('[flavors]\na.b = "c"\n"a.b" = "d"', "flavors.a.b appears twice"),
         ('flavors = "b"', "flavors"),
         ("", "the map has no names"),
     ],

@@ -27,9 +27,10 @@ from zonegw.servers.errors import ServerError
 from zonegw.servers.jobs import FAILED, SKIPPED, Outcome
 
 if TYPE_CHECKING:
-    from zonegw.servers.cloud import Cloud
+    from zonegw.servers.adapters.cloud import Cloud
     from zonegw.servers.restore.network_setup import Creation
-    from zonegw.servers.restore.plan import Plan, Wanted
+    from zonegw.servers.restore.options import RestoreOptions
+    from zonegw.servers.restore.plan import Plan
 
 _DRILL_COUNT_DEFAULT = 5
 _RESTORE_TIMEOUT_S = 7200
@@ -95,25 +96,24 @@ def add_command(verbs: Commands) -> None:
 
 def _restore(arguments: argparse.Namespace) -> int:
     from zonegw.servers.restore.lease import restore_lease
-    from zonegw.servers.restore.matching import Map, read_map
-    from zonegw.servers.restore.plan import Wanted
+    from zonegw.servers.restore.options import NameMap, RestoreOptions, read_map
 
     if not arguments.drill and (arguments.count or arguments.expect):
         raise ConfigError("--count and --expect are for a drill: add --drill")
     if arguments.drill and (arguments.create_networks or arguments.networks_only or arguments.floating_ips):
         raise ConfigError("a drill's servers have no network: leave out --drill, or the options for networks")
     with mistakes.collected(lambda sentence: print(f"zonegw: warning: {sentence}", file=sys.stderr)):
-        names = read_map(arguments.map) if arguments.map else Map()
+        names = read_map(arguments.map) if arguments.map else NameMap()
     cloud = log_in(arguments)
-    wanted = Wanted(
+    options = RestoreOptions(
         zone=arguments.zone,
         servers=arguments.servers,
-        projects=list(map(cloud.project_named, arguments.project)),
+        projects=list(map(cloud.keystone.resolve_project, arguments.project)),
         at_s=arguments.at,
         names=names,
         flavor=arguments.flavor,
         network=arguments.network,
-        admin_projects=list(map(cloud.project_named, arguments.admin_project)),
+        admin_projects=list(map(cloud.keystone.resolve_project, arguments.admin_project)),
         is_drill=arguments.drill,
         availability_zone=arguments.availability_zone,
         any_copy=arguments.any_copy,
@@ -122,31 +122,34 @@ def _restore(arguments: argparse.Namespace) -> int:
         accept_exposure=arguments.accept_exposure,
     )
     if arguments.dry_run or arguments.drill:
-        return _plan_and_restore(arguments, cloud, wanted)
+        return _plan_and_restore(arguments, cloud, options)
     timeout_s = arguments.timeout or _RESTORE_TIMEOUT_S
-    with restore_lease(cloud, wanted.projects, timeout_s, lambda line: print(printable(line), file=sys.stderr)):
-        return _plan_and_restore(arguments, cloud, wanted)
+    with restore_lease(cloud, options.projects, timeout_s, lambda line: print(printable(line), file=sys.stderr)):
+        return _plan_and_restore(arguments, cloud, options)
 
 
-def _plan_and_restore(arguments: argparse.Namespace, cloud: Cloud, wanted: Wanted) -> int:
-    from zonegw.servers.restore.plan import LEFT_OUT, READY, Plan
-    from zonegw.servers.restore.servers import Builder, Drill, Restore
+def _plan_and_restore(arguments: argparse.Namespace, cloud: Cloud, options: RestoreOptions) -> int:
+    from zonegw.servers.restore.builder import Builder
+    from zonegw.servers.restore.drill import Drill
+    from zonegw.servers.restore.plan import Plan
+    from zonegw.servers.restore.server_plan import LEFT_OUT, READY
+    from zonegw.servers.restore.servers import Restore
 
-    plan = Plan(cloud, wanted)
+    plan = Plan(cloud, options)
     remarks = plan.remarks
-    if not (arguments.drill or arguments.networks_only or arguments.force) and plan.is_alive(wanted.zone):
-        if wanted.zone == cloud.zone:
+    if not (arguments.drill or arguments.networks_only or arguments.force) and plan.is_alive(options.zone):
+        if options.zone == cloud.zone:
             remarks.append(f"this login is for {cloud.zone} itself: log in to another zone, or insist with --force")
         else:
             remarks.append(
-                f"{wanted.zone} is alive, so its servers would run twice: try --drill, or insist with --force"
+                f"{options.zone} is alive, so its servers would run twice: try --drill, or insist with --force"
             )
         if not arguments.dry_run:
             raise RuntimeError(f"nothing was restored: {remarks[-1]}")
     default_timeout_s = _DRILL_TIMEOUT_S if arguments.drill else _RESTORE_TIMEOUT_S
     builder = Builder(cloud, arguments.timeout or default_timeout_s, arguments.availability_zone)
     work = partial(run_with_progress, parallel=arguments.parallel, per_host=arguments.parallel)
-    plan, creations = _create_networks(arguments, cloud, wanted, plan)
+    plan, creations = _create_networks(arguments, cloud, options, plan)
     outcomes = plan.outcomes
     if arguments.dry_run or arguments.networks_only:
         for outcome in outcomes:
@@ -154,19 +157,19 @@ def _plan_and_restore(arguments: argparse.Namespace, cloud: Cloud, wanted: Wante
                 outcome.result = FAILED
     elif arguments.drill:
         drill = Drill(builder, arguments.expect or parse_pattern("login:"))
-        removed = work("leftovers", drill.leftovers())
+        removed = work("leftovers", drill.server_cleanup_jobs())
         try:
-            removed += work("leftover volumes", drill.leftover_volumes())
+            removed += work("leftover volumes", drill.volume_cleanup_jobs())
         except ServerError as error:
             remarks.append(f"an earlier drill may have left volumes: {error}")
         count = arguments.count or len(arguments.servers) or _DRILL_COUNT_DEFAULT
-        work("drills", drill.jobs(plan.items, count))
+        work("drills", drill.jobs(plan.ready, count))
         outcomes = removed + [outcome for outcome in outcomes if outcome.result != READY]
-        if len(plan.items) > count:
-            remarks.append(f"the drill has tried {count} of {len(plan.items)} servers; raise --count to try more")
+        if len(plan.ready) > count:
+            remarks.append(f"the drill has tried {count} of {len(plan.ready)} servers; raise --count to try more")
     else:
-        work("servers", Restore(builder).jobs(plan.items + plan.existing))
-    remarks += _advice(wanted, outcomes)
+        work("servers", Restore(builder).prepare_jobs(plan.ready + plan.existing))
+    remarks += _advice(options, outcomes)
     incomplete = 0 if arguments.drill else sum(outcome.result != FAILED for outcome in plan.incomplete)
     if incomplete:
         remarks.append(f"no backup holds the volumes or the vTPM state of {human_values.counted(incomplete, 'server')}")
@@ -179,7 +182,7 @@ def _plan_and_restore(arguments: argparse.Namespace, cloud: Cloud, wanted: Wante
 
 
 def _create_networks(
-    arguments: argparse.Namespace, cloud: Cloud, wanted: Wanted, plan: Plan
+    arguments: argparse.Namespace, cloud: Cloud, options: RestoreOptions, plan: Plan
 ) -> tuple[Plan, list[Creation]]:
     """Create the networks, security groups and server groups that a restore lacks. Return the plan to follow, and the
     result for each created resource.
@@ -193,16 +196,16 @@ def _create_networks(
         return plan, foreseen(cloud, plan)
     print("creating the networks and groups", file=sys.stderr, flush=True)
     try:
-        creations = prepare(cloud, plan, partial(Plan, cloud, wanted), arguments.parallel)
+        creations = prepare(cloud, plan, partial(Plan, cloud, options), arguments.parallel)
     except KeyboardInterrupt:
         raise RuntimeError("interrupted: some networks and groups may exist; repeat the command to finish") from None
-    return Plan(cloud, wanted, is_prepared=True), creations
+    return Plan(cloud, options, is_prepared=True), creations
 
 
-def _advice(wanted: Wanted, outcomes: Sequence[Outcome]) -> Iterator[str]:
+def _advice(options: RestoreOptions, outcomes: Sequence[Outcome]) -> Iterator[str]:
     failed = [outcome for outcome in outcomes if outcome.result == FAILED]
     creatable = re.compile("[:;] (network|a subnet|security group|server group) '?")
-    if not wanted.create_networks and any(creatable.search(row.reason.partition("more exposed")[0]) for row in failed):
+    if not options.create_networks and any(creatable.search(row.reason.partition("more exposed")[0]) for row in failed):
         yield "--create-networks creates a project's missing networks and groups, if its backups hold them"
-    if not wanted.accept_exposure and any(outcome.exposures for outcome in failed):
+    if not options.accept_exposure and any(outcome.exposures for outcome in failed):
         yield "for a server that would be more exposed, remove the difference, or name it with --accept-exposure"

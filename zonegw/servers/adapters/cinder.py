@@ -5,8 +5,20 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Literal
 
-from zonegw.servers.adapters.cinder_records import CinderVolume, Message, QuotaUsage, Snapshot
+import msgspec
+
+from zonegw.servers.adapters.cinder_records import (
+    CinderVolume,
+    ListedAttachment,
+    Message,
+    NewVolume,
+    QuotaUsage,
+    Snapshot,
+    TypeAccess,
+    VolumeType,
+)
 from zonegw.servers.adapters.client import Client, Fields, Service, Token, ignoring
+from zonegw.servers.adapters.nova_records import AvailabilityZone
 from zonegw.servers.errors import Refused
 
 # The microversion of Queens, which has multiattach volumes.
@@ -77,6 +89,46 @@ class Cinder:
     def _run_action(self, volume_id: str, action: str, arguments: Fields, token: Token | None) -> None:
         """Run an idempotent action on the volume."""
         self._client.request("POST", f"volumes/{volume_id}/action", {action: arguments}, token=token, retry=True)
+
+    # Restoring volumes.
+
+    def create_volume(self, volume: NewVolume, token: Token) -> str:
+        """Begin to create a volume in the token's project, and return its ID."""
+        return self._create("volume", msgspec.to_builtins(volume), token)
+
+    def clear_bootable(self, volume_id: str, token: Token) -> None:
+        self._run_action(volume_id, "os-set_bootable", {"bootable": False}, token)
+
+    def set_read_only(self, volume_id: str, token: Token) -> None:
+        self._run_action(volume_id, "os-update_readonly_flag", {"readonly": True}, token)
+
+    def delete_metadata(self, volume_id: str, key: str, token: Token) -> None:
+        self._client.delete(f"volumes/{volume_id}/metadata/{key}", token=token)
+
+    def list_reservations(self, volume_id: str, token: Token) -> list[ListedAttachment]:
+        """Return the volume's attachments that are reserved for a server, but not connected."""
+        response = self._client.get("attachments", query={"volume_id": volume_id}, token=token)
+        attachments = response.read(list[ListedAttachment], "attachments")
+        return [entry for entry in attachments if entry.volume_id == volume_id and entry.status == "reserved"]
+
+    def delete_attachment(self, attachment_id: str, token: Token) -> None:
+        self._client.delete(f"attachments/{attachment_id}", token=token)
+
+    # Volume types and availability zones.
+
+    def list_usable_types(self, project: str) -> list[VolumeType]:
+        """Return the public volume types, and the private types to which the project has access."""
+
+        def has_access(type_id: str) -> bool:
+            response = self._client.get(f"types/{type_id}/os-volume-type-access")
+            return TypeAccess(project) in response.read(list[TypeAccess], "volume_type_access")
+
+        types = self._client.get("types", query={"is_public": "None"}).read(list[VolumeType], "volume_types")
+        return [volume_type for volume_type in types if volume_type.is_public or has_access(volume_type.id)]
+
+    def list_availability_zones(self) -> list[str]:
+        zones = self._client.get("os-availability-zone").read(list[AvailabilityZone], "availabilityZoneInfo")
+        return [zone.name for zone in zones]
 
     # Snapshots.
 

@@ -1,4 +1,4 @@
-"""The records that Cinder's adapter returns. They declare only the fields that the commands use."""
+"""The records that Cinder's adapter takes and returns. They declare only the fields that the commands use."""
 
 from msgspec import Struct, field
 
@@ -52,6 +52,42 @@ class CinderVolume(Struct):
     def image_properties(self) -> dict[str, str]:
         """The image metadata that an upload of the volume would inherit."""
         return {key: str(value) for key, value in self.image_metadata.items() if key not in _SOURCE_FIELDS}
+
+
+class NewVolume(Struct, omit_defaults=True):
+    """A volume to create from an image. `size` is in GiB."""
+
+    image_id: str = field(name="imageRef")
+    size: int
+    metadata: dict[str, str]
+    name: str | None = None
+    description: str | None = None
+    volume_type: str | None = None
+    availability_zone: str | None = None
+
+
+class ListedAttachment(Struct):
+    """An entry in Cinder's list of attachments, which also has reservations."""
+
+    id: str
+    volume_id: str
+    status: str = ""
+    server_id: str = field(name="instance", default="")
+
+
+class VolumeType(Struct):
+    id: str
+    name: str
+    is_public: bool = True
+    extra_specs: dict[str, str] = {}
+
+    @property
+    def allows_multiattach(self) -> bool:
+        return self.extra_specs.get("multiattach") == "<is> True"
+
+
+class TypeAccess(Struct):
+    project_id: str
 
 
 class Snapshot(Struct):

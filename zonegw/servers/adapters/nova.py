@@ -1,21 +1,28 @@
 """The adapter for Nova."""
 
 import time
+from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import cached_property
 from urllib.parse import quote
 
+import msgspec
 from keystoneauth1.adapter import Adapter
 from keystoneauth1.discover import normalize_version_number
 from keystoneauth1.exceptions import ClientException
 from openstack.utils import maximum_supported_microversion
 
+from zonegw.servers.adapters.cinder import Quota
 from zonegw.servers.adapters.client import Client, Fields, Service, Token
 from zonegw.servers.adapters.nova_records import (
     Action,
+    AvailabilityZone,
     ComputeService,
+    FlavorAccess,
     Hypervisor,
+    NewServer,
+    NovaFlavor,
     NovaKeyPair,
     NovaServerGroup,
     Server,
@@ -30,6 +37,13 @@ _VERSION_MAX = "2.98"
 _DISCOVERY_PAUSES_S = (0, 0.5, 1, 2)
 # Nova's own rotation counts unfinished images as backups, and also runs after some failures.
 _NEVER_ROTATE = 2**31 - 1
+# The fields with each quota's limit and usage.
+_QUOTA_FIELDS = {
+    "instances": ("maxTotalInstances", "totalInstancesUsed"),
+    "cores": ("maxTotalCores", "totalCoresUsed"),
+    "ram": ("maxTotalRAMSize", "totalRAMUsed"),
+    "server_groups": ("maxServerGroups", "totalServerGroupsUsed"),
+}
 
 
 class Nova:
@@ -111,7 +125,67 @@ class Nova:
         body = {"createImage": {"name": name, "metadata": properties}}
         return self._client.request("POST", f"servers/{server_id}/action", body).read(str, "image_id")
 
+    # Restoring servers.
+
+    def create_server(self, server: NewServer, token: Token) -> str:
+        """Begin to build a server in the token's project, and return its ID."""
+        fields = msgspec.to_builtins(server)
+        fields["networks"] = [{"port": port} for port in fields.pop("ports", ())] or "none"
+        body = {"server": fields}
+        if group := fields.pop("group", None):
+            body["os:scheduler_hints"] = {"group": group}
+        return self._client.request("POST", "servers", body, token=token, version=self._latest).read(
+            str, "server", "id"
+        )
+
+    def stop_server(self, server_id: str) -> None:
+        self._client.request("POST", f"servers/{server_id}/action", {"os-stop": None})
+
+    def lock_server(self, server_id: str, reason: str, token: Token) -> None:
+        """Lock the server. Before microversion 2.73, the reason is dropped."""
+        lock = {"locked_reason": reason} if reason and self.supports("2.73") else None
+        self._client.request("POST", f"servers/{server_id}/action", {"lock": lock}, token=token, version=self._latest)
+
+    def delete_tag(self, server_id: str, tag: str) -> None:
+        self._client.delete(f"servers/{server_id}/tags/{tag}")
+
+    def delete_server(self, server_id: str) -> None:
+        self._client.delete(f"servers/{server_id}")
+
+    def force_delete_server(self, server_id: str) -> None:
+        """Begin the final delete of a soft-deleted server."""
+        self._client.request("POST", f"servers/{server_id}/action", {"forceDelete": None})
+
+    def read_console(self, server_id: str, lines: int) -> str:
+        body = {"os-getConsoleOutput": {"length": lines}}
+        return self._client.request("POST", f"servers/{server_id}/action", body, is_change=False).read(str, "output")
+
+    # Flavors and quotas.
+
+    def list_flavors(self) -> list[NovaFlavor]:
+        """Return all flavors, including private and disabled ones."""
+        return self._client.list_all(list[NovaFlavor], "flavors/detail", "flavors", query={"is_public": "None"})
+
+    def list_flavor_projects(self, flavor_id: str) -> set[str]:
+        """Return the IDs of the projects that may use a private flavor."""
+        response = self._client.get(f"flavors/{flavor_id}/os-flavor-access")
+        return {access.tenant_id for access in response.read(list[FlavorAccess], "flavor_access")}
+
+    def free_quota(self, project: str) -> Quota:
+        """Return the project's unused quota. Quotas without a limit are left out."""
+        values = self._client.get("limits", query={"tenant_id": project}).read(dict[str, int], "limits", "absolute")
+        free: Quota = Counter()
+        for name, (limit, used) in _QUOTA_FIELDS.items():
+            if values[limit] >= 0:
+                free[NOVA.name, name] = values[limit] - values[used]
+        return free
+
     # Hosts.
+
+    def list_availability_zones(self) -> list[str]:
+        """Return the sorted names of the availability zones that are available."""
+        zones = self._client.get("os-availability-zone").read(list[AvailabilityZone], "availabilityZoneInfo")
+        return sorted(zone.name for zone in zones if zone.state.available)
 
     def list_compute_services(self) -> list[ComputeService]:
         return self._client.get("os-services", query={"binary": "nova-compute"}).read(list[ComputeService], "services")
@@ -147,6 +221,18 @@ class Nova:
     def find_key_pair(self, name: str, user_id: str | None = None) -> NovaKeyPair | None:
         """Return a key pair of the user, by default of the operator's, or None if it doesn't exist."""
         return self._client.find(NovaKeyPair, _key_pair_path(name), "keypair", query={"user_id": user_id})
+
+    def list_key_pairs(self) -> list[NovaKeyPair]:
+        """Return the key pairs of the operator's user."""
+        rows = self._client.get("os-keypairs").read(list[dict[str, NovaKeyPair]], "keypairs")
+        return [row["keypair"] for row in rows]
+
+    def create_key_pair(self, name: str, public_key: str, key_type: str) -> None:
+        pair = {"name": name, "public_key": public_key, "type": key_type}
+        self._client.request("POST", "os-keypairs", {"keypair": pair}, version=self._latest)
+
+    def delete_key_pair(self, name: str) -> None:
+        self._client.delete(_key_pair_path(name))
 
 
 def _key_pair_path(name: str) -> str:

@@ -1,4 +1,4 @@
-"""The records that Nova's adapter returns. They declare only the fields that the commands use."""
+"""The records that Nova's adapter takes and returns. They declare only the fields that the commands use."""
 
 from msgspec import Struct, field
 
@@ -161,3 +161,49 @@ class NovaServerGroup(Struct):
     def __post_init__(self) -> None:
         if self.policies:
             self.policy = self.policies[0]
+
+
+class FlavorAccess(Struct):
+    tenant_id: str
+
+
+class ZoneState(Struct):
+    available: bool
+
+
+class AvailabilityZone(Struct):
+    """An availability zone of Nova or Cinder."""
+
+    name: str = field(name="zoneName")
+    state: ZoneState = field(name="zoneState")
+
+
+class BlockDevice(Struct, omit_defaults=True):
+    """A disk of a new server. `uuid` is the ID of a volume or image."""
+
+    uuid: str
+    source_type: str
+    destination_type: str
+    boot_index: int
+    delete_on_termination: bool
+    disk_bus: str | None = None
+    device_type: str | None = None
+    tag: str | None = None
+
+
+class NewServer(Struct, omit_defaults=True):
+    """A server to create. `ports` and `group` are the IDs of its ports and of its server group."""
+
+    name: str
+    tags: list[str]
+    flavor_id: str = field(name="flavorRef", default="")
+    image_id: str | None = field(name="imageRef", default=None)
+    block_devices: list[BlockDevice] = field(name="block_device_mapping_v2", default=[])
+    ports: list[str] = []
+    group: str | None = None
+    metadata: dict[str, str] = {}
+    hostname: str | None = None
+    description: str | None = None
+    key_name: str | None = None
+    config_drive: bool = False
+    availability_zone: str | None = None

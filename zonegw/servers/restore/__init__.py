@@ -1,1 +1,27 @@
-"""`zonegw server restore`."""
+"""`zonegw server restore`: plans the restore of a lost zone's servers, and then builds them or tries them in a drill.
+
+Planning changes nothing:
+
+plan              the plan of a whole run
+options           what the operator has asked for
+server_plan       the plan of one server
+point_selection   chooses a server's recovery point
+newer_backups     what newer backups show about shared groups and floating IPs
+existing_servers  finds the servers that are restored already
+offers            reads what each project may use in this zone
+matching          chooses a server's flavor, ports and groups from that offer
+volume_plan       chooses each volume's backup and type
+quota             counts the quota that the servers need
+
+These modules carry out a plan:
+
+servers           the restore
+drill             the drill
+builder           creates and deletes servers, for both
+volumes           creates and deletes volumes, for both
+key_pairs         gives a new server its tenant's key pair
+network_setup     --create-networks
+lease             keeps two restores out of the same project
+
+The package `networks` plans and creates networks, groups and ports.
+"""

@@ -8,74 +8,67 @@ import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from urllib.parse import quote
 
-import msgspec
-
-from zonegw.servers.cloud import NOVA, Cloud, Document
-from zonegw.servers.errors import Refused, ServerError
+from zonegw.servers.adapters.client import ignoring
+from zonegw.servers.adapters.nova import Nova
+from zonegw.servers.adapters.nova_records import NovaKeyPair
+from zonegw.servers.errors import ServerError
 from zonegw.servers.model.details import KeyPair
 
 
 class KeyPairs:
-    """Those of the operator's user. Methods raise ServerError, and may be called from any thread."""
+    """The key pairs of the operator's user. Methods raise ServerError, and may be called from any thread."""
 
-    def __init__(self, cloud: Cloud) -> None:
-        self._cloud = cloud
+    def __init__(self, nova: Nova) -> None:
+        self._nova = nova
         self._locks: dict[str, threading.Lock] = defaultdict(threading.Lock)
 
-    def _all(self) -> dict[str, KeyPair]:
-        rows = self._cloud.ask(NOVA, "GET", "os-keypairs")["keypairs"]
-        return {row["keypair"]["name"]: msgspec.convert(row["keypair"], KeyPair) for row in rows}
+    def _list_all(self) -> dict[str, KeyPair]:
+        return {pair.name: _as_saved(pair) for pair in self._nova.list_key_pairs()}
 
-    def permanent(self) -> dict[str, KeyPair]:
-        pairs = self._all()
+    def list_permanent(self) -> dict[str, KeyPair]:
+        """Return the user's own pairs by name, without the temporary pairs of restores."""
+        pairs = self._list_all()
         return {name: pair for name, pair in pairs.items() if pair.receipt not in pairs and not pair.is_receipt}
 
-    def remove_leftovers(self) -> None:
-        pairs = self._all()
+    def delete_leftovers(self) -> None:
+        """Delete the temporary pairs of earlier runs, and then their receipts."""
+        pairs = self._list_all()
         for pair in sorted(pairs.values(), key=lambda pair: pair.is_receipt):
             if pair.is_receipt or pair.receipt in pairs:
-                self._delete(pair.name)
+                self._nova.delete_key_pair(pair.name)
 
     @contextmanager
     def holding(self, pair: KeyPair, undo: Callable[[], None]) -> Iterator[str]:
-        """Yields the name for Nova's request. Calls `undo` if a concurrent run has replaced the pair meanwhile."""
+        """Give the user the pair during the block, and yield its name in Nova.
+
+        If a concurrent run replaces the pair during the block, this calls `undo` and raises ServerError.
+        """
         with self._locks[pair.name.lower()]:
-            shown = self._shown(pair.name)
-            if pair.is_receipt or (shown and msgspec.convert(shown, KeyPair) != pair):
-                temporary = [pair.receipt]
-            else:
-                temporary = [] if shown else [pair.receipt, pair.name]
+            temporary_names = _names_to_create(pair, self._nova.find_key_pair(pair.name))
             try:
-                for name in temporary:
-                    self._create(pair, name)
-                before = self._shown(name := temporary[-1] if temporary else pair.name)
-                if before and before["public_key"] == pair.public_key:
+                for name in temporary_names:
+                    with ignoring(409):
+                        self._nova.create_key_pair(name, pair.public_key, pair.type)
+                name = temporary_names[-1] if temporary_names else pair.name
+                before = self._nova.find_key_pair(name)
+                if before and before.public_key == pair.public_key:
                     yield name
-                    if self._shown(name) == before:
+                    if self._nova.find_key_pair(name) == before:
                         return
                     undo()
                 raise ServerError(f"another run has changed the key pair {name!r}: repeat the command")
             finally:
-                for name in reversed(temporary):
-                    self._delete(name)
-
-    def _create(self, pair: KeyPair, name: str) -> None:
-        fields = msgspec.to_builtins(pair) | {"name": name}
-        try:
-            self._cloud.ask(NOVA, "POST", "os-keypairs", {"keypair": fields}, version=self._cloud.nova_version)
-        except Refused as error:
-            if error.status != 409:
-                raise
-
-    def _shown(self, name: str) -> Document | None:
-        found = self._cloud.find(NOVA, _path(name))
-        return dict(found["keypair"]) if found else None
-
-    def _delete(self, name: str) -> None:
-        self._cloud.find(NOVA, _path(name), "DELETE")
+                for name in reversed(temporary_names):
+                    self._nova.delete_key_pair(name)
 
 
-def _path(name: str) -> str:
-    return f"os-keypairs/{quote(name, safe='')}"
+def _names_to_create(pair: KeyPair, namesake: NovaKeyPair | None) -> list[str]:
+    """Return the names under which to create the pair, in order. `namesake` is the user's pair of the same name."""
+    if pair.is_receipt or (namesake and _as_saved(namesake) != pair):
+        return [pair.receipt]
+    return [] if namesake else [pair.receipt, pair.name]
+
+
+def _as_saved(pair: NovaKeyPair) -> KeyPair:
+    return KeyPair(pair.name, pair.public_key, pair.type)

@@ -9,10 +9,9 @@ import socket
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from urllib.parse import quote
 
 from zonegw.servers import processes
-from zonegw.servers.cloud import GATEWAY, Cloud
+from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.errors import Refused
 from zonegw.servers.jobs import poll
 
@@ -23,12 +22,13 @@ _RUN = re.compile(r"process (?P<pid>\d{1,9}) on .* \((?P<machine>\w+)\)")
 @contextmanager
 def restore_lease(cloud: Cloud, projects: Sequence[str], timeout_s: int, say: Callable[[str], None]) -> Iterator[None]:
     """Hold the lease of these projects, or of all if none is given. Raises RuntimeError after `timeout_s`."""
-    run, has_ended = f"process {os.getpid()} on {socket.gethostname()} ({processes.machine()})", threading.Event()
+    run = f"process {os.getpid()} on {socket.gethostname()} ({processes.machine()})"
+    has_ended = threading.Event()
 
     def holder() -> str:
         """A gateway of release 0.3.0, or one without a quorum, grants no lease. That must not prevent a restore."""
         try:
-            return str(cloud.ask(GATEWAY, "PUT", _path(run), {"projects": projects})["holder"])
+            return cloud.gateway.request_lease(run, projects)
         except Refused:
             return run
 
@@ -61,8 +61,4 @@ def _was_killed(run: str) -> bool:
 
 def _release(cloud: Cloud, run: str) -> None:
     with suppress(Refused):
-        cloud.ask(GATEWAY, "DELETE", _path(run), repeat=False)
-
-
-def _path(run: str) -> str:
-    return f"zonegw/v1/restore-leases/{quote(run, safe='')}"
+        cloud.gateway.release_lease(run)

@@ -1,99 +1,55 @@
-"""Decides what a server gets among all that its project may use in this zone, and how that differs from what it had.
+"""Chooses a server's flavor, ports and groups in this zone, and notes how they differ from its old ones.
 
-A name matches exactly one thing, or is reported as missing. The operator's map replaces names.
+A name matches exactly one resource, or is reported as missing. The operator's map replaces names.
 """
 
 import math
 import re
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
-from pathlib import Path
 
-from raftreg.service import handwritten_files, mistakes, settings
 from raftreg.service.human_values import listed
-from zonegw.errors import ConfigError
-from zonegw.servers.cloud import Document
+from zonegw.servers.adapters.nova_records import NovaFlavor
 from zonegw.servers.model.backups import Backup
 from zonegw.servers.model.description import Description, Flavor
 from zonegw.servers.model.description import Network as OldNetwork
 from zonegw.servers.model.details import Details, KeyPair, assumed
-from zonegw.servers.model.topology import FloatingIp, Group, Network, Port, Resource, ServerGroup, Topology
+from zonegw.servers.model.topology import FloatingIp, Network, Port, ServerGroup, Topology
+from zonegw.servers.model.volumes import GIB
 from zonegw.servers.restore.networks.comparison import Comparison
 from zonegw.servers.restore.networks.counterparts import Twins
 from zonegw.servers.restore.networks.ports import PortPlanner, Wiring, plan_floating_ips
+from zonegw.servers.restore.options import NameMap
 
-_GIB = 1 << 30
+# The host names that Nova accepts, by microversion.
 _HOSTNAMES = {"2.90": r"[a-zA-Z0-9][a-zA-Z0-9-]{0,61}[a-zA-Z0-9]", "2.94": r"[a-zA-Z0-9._-]{1,255}"}
 _NO_DETAILS = (
     "its backup lacks MAC addresses, port settings, firewall rules, routers, key pair, server group, lock and host name"
 )
 
 
-@dataclass(frozen=True)
-class Map:
-    """Names or IDs in the lost zone, each with a name or ID in this one. "" leaves a network or a group out,
-    and gives a volume the default type."""
-
-    flavors: dict[str, str] = field(default_factory=dict)
-    networks: dict[str, str] = field(default_factory=dict)
-    security_groups: dict[str, str] = field(default_factory=dict)
-    server_groups: dict[str, str] = field(default_factory=dict)
-    volume_types: dict[str, str] = field(default_factory=dict)
-
-    def by_kind(self) -> dict[type[Resource], dict[str, str]]:
-        return {Network: self.networks, Group: self.security_groups, ServerGroup: self.server_groups}
-
-
-def read_map(file: Path) -> Map:
-    """Raises ConfigError, and warns through `raftreg.service.mistakes`."""
-    with settings.in_toml(file):
-        tables = settings.read_toml(file)
-        if not any(tables.values()):
-            raise ConfigError(
-                mistakes.with_location(file, None, "the map has no names: fill it in, or leave --map out")
-            )
-        for table, names in tables.items():
-            if isinstance(names, dict):
-                pairs = list(_pairs(table, names))
-                tables[table] = dict(pairs)
-                if twice := [name for name, value in pairs if tables[table][name] != value]:
-                    raise ConfigError(f"{table}.{twice[0]} stands twice: remove one of the lines")
-        return settings.read(Map, tables, file.parent)
-
-
-def _pairs(table: str, names: Document, before: str = "") -> Iterable[tuple[str, str]]:
-    """TOML reads `m1.small = "x"` as a table in a table."""
-    for part, value in names.items():
-        name = before + part
-        if isinstance(value, dict) and value:
-            yield from _pairs(table, value, f"{name}.")
-        elif isinstance(value, str):
-            handwritten_files.check_value(f"{table}.{name}", name)
-            handwritten_files.check_value(f"{table}.{name}", value)
-            yield name, value
-        else:
-            raise ConfigError(f"{table}.{name} must be a name or ID in double quotes, not {value!r:.60}")
-
-
 @dataclass
 class Offer:
-    """What one project may use. `hosts` counts the compute hosts that work. `key_pairs` are the operator's own."""
+    """The resources that one project may use in this zone.
 
-    flavors: list[Document]
+    `hosts` counts the working compute hosts, and `key_pairs` are the operator's own.
+    """
+
+    flavors: list[NovaFlavor]
     topology: Topology
     hosts: int
     key_pairs: dict[str, KeyPair]
-    has_nova: Callable[[str], bool]
+    nova_supports: Callable[[str], bool]
     shows_allocation: bool = False
 
 
 @dataclass
 class Match:
-    """What to ask Neutron and Nova for. `labels` name the ports for people."""
+    """The resources that one server gets in this zone, and what it lacks. `labels` name its ports in the report."""
 
     target: Topology = field(default_factory=Topology)
-    flavor: Document | None = None
+    flavor: NovaFlavor | None = None
     wiring: Wiring = field(default_factory=Wiring)
     labels: list[str] = field(default_factory=list)
     server_group: str | None = None
@@ -105,52 +61,54 @@ class Match:
 
 
 class Matcher:
-    """Matches the servers of one project, which had the `addresses`. `providers` are the administrators' projects.
+    """Chooses flavors, ports and groups for the servers of one project. `addresses` are all their old addresses.
 
-    The methods' `server` is the ID of the new server, if it exists.
+    A method's `server_id` names an existing server whose ports and place in its group may be reused.
     """
 
-    def __init__(self, offer: Offer, names: Map, providers: Collection[str], addresses: Iterable[str]) -> None:
-        self._offer, self._map, self._providers = offer, names, providers
-        self._ports, self._joining = (
-            PortPlanner(offer.topology, addresses, shows_allocation=offer.shows_allocation),
-            Counter[str](),
-        )
+    def __init__(self, offer: Offer, names: NameMap, admin_projects: Collection[str], addresses: Iterable[str]) -> None:
+        self._offer = offer
+        self._map = names
+        self._admin_projects = admin_projects
+        self._ports = PortPlanner(offer.topology, addresses, shows_allocation=offer.shows_allocation)
+        self._new_members: Counter[str] = Counter()
 
-    def detailed(
-        self, backup: Backup, flavor: Flavor, details: Details, server: str | None, *, floating: bool
+    def match_details(
+        self, backup: Backup, flavor: Flavor, details: Details, server_id: str | None, *, floating: bool
     ) -> Match:
+        """Match a server whose backup has details, and compare its new ports with the old. `floating` also plans its
+        floating IPs.
+        """
         match = Match(self._offer.topology, notes=list(details.remarks))
-        self._flavor(match, backup, flavor)
-        specs = (match.flavor or {}).get("extra_specs", details.extra_specs)
-        for verb, first, second in (("lacks", details.extra_specs, specs), ("adds", specs, details.extra_specs)):
-            if differing := sorted(f"{key}={value}" for key, value in first.items() - second.items()):
-                match.notes.append(f"its flavor {verb} the extra specs {listed(differing)}")
-        twins = self._wire(match, details, self._map, server)
+        self._choose_flavor(match, backup, flavor)
+        if match.flavor:
+            match.notes += _extra_spec_notes(details.extra_specs, match.flavor.extra_specs)
+        twins = self._plan_ports(match, details, self._map, server_id)
         for old, new in match.wiring.ports:
             comparison = Comparison(old, new, twins)
             match.missing += comparison.missing()
             match.exposures += comparison.exposures()
-            match.notes += () if match.wiring.missing else comparison.losses()
+            if not match.wiring.missing:
+                match.notes += comparison.losses()
         if floating:
             plan_floating_ips(match.wiring, twins)
-        given = {old.floating_ip_address for old, _ in match.wiring.floating}
-        given |= {kept.floating_ip_address for _, new in match.wiring.ports for kept in match.target.floating_ips(new)}
-        if lost := sorted({old.floating_ip_address for old in twins.source.all(FloatingIp)} - given):
-            match.notes.append(
-                f"it gets no floating IP{' without --floating-ips' * (not floating)}; it had {listed(lost)}"
-            )
-        if details.server_group and (group := match.wiring.twin(twins, ServerGroup, details.server_group)):
-            self._join(match, twins.source.table(ServerGroup)[details.server_group], group, server)
-        self._names(match, details)
+        if lost := _lost_floating_ips(match, twins.source):
+            condition = "" if floating else " without --floating-ips"
+            match.notes.append(f"it gets no floating IP{condition}; it had {listed(lost)}")
+        if details.server_group:
+            group = match.wiring.twin(twins, ServerGroup, details.server_group)
+            if group:
+                self._join_group(match, twins.source.table(ServerGroup)[details.server_group], group, server_id)
+        self._choose_hostname(match, details.hostname or "")
+        self._choose_key_pair(match, details.key_pair)
         match.missing += match.wiring.missing
         return match
 
-    def described(self, backup: Backup, description: Description, server: str | None) -> Match:
-        """For a backup without details."""
+    def match_description(self, backup: Backup, description: Description, server_id: str | None) -> Match:
+        """Match a server whose backup has a description, but no details."""
         match = Match(self._offer.topology, notes=[_NO_DETAILS])
-        self._flavor(match, backup, description.flavor)
-        self._wire(match, assumed(description, backup.server), self._map, server)
+        self._choose_flavor(match, backup, description.flavor)
+        self._plan_ports(match, assumed(description, backup.server), self._map, server_id)
         match.missing += match.wiring.missing
         secured = [new.port_security_enabled for _, new in match.wiring.ports]
         if description.details:
@@ -167,45 +125,60 @@ class Matcher:
             match.notes.append(f"it gets no floating IP; it had {listed(description.floating)}")
         return match
 
-    def undescribed(self, backup: Backup, flavor: str | None, network: str | None, server: str | None) -> Match:
-        """For a backup without a description: the flavor and the network that the operator has named, if any."""
-        match, offer = Match(self._offer.topology), self._offer
+    def match_undescribed(
+        self, backup: Backup, flavor: str | None, network: str | None, server_id: str | None
+    ) -> Match:
+        """Match a server that no backup describes, with the flavor and network that the operator has named, if any."""
+        match = Match(self._offer.topology)
         if flavor is not None:
-            match.flavor = _one(match, "flavor", flavor, offer.flavors, by_id=True)
-            self._check_fit(match, backup)
-        elif fitting := [one for one in offer.flavors if _fits(one, backup)]:
-            # Extra specs may ask for a GPU, or for special hosts.
-            match.flavor = min(fitting, key=lambda one: (bool(one.get("extra_specs")), *_sizes(one)[::-1], one["id"]))
+            self._look_up_flavor(match, flavor, by_id=True)
+            self._reject_small_flavor(match, backup)
+        elif fitting := [offered for offered in self._offer.flavors if _fits(offered, backup)]:
+            match.flavor = min(fitting, key=_flavor_cost)
         else:
-            match.missing.append(f"a flavor with {_needs(backup)}")
+            match.missing.append(f"a flavor with {_describe_needs(backup)}")
         if network:
-            wish = Description(Flavor("", 0, 0, 0), networks=[OldNetwork(network, True, [])])
-            self._wire(match, assumed(wish, backup.server), Map(networks={network: network}), server)
+            made_up = Description(Flavor("", 0, 0, 0), networks=[OldNetwork(network, True, [])])
+            self._plan_ports(match, assumed(made_up, backup.server), NameMap(networks={network: network}), server_id)
             match.missing += match.wiring.missing
         how = "that of --flavor" if flavor else "the smallest that fits"
         where = "--network" if network else "no network"
         match.notes.append(f"no backup describes it: its name is made up, its flavor is {how}, and it has {where}")
         return match
 
-    def _flavor(self, match: Match, backup: Backup, old: Flavor) -> None:
+    def _choose_flavor(self, match: Match, backup: Backup, old: Flavor) -> None:
         name = self._map.flavors.get(old.name, old.name)
-        match.flavor = _one(match, "flavor", name, self._offer.flavors, by_id=old.name in self._map.flavors)
+        self._look_up_flavor(match, name, by_id=old.name in self._map.flavors)
         if match.flavor is None:
-            alike = [one["name"] for one in self._offer.flavors if _sizes(one) == (old.vcpus, old.ram, old.disk)]
-            match.missing[-1] += f" ({old.sizes()}{f', like {listed(alike[:3])}' if alike else ''})"
-        elif _sizes(match.flavor) != (old.vcpus, old.ram, old.disk):
+            alike = [flavor.name for flavor in self._offer.flavors if _sizes(flavor) == _sizes(old)]
+            hint = f", like {listed(alike[:3])}" if alike else ""
+            match.missing[-1] += f" ({old.sizes()}{hint})"
+        elif _sizes(match.flavor) != _sizes(old):
             match.notes.append(f"its flavor had {old.sizes()}, and has {Flavor('', *_sizes(match.flavor)).sizes()}")
-        self._check_fit(match, backup)
+        self._reject_small_flavor(match, backup)
+
+    def _look_up_flavor(self, match: Match, name: str, *, by_id: bool) -> None:
+        """Give the match the only flavor of this name, or report it as missing. With `by_id`, `name` may be an ID."""
+        flavors = [flavor for flavor in self._offer.flavors if flavor.name == name]
+        if by_id and not flavors:
+            flavors = [flavor for flavor in self._offer.flavors if flavor.id == name]
+        if len(flavors) == 1:
+            match.flavor = flavors[0]
+        elif flavors:
+            match.missing.append(f"the choice among {len(flavors)} flavors {name!r}")
+        else:
+            match.missing.append(f"flavor {name!r}")
 
     @staticmethod
-    def _check_fit(match: Match, backup: Backup) -> None:
+    def _reject_small_flavor(match: Match, backup: Backup) -> None:
         if match.flavor is not None and not _fits(match.flavor, backup):
-            match.missing.append(f"a flavor with {_needs(backup)}, which {match.flavor['name']!r} lacks")
+            match.missing.append(f"a flavor with {_describe_needs(backup)}, which {match.flavor.name!r} lacks")
             match.flavor = None
 
-    def _wire(self, match: Match, details: Details, names: Map, server: str | None) -> Twins:
-        twins = Twins(details.topology(), match.target, names.by_kind(), self._providers)
-        match.wiring = self._ports.wire([twins.source.table(Port)[key] for key in details.ports], twins, server)
+    def _plan_ports(self, match: Match, details: Details, names: NameMap, server_id: str | None) -> Twins:
+        """Plan the server's ports, and return the lookup from its old resources to this zone's."""
+        twins = Twins(details.topology(), match.target, names.by_kind(), self._admin_projects)
+        match.wiring = self._ports.wire([twins.source.table(Port)[key] for key in details.ports], twins, server_id)
         for old, new in match.wiring.ports:
             network = match.target.table(Network)[new.network_id]
             name = network.name or network.identity
@@ -214,54 +187,69 @@ class Matcher:
             if lost := [address for address in old.addresses if address not in new.addresses]:
                 match.notes.append(f"it does not keep the address {listed(lost)} in {name!r}")
         needed = [reference for key in details.ports for reference in twins.source.table(Port)[key].references()]
-        needed += [(ServerGroup, details.server_group)] if details.server_group else []
+        if details.server_group:
+            needed.append((ServerGroup, details.server_group))
         for kind, key in needed:
-            if twins.mapped(resource := twins.source.table(kind)[key]) == "":
+            resource = twins.source.table(kind)[key]
+            if twins.mapped(resource) == "":
                 match.notes.append(f"the map leaves out its {resource.title}")
         return twins
 
-    def _join(self, match: Match, old: ServerGroup, group: ServerGroup, server: str | None) -> None:
+    def _join_group(self, match: Match, old: ServerGroup, group: ServerGroup, server_id: str | None) -> None:
         match.server_group = group.id
-        self._joining[group.id] += server not in group.members
+        if server_id not in group.members:
+            self._new_members[group.id] += 1
         if (old.policy, old.rules) != (group.policy, group.rules):
             match.notes.append(f"its {group.title} has another policy or other rules than before")
-        places = self._offer.hosts * group.rules.get("max_server_per_host", 1)
-        if group.policy == "anti-affinity" and len(group.members) + self._joining[group.id] > places:
+        capacity = self._offer.hosts * group.rules.get("max_server_per_host", 1)
+        if group.policy == "anti-affinity" and len(group.members) + self._new_members[group.id] > capacity:
             match.missing.append(f"a further compute host for {group.title}")
 
-    def _names(self, match: Match, details: Details) -> None:
-        offer, hostname = self._offer, details.hostname or ""
-        if any(offer.has_nova(version) and re.fullmatch(form, hostname) for version, form in _HOSTNAMES.items()):
+    def _choose_hostname(self, match: Match, hostname: str) -> None:
+        patterns = [pattern for version, pattern in _HOSTNAMES.items() if self._offer.nova_supports(version)]
+        if any(re.fullmatch(pattern, hostname) for pattern in patterns):
             match.hostname = hostname
         elif hostname:
             match.notes.append(f"this Nova derives its host name from its name; it was {hostname!r}")
-        match.key_pair = pair = details.key_pair
-        if pair and offer.key_pairs.get(pair.name, pair) != pair:
+
+    def _choose_key_pair(self, match: Match, pair: KeyPair | None) -> None:
+        match.key_pair = pair
+        if pair and self._offer.key_pairs.get(pair.name, pair) != pair:
             match.notes.append(f"its key pair gets another name: this login has its own pair {pair.name!r}")
 
 
-def _one(match: Match, kind: str, name: str, among: Sequence[Document], *, by_id: bool) -> Document | None:
-    found = [one for one in among if one["name"] == name] or [one for one in among if by_id and one["id"] == name]
-    if len(found) == 1:
-        return found[0]
-    match.missing.append(f"the choice among {len(found)} {kind}s {name!r}" if found else f"{kind} {name!r}")
-    return None
+def _extra_spec_notes(old: dict[str, str], new: dict[str, str]) -> Iterator[str]:
+    for verb, specs in (("lacks", old.items() - new.items()), ("adds", new.items() - old.items())):
+        if pairs := sorted(f"{key}={value}" for key, value in specs):
+            yield f"its flavor {verb} the extra specs {listed(pairs)}"
 
 
-def _sizes(flavor: Document) -> tuple[int, int, int]:
-    return flavor["vcpus"], flavor["ram"], flavor["disk"]
+def _lost_floating_ips(match: Match, source: Topology) -> list[str]:
+    """Return the server's old floating addresses that it neither keeps nor gets a replacement for."""
+    replaced = {old.floating_ip_address for old, _ in match.wiring.floating}
+    kept = {ip.floating_ip_address for _, port in match.wiring.ports for ip in match.target.floating_ips(port)}
+    return sorted({old.floating_ip_address for old in source.all(FloatingIp)} - replaced - kept)
+
+
+def _sizes(flavor: Flavor | NovaFlavor) -> tuple[int, int, int]:
+    return flavor.vcpus, flavor.ram, flavor.disk
+
+
+def _flavor_cost(flavor: NovaFlavor) -> tuple[bool, int, int, int, str]:
+    """Return a sort key that puts small, plain flavors first. Extra specs may ask for a GPU, or for special hosts."""
+    return bool(flavor.extra_specs), flavor.disk, flavor.ram, flavor.vcpus, flavor.id
 
 
 def _disk_gib(backup: Backup) -> int:
-    """Nova lets only administrators boot an image with a flavor whose disk is 0."""
+    """Return the disk size that a flavor needs for the backup. Only administrators may boot an image with size 0."""
     if backup.is_of_volume:
         return 0
-    return max(1, backup.min_disk, math.ceil(max(backup.size, backup.virtual_size) / _GIB))
+    return max(1, backup.min_disk, math.ceil(max(backup.size, backup.virtual_size) / GIB))
 
 
-def _fits(flavor: Document, backup: Backup) -> bool:
-    return bool(flavor["disk"] >= _disk_gib(backup) and flavor["ram"] >= backup.min_ram)
+def _fits(flavor: NovaFlavor, backup: Backup) -> bool:
+    return flavor.disk >= _disk_gib(backup) and flavor.ram >= backup.min_ram
 
 
-def _needs(backup: Backup) -> str:
+def _describe_needs(backup: Backup) -> str:
     return f"{_disk_gib(backup)} GiB of disk" + (f" and {backup.min_ram} MiB of memory" if backup.min_ram else "")

@@ -3,64 +3,52 @@
 from collections import Counter
 from functools import cached_property
 
+from zonegw.servers.adapters.cinder import Quota
+from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.inventory import Inventory
-from zonegw.servers.cloud import NEUTRON, NOVA, Cloud, Document
+from zonegw.servers.adapters.nova_records import NovaFlavor
 from zonegw.servers.model.details import KeyPair
 from zonegw.servers.restore.key_pairs import KeyPairs
 from zonegw.servers.restore.matching import Offer
 
-_QUOTAS = {"instances": "Instances", "cores": "Cores", "ram": "RAM", "server_groups": "ServerGroups"}
-_LIMITS = {"ram": "maxTotalRAMSize", "server_groups": "maxServerGroups"}
-
 
 class Offers:
-    """What is common to all projects is read once. Methods raise ServerError."""
+    """Reads what Nova and Neutron offer to each project. Zone-wide facts are read once. Methods raise ServerError."""
 
     def __init__(self, cloud: Cloud) -> None:
-        self._cloud, self._inventory = cloud, Inventory(cloud)
+        self._cloud = cloud
+        self._inventory = Inventory(cloud)
 
-    def of(self, project: str) -> Offer:
-        flavors = [flavor for flavor, users in self._flavors if users is None or project in users]
+    def read(self, project: str) -> Offer:
         return Offer(
-            flavors,
-            self._inventory.of(project),
-            self._hosts,
-            self._key_pairs,
-            self._cloud.has_nova,
-            self._shows_allocation,
+            flavors=[flavor for flavor, projects in self._flavors if flavor.is_public or project in projects],
+            topology=self._inventory.of(project),
+            hosts=self._working_hosts,
+            key_pairs=self._key_pairs,
+            nova_supports=self._cloud.nova.supports,
+            shows_allocation=self._shows_allocation,
         )
 
-    def room(self, project: str) -> Counter[tuple[str, str]]:
-        """What the project's quotas have left, by service and name. Those without a limit are not in it."""
-        limits = self._cloud.ask(NOVA, "GET", "limits", tenant_id=project)["limits"]["absolute"]
-        most = {name: limits[_LIMITS.get(name, f"maxTotal{word}")] for name, word in _QUOTAS.items()}
-        left = {(NOVA, name): most[name] - limits[f"total{_QUOTAS[name]}Used"] for name in most if most[name] >= 0}
-        quotas = (self._cloud.find(NEUTRON, f"v2.0/quotas/{project}/details") or {}).get("quota", {})
-        return Counter(
-            left | {(NEUTRON, name): row["limit"] - row["used"] for name, row in quotas.items() if row["limit"] >= 0}
-        )
+    def free_quota(self, project: str) -> Quota:
+        """Return the project's unused quota in Nova and Neutron. Quotas without a limit are left out."""
+        return Counter({**self._cloud.nova.free_quota(project), **self._cloud.neutron.free_quota(project)})
 
     @cached_property
     def _shows_allocation(self) -> bool:
-        return self._cloud.find(NEUTRON, "v2.0/extensions/ip_allocation") is not None
+        return self._cloud.neutron.has_extension("ip_allocation")
 
     @cached_property
-    def _hosts(self) -> int:
-        services = self._cloud.ask(NOVA, "GET", "os-services", binary="nova-compute")["services"]
-        return sum((service["status"], service["state"]) == ("enabled", "up") for service in services)
+    def _working_hosts(self) -> int:
+        services = self._cloud.nova.list_compute_services()
+        return sum(service.status == "enabled" and service.state == "up" for service in services)
 
     @cached_property
     def _key_pairs(self) -> dict[str, KeyPair]:
-        return KeyPairs(self._cloud).permanent()
+        return KeyPairs(self._cloud.nova).list_permanent()
 
     @cached_property
-    def _flavors(self) -> list[tuple[Document, set[str] | None]]:
-        """Each with the projects that may use it; None means all."""
-        flavors = self._cloud.each(NOVA, "flavors/detail", "flavors", is_public="None")
-        return [(one, self._users(one)) for one in flavors if not one.get("OS-FLV-DISABLED:disabled")]
-
-    def _users(self, flavor: Document) -> set[str] | None:
-        if flavor["os-flavor-access:is_public"]:
-            return None
-        access = self._cloud.ask(NOVA, "GET", f"flavors/{flavor['id']}/os-flavor-access")["flavor_access"]
-        return {one["tenant_id"] for one in access}
+    def _flavors(self) -> list[tuple[NovaFlavor, set[str]]]:
+        """The enabled flavors, each with the projects that have access to it if it is private."""
+        nova = self._cloud.nova
+        enabled = [flavor for flavor in nova.list_flavors() if not flavor.is_disabled]
+        return [(flavor, set() if flavor.is_public else nova.list_flavor_projects(flavor.id)) for flavor in enabled]

@@ -6,116 +6,125 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from zonegw.servers.cloud import CINDER, Cloud, Document
+from zonegw.servers.adapters.cinder import CINDER, Quota, quota_for
+from zonegw.servers.adapters.cinder_records import CinderVolume, VolumeType
+from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.model.backups import Backup
 from zonegw.servers.model.volumes import GIB, SOURCE, UNFINISHED, Volume
-from zonegw.servers.volumes import cinder
-from zonegw.servers.volumes.cinder import Quota
 
-_SIZE_MAX = CINDER, "per_volume_gigabytes"
+_SIZE_QUOTA = "per_volume_gigabytes"
 
 
 @dataclass
-class Planned:
-    """A volume to restore. `type` is an ID; without one, Cinder takes its default."""
+class VolumePlan:
+    """The plan to restore the volume `old` from `backup`. Without a `type_id`, Cinder takes its default type."""
 
     old: Volume
     backup: Backup
-    type: str | None = None
+    type_id: str | None = None
     type_name: str = ""
 
     @property
-    def size(self) -> int:
+    def size_gib(self) -> int:
         return math.ceil(self.backup.size / GIB)
 
-    def is_restored_as(self, shown: Document, user: str) -> bool:
-        """Whether the restore can use this volume. A finished one may have later data, and only if it is shared is that
-        right. Tenants can write the metadata, but can't create a volume as the operator's `user`."""
-        metadata, status = shown["metadata"], shown["status"]
-        if shown["user_id"] != user or metadata.get(SOURCE) != self.old.id or "deleting" in status:
+    def is_restored_as(self, volume: CinderVolume, user: str) -> bool:
+        """Return whether a restore has already created `volume` for this plan.
+
+        A finished volume may have newer data, so it counts only while it is shared and attached. Tenants can write the
+        metadata, but can't create a volume as the operator's `user`.
+        """
+        if volume.user_id != user or volume.metadata.get(SOURCE) != self.old.id or "deleting" in volume.status:
             return False
-        is_shared = self.old.multiattach and shown["attachments"]
-        has_type = not self.type_name or shown["volume_type"] == self.type_name
-        return bool(is_shared or (has_type and metadata.get(UNFINISHED) == self.backup.id))
+        if self.old.multiattach and volume.attachments:
+            return True
+        has_type = not self.type_name or volume.volume_type == self.type_name
+        return has_type and volume.metadata.get(UNFINISHED) == self.backup.id
 
 
-def held_by(point: Sequence[Backup]) -> dict[str, Backup]:
+def backups_by_volume(point: Sequence[Backup]) -> dict[str, Backup]:
     """Return the backups of a complete recovery point by the IDs of their volumes. Raises ServerError."""
-    saved = [volume for volume in point[0].volumes() if not volume.omitted]
-    images = point if point[0].is_of_volume else point[1:]
-    if [volume.is_root for volume in saved] != [backup is point[0] for backup in images]:
+    root = point[0]
+    saved = [volume for volume in root.volumes() if not volume.omitted]
+    images = point if root.is_of_volume else point[1:]
+    if [volume.is_root for volume in saved] != [backup is root for backup in images]:
         raise ServerError(
-            f"the list of volumes in its backup {point[0].id} was edited, or is of a later release: choose another "
+            f"the list of volumes in its backup {root.id} was edited, or is of a later release: choose another "
             "with --at, or create the volumes from its images"
         )
     return {volume.id: backup for volume, backup in zip(saved, images, strict=True)}
 
 
-def planned_for(point: Sequence[Backup], shared: Callable[[], Mapping[str, Backup]]) -> list[Planned]:
-    """`shared()` has the newest backup of each volume of the project. Raises ServerError."""
-    own, planned = held_by(point), []
+def plan_volumes(point: Sequence[Backup], newest_backups: Callable[[], Mapping[str, Backup]]) -> list[VolumePlan]:
+    """Return a plan for each volume of the recovery point that has a backup. Raises ServerError.
+
+    A shared data volume gets its newest backup in the project, which `newest_backups()` returns by volume ID.
+    """
+    own_backups = backups_by_volume(point)
+    plans = []
     for volume in point[0].volumes():
-        is_shared = volume.multiattach and volume.omitted in (None, "shared") and not volume.is_root
-        if found := list(filter(None, [own.get(volume.id), shared().get(volume.id) if is_shared else None])):
-            planned.append(Planned(volume, max(found, key=lambda backup: backup.taken_s)))
-    return planned
+        candidates = [own_backups.get(volume.id)]
+        if volume.multiattach and volume.omitted in (None, "shared") and not volume.is_root:
+            candidates.append(newest_backups().get(volume.id))
+        if backups := [backup for backup in candidates if backup]:
+            plans.append(VolumePlan(volume, max(backups, key=lambda backup: backup.taken_s)))
+    return plans
 
 
 class VolumeOffer:
-    """What one project has, and may use, in Cinder. It is read at its first use. Methods raise ServerError."""
+    """The volumes, volume types and quota of one project, each read at its first use. Methods raise ServerError."""
 
     def __init__(self, cloud: Cloud, project: str) -> None:
-        self._cloud, self._project, self._counted = cloud, project, set[str]()
+        self._cloud = cloud
+        self._cinder = cloud.cinder
+        self._project = project
+        self._counted: set[str] = set()
 
     @cached_property
-    def _volumes(self) -> list[Document]:
-        return cinder.volumes_of(self._cloud, self._project)
+    def _volumes(self) -> list[CinderVolume]:
+        return self._cinder.list_volumes(project_id=self._project)
 
     @cached_property
-    def _types(self) -> list[Document]:
-        def is_open(key: str) -> bool:
-            rows = self._cloud.ask(CINDER, "GET", f"types/{key}/os-volume-type-access")["volume_type_access"]
-            return any(row["project_id"] == self._project for row in rows)
-
-        rows = self._cloud.ask(CINDER, "GET", "types", is_public="None")["volume_types"]
-        return [row for row in rows if row["is_public"] or is_open(row["id"])]
+    def _types(self) -> list[VolumeType]:
+        return self._cinder.list_usable_types(self._project)
 
     @cached_property
     def free_quota(self) -> Quota:
-        return cinder.free_quota(self._cloud, self._project)
+        return self._cinder.free_quota(self._project)
 
-    def match(self, volumes: Sequence[Planned], names: Mapping[str, str]) -> list[str]:
-        """Give each volume its type, and return what is missing. `names` are those of the operator's map."""
-        if volumes and not self._cloud.has(CINDER):
+    def match(self, plans: Sequence[VolumePlan], type_names: Mapping[str, str]) -> list[str]:
+        """Give each planned volume its type, and return what is missing. `type_names` is from the operator's map."""
+        if plans and not self._cinder.exists:
             return ["Cinder in this zone's service catalogue"]
         try:
-            return list(self._match(volumes, names))
+            return [missing for plan in plans for missing in self._match_volume(plan, type_names)]
         except Refused as error:  # the project's other servers need no Cinder
             return [f"a working Cinder ({error})"]
 
-    def _match(self, volumes: Sequence[Planned], names: Mapping[str, str]) -> Iterator[str]:
-        for volume in volumes:
-            if volume.size > self.free_quota.get(_SIZE_MAX, volume.size):
-                yield f"quota of {_SIZE_MAX[1]} in {CINDER}"
-            if not (name := names.get(volume.old.type, volume.old.type)):
-                if volume.old.multiattach:
-                    yield f'a volume type with multiattach: map {volume.old.type!r} to its name, not to ""'
-                continue
-            found = next((row for row in self._types if name in (row["name"], row["id"])), None)
-            if found is None:
-                yield f"volume type {name!r}"
-            elif volume.old.multiattach and found["extra_specs"].get("multiattach") != "<is> True":
-                yield f"a volume type with multiattach, which {name!r} lacks"
-            else:
-                volume.type, volume.type_name = found["id"], found["name"]
+    def _match_volume(self, plan: VolumePlan, type_names: Mapping[str, str]) -> Iterator[str]:
+        if plan.size_gib > self.free_quota.get((CINDER.name, _SIZE_QUOTA), math.inf):
+            yield f"quota of {_SIZE_QUOTA} in Cinder"
+        name = type_names.get(plan.old.type, plan.old.type)
+        if not name:
+            if plan.old.multiattach:
+                yield f'a volume type with multiattach: map {plan.old.type!r} to its name, not to ""'
+            return
+        volume_type = next((offered for offered in self._types if name in (offered.name, offered.id)), None)
+        if volume_type is None:
+            yield f"volume type {name!r}"
+        elif plan.old.multiattach and not volume_type.allows_multiattach:
+            yield f"a volume type with multiattach, which {name!r} lacks"
+        else:
+            plan.type_id = volume_type.id
+            plan.type_name = volume_type.name
 
-    def needs(self, volumes: Iterable[Planned]) -> Quota:
-        """Return the quota for the volumes that neither exist nor were counted for another server."""
+    def count_quota(self, plans: Iterable[VolumePlan]) -> Quota:
+        """Return the quota for the planned volumes that neither exist nor were counted by an earlier call."""
         needs: Quota = Counter()
-        for volume in volumes:
-            exists = any(volume.is_restored_as(shown, self._cloud.user) for shown in self._volumes)
-            if not exists and volume.old.id not in self._counted:
-                needs += cinder.quota_for("volumes", volume.size, volume.type_name)
-            self._counted.add(volume.old.id)
+        for plan in plans:
+            exists = any(plan.is_restored_as(volume, self._cloud.user) for volume in self._volumes)
+            if not exists and plan.old.id not in self._counted:
+                needs += quota_for("volume", plan.size_gib, plan.type_name)
+            self._counted.add(plan.old.id)
         return needs

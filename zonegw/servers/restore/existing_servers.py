@@ -1,0 +1,99 @@
+"""Finds the servers of a plan that exist in this zone already, so that a repeated restore builds none twice."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from enum import Enum, auto
+
+from zonegw.servers.adapters.cloud import Cloud
+from zonegw.servers.jobs import FAILED
+from zonegw.servers.model.description import RESTORED_FROM, UNFINISHED
+from zonegw.servers.restore.options import RestoreOptions
+from zonegw.servers.restore.point_selection import format_time
+from zonegw.servers.restore.server_plan import EXISTS, ExistingServer, ServerPlan
+
+_Index = defaultdict[str | tuple[str, str | None], list[ExistingServer]]
+"""Servers by their ID, by each of their tags, and by the pair of their name and source image."""
+
+
+class ExistingState(Enum):
+    """What a server that exists already means for its restore."""
+
+    UNFINISHED = auto()  # the restore finishes or replaces it
+    BROKEN = auto()
+    FROM_OTHER_BACKUP = auto()
+    COMPLETE = auto()
+
+
+def existing_state(server: ExistingServer, required_backup: str | None) -> ExistingState:
+    """Classify an existing server. `required_backup` is the ID of the backup that --at has chosen, if any."""
+    if server.status == "ERROR":
+        return ExistingState.UNFINISHED if server.is_unfinished else ExistingState.BROKEN
+    is_source_known = server.image or server.status != "BUILD"
+    if required_backup and is_source_known and server.image != required_backup:
+        return ExistingState.FROM_OTHER_BACKUP
+    return ExistingState.UNFINISHED if server.is_unfinished else ExistingState.COMPLETE
+
+
+def end_if_existing(plan: ServerPlan, servers: Sequence[ExistingServer], options: RestoreOptions) -> bool:
+    """End the plan's outcome if its existing `servers` leave nothing to build, and return whether they do.
+
+    An unfinished server is recorded in the plan.
+    """
+    if not servers:
+        return False
+    plan.unfinished = next((server for server in servers if server.is_unfinished), None)
+    server = plan.unfinished or min(servers, key=lambda server: server.status == "ERROR")
+    outcome = plan.outcome
+    match existing_state(server, None if options.at_s is None else plan.backup.id):
+        case ExistingState.UNFINISHED:
+            return False
+        case ExistingState.BROKEN:
+            outcome.end(FAILED, f"its server {server.id} is in ERROR: repair it, or delete it and repeat the command")
+        case ExistingState.FROM_OTHER_BACKUP:
+            time = format_time(plan.backup.taken_s)
+            outcome.end(FAILED, f"its server {server.id} is not from the backup of {time}: to go back, delete it first")
+        case ExistingState.COMPLETE:
+            outcome.end(EXISTS, "" if server.status in ("ACTIVE", "SHUTOFF") else f"it is {server.status}")
+    outcome.new_server = server.id
+    outcome.backup = None
+    outcome.age_s = None
+    outcome.notes.clear()
+    outcome.volumes.clear()
+    return True
+
+
+def select_unbuilt(cloud: Cloud, plans: Sequence[ServerPlan], options: RestoreOptions) -> list[ServerPlan]:
+    """Return the plans of one project whose servers must be built or finished, and end the outcomes of the others.
+
+    A server counts as restored if it has the plan's tag, or the planned name and one of the backups as its image.
+    In the backups' own zone, the original server counts too.
+    """
+    if not plans:
+        return []
+    index = _index_servers(cloud, plans, options)
+    unbuilt = []
+    for plan in plans:
+        namesakes = [server for backup in plan.series.backups for server in index[plan.outcome.name, backup.id]]
+        if end_if_existing(plan, index[plan.tag] + namesakes, options):
+            continue
+        originals = [server for old_id in plan.ancestors for server in index[old_id] + index[RESTORED_FROM + old_id]]
+        if originals and not plan.unfinished:
+            plan.original = originals[0].id
+        unbuilt.append(plan)
+    return unbuilt
+
+
+def _index_servers(cloud: Cloud, plans: Sequence[ServerPlan], options: RestoreOptions) -> _Index:
+    index: _Index = defaultdict(list)
+    volume_backed = {key for plan in plans if plan.backup.is_of_volume for key in (plan.outcome.name, plan.tag)}
+    for server in cloud.nova.list_servers(tenant_id=plans[0].project):
+        # The image of a volume-backed server costs requests to Cinder.
+        needs_image = server.image or volume_backed & {server.name, *server.tags}
+        image = cloud.source_image(server) if needs_image else None
+        existing = ExistingServer(server.id, server.status, image, UNFINISHED in server.tags)
+        index[server.name, image].append(existing)
+        for key in (server.id, *server.tags):
+            index[key].append(existing)
+        if options.zone == cloud.zone:
+            index[RESTORED_FROM + server.id].append(existing)
+    return index

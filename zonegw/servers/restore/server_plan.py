@@ -1,0 +1,123 @@
+"""The plan of one server: what it is restored from, and what it gets in this zone."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+from raftreg.service.human_values import listed
+from zonegw.servers.jobs import Outcome
+from zonegw.servers.model.backups import Backup, Series, is_nova_id
+from zonegw.servers.model.description import RESTORED_FROM, Description
+from zonegw.servers.model.details import Details
+from zonegw.servers.model.topology import Port
+from zonegw.servers.model.volumes import Volume
+from zonegw.servers.restore.matching import Match, Matcher
+from zonegw.servers.restore.options import RestoreOptions
+from zonegw.servers.restore.volume_plan import VolumePlan
+
+READY = "ready"
+EXISTS = "there already"
+LEFT_OUT = "left out"
+# Each ancestor takes one of a server's 50 tags.
+_ANCESTORS_MAX = 8
+
+
+@dataclass(frozen=True)
+class ExistingServer:
+    """A server in this zone's Nova. `is_unfinished` means that a restore has created it, but not finished it."""
+
+    id: str
+    status: str
+    image: str | None
+    is_unfinished: bool
+
+
+@dataclass
+class ServerPlan:
+    """The plan for a server that has a recovery point. The result in `outcome` is READY if it can be built."""
+
+    series: Series
+    backup: Backup
+    """The backup of the root disk."""
+    description: Description | None
+    outcome: Outcome
+    point: list[Backup] = field(default_factory=list)
+    """The backups of all disks in the recovery point."""
+    details: Details | None = None
+    details_s: float = 0
+    """The creation time of the backup that holds the details."""
+    later_exposures: list[str] = field(default_factory=list)
+    """The additional traffic that the server's security groups allow in newer backups of its project."""
+    old_volumes: list[Volume] = field(default_factory=list)
+    """The volumes that the lost server had."""
+    volumes: list[VolumePlan] = field(default_factory=list)
+    """The volumes that the new server gets."""
+    match: Match = field(default_factory=Match)
+    unfinished: ExistingServer | None = None
+    """The server that an earlier run has created, but not finished."""
+    original: str | None = None
+    """The ID of a server in this zone that is the lost server's ancestor, or was restored from an ancestor."""
+
+    @property
+    def project(self) -> str:
+        return self.series.project
+
+    @property
+    def tag(self) -> str:
+        """The tag by which every run recognises the restored server."""
+        return RESTORED_FROM + self.series.server
+
+    @property
+    def new_ports(self) -> list[Port]:
+        return [new for _, new in self.match.wiring.ports]
+
+    @property
+    def ancestors(self) -> list[str]:
+        """The IDs of the servers from which the lost server was itself restored."""
+        return list(filter(is_nova_id, self.description.ancestors if self.description else ()))[:_ANCESTORS_MAX]
+
+    @property
+    def lost_volumes(self) -> list[Volume]:
+        """The volumes that should have a backup, but that no usable recovery point holds."""
+        restored = {volume.old.id for volume in self.volumes}
+        return [old for old in self.old_volumes if old.omitted in (None, "shared") and old.id not in restored]
+
+    @property
+    def later_volumes(self) -> list[Volume]:
+        """The volumes that the server's newest list of volumes has, but this recovery point doesn't."""
+        known = {volume.id for volume in self.old_volumes}
+        if self.description:
+            known.update(self.description.volumes)
+        newer = (backup.volumes() for backup in self.series.backups if backup.taken_s > self.backup.taken_s)
+        return [volume for volume in next(filter(None, newer), ()) if volume.id not in known]
+
+    def lacks_data(self, options: RestoreOptions) -> bool:
+        """Return whether the new server will lack its vTPM state, or a volume that was not excluded from backups."""
+        if options.at_s is None and any(volume.omitted != "excluded" for volume in self.later_volumes):
+            return True
+        return bool(self.lost_volumes or (self.description and self.description.has_data_elsewhere()))
+
+    def match_with(self, matcher: Matcher, options: RestoreOptions) -> None:
+        """Set `match` to the flavor, ports and groups that fit what the backups record of the server."""
+        # The ports and the host of this server count as free.
+        server_id = self.original or (self.unfinished.id if self.unfinished else self.outcome.new_server)
+        if self.description is None:
+            self.match = matcher.match_undescribed(self.backup, options.flavor, options.network, server_id)
+        elif self.details is None:
+            self.match = matcher.match_description(self.backup, self.description, server_id)
+        else:
+            self.match = matcher.match_details(
+                self.backup, self.description.flavor, self.details, server_id, floating=options.floating_ips
+            )
+
+
+def loss_notes(description: Description, details: Details | None) -> Iterator[str]:
+    """Yield notes on the disks and settings that the server had, but that its backup lacks."""
+    yield from (f"its volume {volume} is lost: no backup holds it" for volume in description.volumes)
+    if description.vtpm:
+        yield "its vTPM state is lost: a disk that is sealed to the TPM stays locked"
+    if description.flavor.ephemeral:
+        yield "its ephemeral disk is lost: no backup holds it"
+    if description.key and not (details and details.key_pair):
+        yield f"it gets no key pair: its backup lacks the public key of {description.key!r}"
+    if description.left_out:
+        yield f"its description lacks {listed(description.left_out)}"

@@ -390,7 +390,7 @@ async def exercise_drills(described_api: DescribedApi) -> None:
     volume = await zone.create(**FORMATS, name="db", server_disk_bytes=stated_size(1, "db"))
     refused_size = f"/zonegw/v1/backups/{volume['id']}/refused-size"
     await described_api("GET", refused_size, 404, user="root")
-    await described_api("PUT", f"{volume['self']}/file", 400, data=b"disk", headers=OCTETS)
+    await described_api("PUT", f"{volume['self']}/file", 400, data=b"disk", headers={"Content-Type": OCTETS})
     await described_api("GET", refused_size, 403)
     await described_api("GET", refused_size, 200, user="root")
 

@@ -31,7 +31,7 @@ from zonegw.servers.model.topology import (
 )
 from zonegw.servers.restore.matching import Matcher, Offer
 from zonegw.servers.restore.networks.counterparts import Twins
-from zonegw.servers.restore.networks.firewall import beyond
+from zonegw.servers.restore.networks.firewall import uncovered_rules
 from zonegw.servers.restore.networks.missing_resources import supply
 from zonegw.servers.restore.newer_backups import LaterBackups, added_exposures
 from zonegw.servers.restore.options import NameMap
@@ -175,7 +175,7 @@ def test_a_rule_is_covered_exactly_if_it_admits_no_further_packet():
 
     packets = {rule: admitted(rule) for rule in rules}
     for new, old in product(rules, rules):
-        assert bool(beyond([new], [old])) == bool(packets[new] - packets[old]), (new, old)
+        assert bool(uncovered_rules([new], [old])) == bool(packets[new] - packets[old]), (new, old)
 
 
 def after_a_later_backup(*changed, at_s=None):

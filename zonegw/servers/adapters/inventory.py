@@ -36,7 +36,7 @@ from zonegw.servers.model.topology import (
     ServerGroup,
     Subnet,
     Topology,
-    family,
+    ip_version,
     parse_mark,
 )
 
@@ -152,7 +152,7 @@ class Inventory:
                 yield rule.to_rule()
                 continue
             for cidr in self._neutron.list_address_ranges(rule.remote_address_group_id):
-                if rule.ethertype == f"IPv{family(cidr)}":
+                if rule.ethertype == f"IPv{ip_version(cidr)}":
                     yield replace(rule, remote_ip_prefix=cidr).to_rule()
 
     @cached_property

@@ -1,11 +1,12 @@
-"""The records of a project's resources. Backups store them, so a change needs a new `details.FORMAT`.
+"""A project's *topology*: the Neutron resources that it owns or may use, and its server groups.
 
-Fields have Neutron's names where they have its values. Tenants can edit a backup, so the constructors check all that
-is parsed later, and raise ValueError.
+Backups store these records with their class and field names, so a change needs a new `details.FORMAT`. A field that
+holds Neutron's value has Neutron's name. Tenants can edit a backup, so the constructors validate the IDs and addresses
+that later code relies on, and raise ValueError.
 """
 
 import re
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
 from ipaddress import ip_address, ip_network
 from typing import Any, ClassVar, Literal, NamedTuple, TypeVar
@@ -22,8 +23,7 @@ _MARK = re.compile(rf"(?s)(.*?) ?{RESTORED_FROM}({_ID})( {UNFINISHED})?")
 
 
 class Resource(msgspec.Struct, kw_only=True, omit_defaults=True, frozen=True, tag=True):
-    """`owner` is empty for the project's own. `origin` is the ID of the first resource, if a restore has created this
-    one. `lost` names the features that a restore does not recreate."""
+    """The fields that all resources of a topology have. `kind` names the type in messages."""
 
     kind: ClassVar[str]
 
@@ -32,35 +32,41 @@ class Resource(msgspec.Struct, kw_only=True, omit_defaults=True, frozen=True, ta
     description: str = ""
     tags: list[str] = []
     owner: str = ""
+    """The ID of the owning project, or UNKNOWN_OWNER. It is empty for the project's own resources."""
     origin: str = ""
+    """The ID of the original resource, if a restore has created or filled this resource."""
     is_unfinished: bool = False
+    """Whether a restore has begun the resource, and must send further requests to complete it."""
     lost: list[str] = []
+    """The names of the resource's features that a restore does not recreate."""
 
     def __post_init__(self) -> None:
         if not re.fullmatch(_ID, self.identity):
             raise ValueError(f"{self.identity!r:.60} is not an ID")
-        for address in filter(None, self._addresses()):
-            ip_address(address)
-
-    def _addresses(self) -> Iterable[str | None]:
-        return ()
 
     @property
     def identity(self) -> str:
-        """The same in each zone into which the resource is restored."""
+        """The ID of the original resource, which stays the same in each zone into which it is restored."""
         return self.origin or self.id
 
     @property
     def title(self) -> str:
-        return f"{'shared ' * bool(self.owner)}{self.kind} {self.name or self.identity!r}"
+        """The phrase that names the resource in messages, such as `shared network 'lan'`."""
+        title = f"{self.kind} {self.name or self.identity!r}"
+        return f"shared {title}" if self.owner else title
 
     def references(self) -> "list[tuple[type[Resource], str]]":
-        """The resources without which this one can't exist."""
+        """Return the type and ID of each resource without which this resource can't exist."""
         return []
 
     def marked_description(self, *, is_unfinished: bool = False) -> str:
-        """Older releases of Neutron take no tags in a create, so the description identifies a restored resource."""
-        mark = f" {RESTORED_FROM}{self.identity}{f' {UNFINISHED}' * is_unfinished}"
+        """Return the description with the *mark* by which later runs recognise the restored resource.
+
+        A tag can't serve as the mark, because older releases of Neutron accept no tags in a create request.
+        """
+        mark = f" {RESTORED_FROM}{self.identity}"
+        if is_unfinished:
+            mark += f" {UNFINISHED}"
         return (self.description[: _DESCRIPTION_CHARS_MAX - len(mark)] + mark).lstrip()
 
 
@@ -79,7 +85,7 @@ def parse_mark(description: str) -> Mark:
 
 
 class Network(Resource, kw_only=True, frozen=True):
-    """`shared_with` has the other projects that may attach ports, or `*`."""
+    """A network. `shared_with` lists the projects besides its owner that may attach ports, or `*` for all."""
 
     kind = "network"
 
@@ -95,6 +101,8 @@ class Network(Resource, kw_only=True, frozen=True):
 
 
 class Pool(msgspec.Struct, frozen=True):
+    """An allocation pool of a subnet. It includes both of its ends."""
+
     start: str
     end: str
 
@@ -117,9 +125,14 @@ class Subnet(Resource, kw_only=True, frozen=True):
     ipv6_address_mode: str | None = None
     ipv6_ra_mode: str | None = None
 
-    def _addresses(self) -> Iterable[str | None]:
-        ends = (str(ip_address(end)) for pool in self.allocation_pools for end in (pool.start, pool.end))
-        return str(ip_network(self.cidr)[0]), self.gateway_ip, *ends
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        ip_network(self.cidr)
+        if self.gateway_ip:
+            ip_address(self.gateway_ip)
+        for pool in self.allocation_pools:
+            ip_address(pool.start)
+            ip_address(pool.end)
 
     def references(self) -> list[tuple[type[Resource], str]]:
         return [(Network, self.network_id)]
@@ -133,19 +146,23 @@ class Subnet(Resource, kw_only=True, frozen=True):
         """Whether Neutron derives a port's address from its MAC address."""
         return bool({self.ipv6_address_mode, self.ipv6_ra_mode} & {"slaac", "dhcpv6-stateless"})
 
+    def overlaps(self, other: "Subnet") -> bool:
+        return ip_network(self.cidr).overlaps(ip_network(other.cidr))
+
     def has(self, address: str) -> bool:
+        """Return whether `address` is a valid IP address in the subnet's range."""
         try:
             return ip_address(address) in ip_network(self.cidr)
         except ValueError:
             return False
 
 
-def family(address_or_range: str) -> int:
+def ip_version(address_or_range: str) -> int:
     return 6 if ":" in address_or_range else 4
 
 
 class Router(Resource, kw_only=True, frozen=True):
-    """`gateway` is the ID of an external network."""
+    """A router. `gateway` is the ID of its external network, or empty."""
 
     kind = "router"
 
@@ -176,7 +193,7 @@ class Interface(Resource, kw_only=True, frozen=True):
 
 
 class Rule(msgspec.Struct, array_like=True, frozen=True):
-    """None matches everything. For ICMP, the two ports are type and code."""
+    """A rule of a security group. None matches any value. For ICMP, the two port fields hold type and code."""
 
     direction: Literal["ingress", "egress"]
     ethertype: str
@@ -192,7 +209,7 @@ class Rule(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Group(Resource, kw_only=True, frozen=True):
-    """`is_untouched`: this is the group `default` as Neutron creates it, and no port uses it."""
+    """A security group. It `is_untouched` if it is the group `default` as Neutron creates it, and no port uses it."""
 
     kind = "security group"
 
@@ -205,7 +222,7 @@ class Group(Resource, kw_only=True, frozen=True):
 
 
 class ServerGroup(Resource, kw_only=True, frozen=True):
-    """`rank` tells groups of one name and policy apart: Nova has no field for a mark."""
+    """A server group. `rank` numbers the groups with equal name and policy, since Nova has no field for a mark."""
 
     kind = "server group"
 
@@ -220,14 +237,14 @@ class ServerGroup(Resource, kw_only=True, frozen=True):
 
 
 class Pair(msgspec.Struct, frozen=True, order=True, omit_defaults=True):
-    """An allowed address pair. Without a MAC address, it has that of its port."""
+    """An allowed address pair. An empty `mac_address` stands for the MAC address of its port."""
 
     ip_address: str
     mac_address: str = ""
 
 
 class Port(Resource, kw_only=True, frozen=True):
-    """`device` is empty for a free port."""
+    """A port. `device` identifies the server or other device that uses it, and is empty for a *free* port."""
 
     kind = "port"
 
@@ -273,55 +290,79 @@ class Topology:
         return (resource for table in self._tables.values() for resource in table.values())
 
     def add(self, resource: Resource) -> None:
+        """Add the resource, or replace the resource that has its type and ID."""
         self._tables[type(resource)][resource.id] = resource
 
     def table(self, kind: type[R]) -> dict[str, R]:
+        """Return the resources of one type by their IDs. The caller must not change the result."""
         return self._tables.get(kind, {})
 
     def all(self, kind: type[R]) -> list[R]:
         return list(self.table(kind).values())
 
     def dangling(self) -> set[tuple[type[Resource], str]]:
-        return {(kind, key) for resource in self for kind, key in resource.references() if key not in self.table(kind)}
+        """Return the type and ID of each resource that is referred to, but is not in the topology."""
+        references = (reference for resource in self for reference in resource.references())
+        return {(kind, resource_id) for kind, resource_id in references if resource_id not in self.table(kind)}
 
-    def subnets(self, network: str) -> list[Subnet]:
-        return [subnet for subnet in self.all(Subnet) if subnet.network_id == network]
+    def subnets(self, network_id: str) -> list[Subnet]:
+        return [subnet for subnet in self.all(Subnet) if subnet.network_id == network_id]
 
-    def interfaces(self, subnet: str) -> list[Interface]:
-        return [interface for interface in self.all(Interface) if interface.subnet_id == subnet]
+    def subnet_interfaces(self, subnet_id: str) -> list[Interface]:
+        return [interface for interface in self.all(Interface) if interface.subnet_id == subnet_id]
 
-    def routers(self, network: str, addresses: Iterable[str]) -> list[Router]:
-        """Those in the subnets of these addresses."""
-        subnets = {subnet.id for address in addresses for subnet in self.subnets(network) if subnet.has(address)}
-        return [self.table(Router)[link.router_id] for link in self.all(Interface) if link.subnet_id in subnets]
+    def router_interfaces(self, router_id: str) -> list[Interface]:
+        return [interface for interface in self.all(Interface) if interface.router_id == router_id]
+
+    def routers(self, network_id: str, addresses: Iterable[str]) -> list[Router]:
+        """Return the router of each interface in those subnets of the network that contain any of the addresses."""
+        subnet_ids = {subnet.id for address in addresses for subnet in self.subnets(network_id) if subnet.has(address)}
+        interfaces = (interface for interface in self.all(Interface) if interface.subnet_id in subnet_ids)
+        return [self.table(Router)[interface.router_id] for interface in interfaces]
 
     def floating_ips(self, port: Port) -> list[FloatingIp]:
         return [floating for floating in self.all(FloatingIp) if floating.port_id == port.id]
 
+    def ports_with(self, network_id: str, addresses: Iterable[str]) -> list[Port]:
+        """Return the ports in the network that have any of these fixed IP addresses."""
+        wanted = set(addresses)
+        if not wanted:
+            return []
+        return [port for port in self.all(Port) if port.network_id == network_id and wanted & set(port.addresses)]
+
     def virtual_ports(self, port: Port) -> list[Port]:
-        """The free ports that reserve an address of the port's pairs."""
-        paired = {re.sub(r"/(32|128)$", "", pair.ip_address) for pair in port.allowed_address_pairs}
-        free = (other for other in (self.all(Port) if paired else ()) if not (other.device or other.owner))
-        return [other for other in free if other.network_id == port.network_id and paired & {*other.addresses}]
+        """Return the project's free ports that reserve an address in the allowed address pairs of `port`."""
+        paired = (re.sub(r"/(32|128)$", "", pair.ip_address) for pair in port.allowed_address_pairs)
+        return [holder for holder in self.ports_with(port.network_id, paired) if not (holder.device or holder.owner)]
 
     def part(self, roots: Iterable[Resource]) -> "Topology":
-        """The roots with all that they need to work. A router comes with all its subnets, which its routes may need."""
-        found, waiting = Topology(), list(roots)
-        for resource in waiting:
-            if resource.id not in found.table(type(resource)):
-                found.add(resource)
-                waiting += [self.table(kind)[key] for kind, key in resource.references()]
-                waiting += () if resource.owner else self._dependants(resource)
-        return found
+        """Return a topology of the `roots` and all resources that they need. Raises KeyError for a dangling reference.
 
-    def _dependants(self, resource: Resource) -> Iterable[Resource]:
+        A router of the project comes with all its subnets, which its routes may need.
+        """
+        part = Topology()
+        queue = deque(roots)
+        while queue:
+            resource = queue.popleft()
+            if resource.id in part.table(type(resource)):
+                continue
+            part.add(resource)
+            queue.extend(self.table(kind)[resource_id] for kind, resource_id in resource.references())
+            if not resource.owner:
+                queue.extend(self._companions(resource))
+        return part
+
+    def _companions(self, resource: Resource) -> Iterable[Resource]:
+        """Return the resources that are restored together with `resource`, although it does not refer to them."""
         match resource:
             case Network():
                 return self.subnets(resource.id)
-            case Subnet() | Router():
-                return [link for link in self.all(Interface) if resource.id in (link.subnet_id, link.router_id)]
+            case Subnet():
+                return self.subnet_interfaces(resource.id)
+            case Router():
+                return self.router_interfaces(resource.id)
             case Port():
                 return [*self.floating_ips(resource), *self.virtual_ports(resource)]
-            case ServerGroup():
+            case ServerGroup():  # its rank depends on the other groups of its name
                 return [group for group in self.all(ServerGroup) if group.name == resource.name]
         return ()

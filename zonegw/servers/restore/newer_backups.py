@@ -1,7 +1,7 @@
-"""Updates a server's details with what later backups of its project show.
+"""Updates the security groups and floating IPs in a server's backup from newer backups of its project.
 
-Servers share security groups, and floating IPs move between them. So an older backup can hold a rule that the tenant
-has since removed, or a floating IP that is another server's by now.
+Servers share security groups, and floating IPs move between servers. So an older backup can hold a rule that the tenant
+has since removed, or a floating IP that now belongs to another server.
 """
 
 from collections.abc import Iterable, Iterator
@@ -11,65 +11,89 @@ from msgspec.structs import replace
 from zonegw.servers.model.backups import Series
 from zonegw.servers.model.details import Details
 from zonegw.servers.model.topology import FloatingIp, Group, Port, R, Resource, Topology
-from zonegw.servers.restore.networks.firewall import beyond, worded
+from zonegw.servers.restore.networks.firewall import describe_rules, uncovered_rules
 
 
 class LaterBackups:
-    """The last known state of one project's security groups and floating IPs, up to the time `at_s`."""
+    """The newest state of a project's security groups and floating IPs in its servers' backups, up to `at_s`."""
 
-    def __init__(self, project: Iterable[Series], at_s: float | None) -> None:
-        self._latest = Topology()
-        self._seen_s: dict[tuple[type[Resource], str], float] = {}
-        for created_s, details in _newest_details(project, at_s):
+    def __init__(self, servers: Iterable[Series], at_s: float | None) -> None:
+        self._newest = Topology()
+        self._recorded_s: dict[tuple[type[Resource], str], float] = {}
+        for created_s, details in _newest_details(servers, at_s):
             for resource in details.resources:
                 key = type(resource), resource.id
-                if isinstance(resource, Group | FloatingIp) and created_s >= self._seen_s.get(key, created_s):
-                    self._latest.add(resource)
-                    self._seen_s[key] = created_s
+                if isinstance(resource, Group | FloatingIp) and created_s >= self._recorded_s.get(key, created_s):
+                    self._newest.add(resource)
+                    self._recorded_s[key] = created_s
 
     def applied_to(self, details: Details, created_s: float) -> Details:
-        """`details` are from a backup of `created_s`. The result has a remark on each change for the server."""
-        old, remarks = details.topology(), list(details.remarks)
-        moved = [ip for ip, later in self._later(old, FloatingIp, created_s) if ip.port_id != later.port_id]
-        remarks += [
-            f"its floating IP {ip.floating_ip_address} has moved to another port since its backup" for ip in moved
-        ]
-        new = Topology(resource for resource in old if resource not in moved)
-        used = {key for port in old.all(Port) for key in port.security_groups}
-        for group, later in self._later(old, Group, created_s):
-            if group.owner == later.owner and (group.rules, group.stateful) != (later.rules, later.stateful):
-                new.add(later)
-                if group.id in used:
+        """Return the `details` of a backup made at `created_s` with newer rules, and without moved floating IPs.
+
+        Each change that affects the server adds a remark. If the result would be too large, nothing is changed.
+        """
+        saved = details.topology()
+        remarks = list(details.remarks)
+        moved = []
+        for floating, newer_floating in self._with_newer_state(saved, FloatingIp, created_s):
+            if floating.port_id != newer_floating.port_id:
+                moved.append(floating)
+                address = floating.floating_ip_address
+                remarks.append(f"its floating IP {address} has moved to another port since its backup")
+        topology = Topology(resource for resource in saved if resource not in moved)
+        used_ids = {group_id for port in saved.all(Port) for group_id in port.security_groups}
+        for group, newer in self._with_newer_state(saved, Group, created_s):
+            if group.owner == newer.owner and (group.rules, group.stateful) != (newer.rules, newer.stateful):
+                topology.add(newer)
+                if group.id in used_ids:
                     remarks.append(f"{group.title} has changed since its backup: the rules in a later backup apply")
-        for remote in self._latest.part(self._latest.table(kind)[key] for kind, key in new.dangling()):
-            if remote.id not in new.table(Group):
-                new.add(remote)
-        updated = replace(details, remarks=remarks).holding(new)
+        self._add_remote_groups(topology)
+        updated = replace(details, remarks=remarks).holding(topology)
         return updated if updated.is_bounded() else details
 
-    def _later(self, old: Topology, kind: type[R], created_s: float) -> Iterator[tuple[R, R]]:
-        for resource in old.all(kind):
-            if self._seen_s.get((kind, resource.id), created_s) > created_s:
-                yield resource, self._latest.table(kind)[resource.id]
+    def _with_newer_state(self, saved: Topology, kind: type[R], created_s: float) -> Iterator[tuple[R, R]]:
+        """Yield each saved resource that a backup after `created_s` also holds, together with its newest state."""
+        for resource in saved.all(kind):
+            if self._recorded_s.get((kind, resource.id), created_s) > created_s:
+                yield resource, self._newest.table(kind)[resource.id]
+
+    def _add_remote_groups(self, topology: Topology) -> None:
+        """Add the security groups that newer rules refer to, and that the topology lacks."""
+        referenced = [self._newest.table(kind)[group_id] for kind, group_id in topology.dangling()]
+        for group in self._newest.part(referenced):
+            if group.id not in topology.table(Group):
+                topology.add(group)
 
 
 def added_exposures(own: Details, updated: Details) -> Iterator[str]:
-    """What the later rules allow beyond those in the server's own backup. It may have left the group before."""
-    old, new = own.topology(), updated.topology().table(Group)
-    for port in (old.table(Port)[key] for key in own.ports):
-        groups = [old.table(Group)[key] for key in port.security_groups]
-        for later in (new[group.id] for group in groups):
-            if more := beyond(later.rules, (rule for group in groups for rule in group.rules)):
-                yield f"{later.title} also allows {worded(more, new)} since its backup"
-        yield from (
-            f"{group.title} is stateful, and was not" for group in groups if new[group.id].stateful > group.stateful
-        )
+    """Yield a phrase for each way in which the `updated` security groups allow more than the server's `own` backup.
+
+    These count as exposures, because the server may have left a group before the group gained a rule.
+    """
+    saved = own.topology()
+    newer_groups = updated.topology().table(Group)
+    for port_id in own.ports:
+        groups = [saved.table(Group)[group_id] for group_id in saved.table(Port)[port_id].security_groups]
+        saved_rules = [rule for group in groups for rule in group.rules]
+        for group in groups:
+            newer = newer_groups[group.id]
+            if added := uncovered_rules(newer.rules, saved_rules):
+                yield f"{newer.title} also allows {describe_rules(added, newer_groups)} since its backup"
+        for group in groups:
+            if newer_groups[group.id].stateful and not group.stateful:
+                yield f"{group.title} is stateful, and was not"
 
 
-def _newest_details(project: Iterable[Series], at_s: float | None) -> Iterator[tuple[float, Details]]:
-    """A backup needs no copy for this, since its details are in the catalogue."""
-    for series in project:
+def _newest_details(servers: Iterable[Series], at_s: float | None) -> Iterator[tuple[float, Details]]:
+    """Yield the creation time and details of each server's newest trusted backup with details, up to `at_s`.
+
+    The backup needs no readable copy, because its details are in the catalogue.
+    """
+    for series in servers:
         for backup in series.backups:
-            if backup.is_trusted and (at_s is None or int(backup.created_s) <= at_s) and (details := backup.details()):
+            is_too_new = at_s is not None and int(backup.created_s) > at_s
+            if is_too_new or not backup.is_trusted:
+                continue
+            if details := backup.details():
                 yield backup.created_s, details
                 break

@@ -1,13 +1,12 @@
-"""A project's networks, routers, security groups, server groups and ports, in backups and in the target zone.
+"""Plans and creates a project's networks, routers, security groups, server groups and ports in the target zone.
 
-topology    their records
-inventory   reads them from Neutron and Nova
-twins       which resource of the target stands for which of the source
-firewall    compares the rules of security groups
-lacking     what the target lacks
-ports       the ports that a server will get
-comparison  how they differ from its old ports
-creating    creates resources, with a member's rights
+The *source* is the project's topology in a backup, and the *target* is its topology in this zone. Variables named `old`
+hold resources of the source, and those named `new` hold existing or planned resources of the target.
 
-Only `inventory` and `creating` send requests.
+counterparts       finds the resource of the target that stands for a resource of the source
+firewall           compares the rules of security groups
+missing_resources  plans the resources that the target lacks
+ports              plans a server's ports and floating IPs
+comparison         reports how a planned port differs from the old port
+creation           creates the planned resources; no other module here sends requests
 """

@@ -35,11 +35,11 @@ from zonegw.servers.model.topology import (
     ServerGroup,
     Subnet,
     Topology,
-    family,
+    ip_version,
     parse_mark,
 )
-from zonegw.servers.restore.networks.firewall import normal
-from zonegw.servers.restore.networks.missing_resources import NEW
+from zonegw.servers.restore.networks.firewall import normalise_rule
+from zonegw.servers.restore.networks.missing_resources import NEW, is_planned
 
 N = TypeVar("N", bound=NeutronResource)
 
@@ -92,12 +92,12 @@ class Creator:
 
         With a `temporary_address`, the port stays unfinished until `remove_temporary_address`.
         """
-        if port.id.startswith(NEW):
+        if is_planned(port):
             self._begin(port)
         if temporary_address:
             fixed_ips = self._fixed_ips(port.network_id, [temporary_address])
             self._update(port, {"fixed_ips": fixed_ips, "description": port.marked_description(is_unfinished=True)})
-        elif port.id.startswith(NEW) or port.is_unfinished:
+        elif is_planned(port) or port.is_unfinished:
             self._finish(replace(port, is_unfinished=False))
         return self._real_id(port.id)
 
@@ -119,12 +119,12 @@ class Creator:
         fields = {"port_id": port_id}
         if "/" not in floating.fixed_ip_address:
             fields["fixed_ip_address"] = floating.fixed_ip_address
-        if floating.id.startswith(NEW):
+        if is_planned(floating):
             fields["floating_network_id"] = floating.floating_network_id
             record = self._create(NeutronFloatingIp, floating, fields, port_id=port_id)
         else:
             record = self._neutron.update(NeutronFloatingIp, floating.id, fields, self._token())
-        if floating.id.startswith(NEW) or floating.is_unfinished:
+        if is_planned(floating) or floating.is_unfinished:
             self._finish(replace(floating, is_unfinished=False))
         return record.floating_ip_address
 
@@ -132,7 +132,7 @@ class Creator:
 
     def _begin(self, resource: Resource) -> None:
         """Create a planned resource. An existing security group is marked as unfinished, before its rules change."""
-        if not resource.id.startswith(NEW):
+        if not is_planned(resource):
             if isinstance(resource, Group):
                 description = resource.marked_description(is_unfinished=True)
                 self._update(resource, {"description": description, **_statefulness(resource)})
@@ -165,7 +165,7 @@ class Creator:
             return
         if resource.tags:
             self._neutron.set_tags(kind, self._real_id(resource.id), resource.tags, self._token())
-        if _takes_several_requests(resource) or not resource.id.startswith(NEW):
+        if _takes_several_requests(resource) or not is_planned(resource):
             fields: dict[str, object] = {"description": resource.marked_description()}
             if isinstance(resource, Router) and resource.routes:
                 fields["routes"] = resource.routes
@@ -192,7 +192,7 @@ class Creator:
         )
         fields |= _nonempty_fields_of(subnet, "ipv6_address_mode", "ipv6_ra_mode")
         fields["network_id"] = self._real_id(subnet.network_id)
-        fields["ip_version"] = family(subnet.cidr)
+        fields["ip_version"] = ip_version(subnet.cidr)
         self._create(NeutronSubnet, subnet, fields)
 
     def _create_router(self, router: Router) -> None:
@@ -225,9 +225,9 @@ class Creator:
             replace(rule, remote_group_id=self._real_id(rule.remote_group_id)) if rule.remote_group_id else rule
             for rule in group.rules
         ]
-        missing = {normal(rule): rule for rule in rules}
+        missing = {normalise_rule(rule): rule for rule in rules}
         for existing in self._neutron.list_rules(group_id, self._token()):
-            rule = normal(existing.to_rule())
+            rule = normalise_rule(existing.to_rule())
             if rule in missing and not existing.remote_address_group_id:
                 del missing[rule]
             else:
@@ -247,8 +247,8 @@ class Creator:
             fields["port_security_enabled"] = port.port_security_enabled
         if port.vnic_type != "normal":
             fields["binding:vnic_type"] = port.vnic_type
-        versions = sorted({family(subnet.cidr) for subnet in self._target.subnets(network.id)})
-        has_one_address_per_version = port.addresses and sorted(map(family, port.addresses)) == versions
+        versions = sorted({ip_version(subnet.cidr) for subnet in self._target.subnets(network.id)})
+        has_one_address_per_version = port.addresses and sorted(map(ip_version, port.addresses)) == versions
         # Without `fixed_ips`, Neutron finds a subnet that has free addresses, and is in the host's segment.
         if not (network.owner and has_one_address_per_version):
             fields["fixed_ips"] = self._fixed_ips(network.id, port.addresses)

@@ -1,9 +1,8 @@
-"""Decides what to create so that the target has a twin of each resource. The plan and the real run both call it."""
+"""Plans the resources that give the target a counterpart of each source resource, for dry runs and real runs."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from ipaddress import ip_network
 from typing import Any
 
 from msgspec.structs import replace
@@ -21,161 +20,194 @@ from zonegw.servers.model.topology import (
     Subnet,
     Topology,
 )
-from zonegw.servers.restore.networks.counterparts import NoTwin, Twins
-from zonegw.servers.restore.networks.firewall import normal
+from zonegw.servers.restore.networks.counterparts import NoCounterpart, Twins
+from zonegw.servers.restore.networks.firewall import are_same_rules
 
 NEW = "new:"
-"""Begins the ID of a resource that is only planned."""
+"""The prefix of the placeholder ID of a resource that is planned, and does not exist yet."""
 
 
 @dataclass
 class Lacking:
-    """`resources` are to be created in this order; those without NEW exist, and are to be finished. They refer to the
-    target's IDs. `missing` is what the operator must supply first."""
+    """The resources that a restore must create or finish in one project, and the prerequisites that it can't create."""
 
     resources: list[Resource] = field(default_factory=list)
+    """The resources in the order of their creation. They refer to each other by their IDs in the target."""
     missing: list[str] = field(default_factory=list)
+    """A noun phrase for each thing that the operator must supply first."""
 
 
-def planned(old: R, **fields: Any) -> R:
+def plan_counterpart(old: R, **fields: Any) -> R:
+    """Return a copy of a source resource that has a placeholder ID, and the given `fields`."""
     return replace(old, id=NEW + old.identity, origin=old.identity, is_unfinished=False, lost=[], **fields)
 
 
-def supply(part: Topology, twins: Twins) -> Lacking:
-    """Return what the target lacks of this part of the source, and add that to `twins.target`."""
-    return _Supply(part, twins).lacking
+def is_planned(resource: Resource) -> bool:
+    """Return whether the resource has a placeholder ID from `plan_counterpart`, and so must be created."""
+    return resource.id.startswith(NEW)
 
 
-class _Supply:
-    def __init__(self, part: Topology, twins: Twins) -> None:
-        self._part, self._twins, self._target, self.lacking = part, twins, twins.target, Lacking()
-        for network in part.all(Network):
-            self._network(network)
-        self._groups()
-        for router in part.all(Router):
-            with self._noting_missing():
-                self._router(router)
-        for port in part.all(Port):
-            with self._noting_missing():
-                self._virtual_port(port)
-        for group in sorted(part.all(ServerGroup), key=lambda group: group.rank):
-            if new := self._due(group):
-                self._add(new)
+def supply(part: Topology, counterparts: Twins) -> Lacking:
+    """Plan the resources that the target lacks for this `part` of the source, and add them to `counterparts.target`."""
+    return _ResourcePlanner(part, counterparts).plan()
+
+
+class _ResourcePlanner:
+    """Plans the missing counterparts of a part of the source, each after the resources that it depends on."""
+
+    def __init__(self, part: Topology, counterparts: Twins) -> None:
+        self._part = part
+        self._counterparts = counterparts
+        self._target = counterparts.target
+        self._result = Lacking()
+
+    def plan(self) -> Lacking:
+        for network in self._part.all(Network):
+            if new_network := self._pending_counterpart(network):
+                self._add(replace(new_network, shared_with=[]))
+            self._plan_subnets(network)
+        self._plan_security_groups()
+        for router in self._part.all(Router):
+            with self._recording_missing():
+                self._plan_router(router)
+        for port in self._part.all(Port):
+            if not port.device:
+                with self._recording_missing():
+                    self._plan_virtual_port(port)
+        for group in sorted(self._part.all(ServerGroup), key=lambda group: group.rank):
+            if new_group := self._pending_counterpart(group):
+                self._add(new_group)
+        return self._result
 
     @contextmanager
-    def _noting_missing(self) -> Iterator[None]:
+    def _recording_missing(self) -> Iterator[None]:
+        """Catch NoCounterpart, and record its message as a missing prerequisite."""
         try:
             yield
-        except NoTwin as error:
-            self.lacking.missing.append(str(error))
+        except NoCounterpart as error:
+            self._result.missing.append(str(error))
 
     def _add(self, resource: Resource) -> None:
         self._target.add(resource)
-        self.lacking.resources.append(resource)
+        self._result.resources.append(resource)
 
-    def _due(self, old: R) -> R | None:
-        """The twin that is to be created or finished."""
+    def _pending_counterpart(self, old: R) -> R | None:
+        """Return the counterpart that the restore must create or finish, or None if it need not or may not do so."""
         try:
-            twin = self._twins.require(type(old), old.id)
-        except NoTwin as error:
-            return planned(old) if error.is_creatable else None
-        if twin is None or twin.owner or self._twins.mapped(old):
+            existing = self._counterparts.require(type(old), old.id)
+        except NoCounterpart as error:
+            return plan_counterpart(old) if error.is_creatable else None
+        if existing is None or existing.owner or self._counterparts.mapped(old):
             return None
-        is_open = twin.is_unfinished or (isinstance(twin, Group) and twin.is_untouched)
-        return replace(planned(old), id=twin.id) if is_open else None
+        may_change = existing.is_unfinished or (isinstance(existing, Group) and existing.is_untouched)
+        return replace(plan_counterpart(old), id=existing.id) if may_change else None
 
-    def _network(self, old: Network) -> None:
-        if new := self._due(old):
-            self._add(replace(new, shared_with=[]))
-        if (network := self._twins.find(Network, old.id)) is None or network.owner:
+    def _plan_subnets(self, old_network: Network) -> None:
+        network = self._counterparts.find(Network, old_network.id)
+        if network is None or network.owner:
             return
-        # A further subnet would change a network that the operator has prepared.
-        prepared = self._target.subnets(network.id)
-        if not network.origin and not all(subnet.origin for subnet in prepared):
-            return
-        for subnet in self._part.subnets(old.id):
-            if (twin := self._twins.subnet(subnet)) and twin.is_unfinished:
-                self._add(replace(planned(subnet, network_id=network.id), id=twin.id))
-            elif not any(ip_network(subnet.cidr).overlaps(ip_network(other.cidr)) for other in prepared):
-                self._add(planned(subnet, network_id=network.id))
+        subnets = self._target.subnets(network.id)
+        if not network.origin and not all(subnet.origin for subnet in subnets):
+            return  # a further subnet would change a network that the operator has prepared
+        for old in self._part.subnets(old_network.id):
+            new = plan_counterpart(old, network_id=network.id)
+            existing = self._counterparts.find_subnet(old)
+            if existing and existing.is_unfinished:
+                self._add(replace(new, id=existing.id))
+            elif not any(old.overlaps(subnet) for subnet in subnets):
+                self._add(new)
 
-    def _groups(self) -> None:
-        before = dict(self._target.table(Group))
-        due = [new for old in self._part.all(Group) if (new := self._due(old))]
-        for group in due:  # rules can name any of them
+    def _plan_security_groups(self) -> None:
+        untouched = {group.id: group for group in self._target.all(Group) if group.is_untouched}
+        pending = [group for group in map(self._pending_counterpart, self._part.all(Group)) if group]
+        for group in pending:  # a rule can name any of these groups
             self._target.add(group)
-        for group in due:
-            rules = list(self._rules(group))
-            twin = before.get(group.id)
-            is_equal = twin and (twin.stateful, {*map(normal, twin.rules)}) == (group.stateful, {*map(normal, rules)})
-            if twin and twin.is_untouched and is_equal:
-                self._target.add(replace(twin, is_untouched=False))
-            else:
-                self._add(replace(group, rules=rules, is_untouched=False, is_unfinished=not self._has_remotes(group)))
+        for group in pending:
+            rules = list(self._translate_rules(group))
+            existing = untouched.get(group.id)
+            if existing and existing.stateful == group.stateful and are_same_rules(existing.rules, rules):
+                self._target.add(replace(existing, is_untouched=False))
+                continue
+            missing = list(self._missing_remote_groups(group))
+            self._result.missing += missing
+            # The group stays unfinished if it lacks rules, so that a later run may add them.
+            self._add(replace(group, rules=rules, is_untouched=False, is_unfinished=bool(missing)))
 
-    def _rules(self, group: Group) -> Iterator[Rule]:
+    def _translate_rules(self, group: Group) -> Iterator[Rule]:
+        """Yield the group's rules with the target's IDs, except those whose remote group has no counterpart."""
         for rule in group.rules:
             if not rule.remote_group_id:
                 yield rule
-            elif remote := self._twins.find(Group, rule.remote_group_id):
+            elif remote := self._counterparts.find(Group, rule.remote_group_id):
                 yield replace(rule, remote_group_id=remote.id)
 
-    def _has_remotes(self, group: Group) -> bool:
-        """If not, the group stays unfinished, so that a later run may add its other rules."""
-        count = len(self.lacking.missing)
-        for _, key in group.references():
-            with self._noting_missing():
-                self._twins.require(Group, key)
-        return count == len(self.lacking.missing)
+    def _missing_remote_groups(self, group: Group) -> Iterator[str]:
+        for _, remote_id in group.references():
+            try:
+                self._counterparts.require(Group, remote_id)
+            except NoCounterpart as error:
+                yield str(error)
 
-    def _router(self, old: Router) -> None:
-        links = [link for link in self._part.all(Interface) if link.router_id == old.id]
-        subnets = [(link, self._twins.subnet(self._part.table(Subnet)[link.subnet_id])) for link in links]
-        unserved = [(link, subnet) for link, subnet in subnets if subnet and self._is_free(subnet, link)]
-        new = self._due(old)
-        if old.owner or (links and not unserved and (new is None or new.id.startswith(NEW))):
+    def _plan_router(self, old: Router) -> None:
+        """Plan a router of the project, and its missing interfaces. Raises NoCounterpart."""
+        if old.owner:
+            return
+        interfaces = self._part.router_interfaces(old.id)
+        subnets = []
+        attachable = []
+        for interface in interfaces:
+            if subnet := self._counterparts.find_subnet(self._part.table(Subnet)[interface.subnet_id]):
+                subnets.append(subnet)
+                if self._can_attach(interface, subnet):
+                    attachable.append((interface, subnet))
+        new = self._pending_counterpart(old)
+        is_begun = new is not None and not is_planned(new)
+        if interfaces and not attachable and not is_begun:
             return
         if new:
-            external = self._twins.require(Network, old.gateway) if old.gateway else None
-            if external and not external.is_external:
-                raise NoTwin(f"an external network for {old.title}: {external.name!r} is not external")
-            reached = [subnet for _, subnet in subnets if subnet]
-            routes = [route for route in old.routes if any(subnet.has(route.nexthop) for subnet in reached)]
-            self._add(replace(new, gateway=external.id if external else "", has_snat=True, routes=routes))
-        router = self._twins.require(Router, old.id)
-        for link, subnet in unserved:
-            if router and (router.origin or subnet.origin):
-                with self._noting_missing():
-                    self._check_overlap(router, subnet)
-                    self._add(planned(link, router_id=router.id, subnet_id=subnet.id))
+            routes = [route for route in old.routes if any(subnet.has(route.nexthop) for subnet in subnets)]
+            self._add(replace(new, gateway=self._gateway_for(old), has_snat=True, routes=routes))
+        router = self._counterparts.require(Router, old.id)
+        for interface, subnet in attachable:
+            if router and (router.origin or subnet.origin):  # if the operator has prepared both, they stay apart
+                self._plan_interface(interface, router, subnet)
 
-    def _check_overlap(self, router: Router, subnet: Subnet) -> None:
-        """A prepared router may still have the subnet of a network that the tenant has since replaced."""
-        for link in (link for link in self._target.all(Interface) if link.router_id == router.id):
-            other = self._target.table(Subnet)[link.subnet_id]
-            if other.id != subnet.id and ip_network(other.cidr).overlaps(ip_network(subnet.cidr)):
-                network = self._target.table(Network)[other.network_id]
-                raise NoTwin(
+    def _gateway_for(self, old: Router) -> str:
+        """Return the ID of the new router's external network, or "" if it gets none. Raises NoCounterpart."""
+        network = self._counterparts.require(Network, old.gateway) if old.gateway else None
+        if network and not network.is_external:
+            raise NoCounterpart(f"an external network for {old.title}: {network.name!r} is not external")
+        return network.id if network else ""
+
+    def _plan_interface(self, old: Interface, router: Router, subnet: Subnet) -> None:
+        # A prepared router may still have the subnet of a network that the tenant has since replaced.
+        for interface in self._target.router_interfaces(router.id):
+            attached = self._target.table(Subnet)[interface.subnet_id]
+            if attached.id != subnet.id and attached.overlaps(subnet):
+                network = self._target.table(Network)[attached.network_id]
+                self._result.missing.append(
                     f"an interface of {router.title} in {subnet.title} (detach {network.title}, which overlaps)"
                 )
+                return
+        self._add(plan_counterpart(old, router_id=router.id, subnet_id=subnet.id))
 
-    def _is_free(self, subnet: Subnet, link: Interface) -> bool:
-        """A killed run may have left the interface's own port."""
-        if subnet.owner or any(other.address == link.address for other in self._target.interfaces(subnet.id)):
+    def _can_attach(self, old: Interface, subnet: Subnet) -> bool:
+        """Return whether the project owns the target's `subnet`, and the interface's address is available there."""
+        if subnet.owner or any(other.address == old.address for other in self._target.subnet_interfaces(subnet.id)):
             return False
-        return all(port.origin == link.id for port in self._holders(subnet.network_id, [link.address]))
+        # A killed run may have left the port that it created for this interface.
+        return all(port.origin == old.id for port in self._target.ports_with(subnet.network_id, [old.address]))
 
-    def _holders(self, network: str, addresses: list[str]) -> list[Port]:
-        return [
-            port for port in self._target.all(Port) if port.network_id == network and {*port.addresses} & {*addresses}
-        ]
-
-    def _virtual_port(self, old: Port) -> None:
-        if old.device or (network := self._twins.find(Network, old.network_id)) is None or network.owner:
+    def _plan_virtual_port(self, old: Port) -> None:
+        """Plan the free port that reserves a virtual address, unless the address is taken. Raises NoCounterpart."""
+        network = self._counterparts.find(Network, old.network_id)
+        if network is None or network.owner:
             return
-        subnets, holders = self._target.subnets(network.id), self._holders(network.id, old.addresses)
+        subnets = self._target.subnets(network.id)
         addresses = [address for address in old.addresses if any(subnet.has(address) for subnet in subnets)]
+        holders = self._target.ports_with(network.id, old.addresses)
         if addresses and all(port.is_unfinished and port.origin == old.identity for port in holders):
-            groups = [group.id for key in old.security_groups if (group := self._twins.require(Group, key))]
-            new = planned(old, network_id=network.id, addresses=addresses, security_groups=groups)
+            groups = [self._counterparts.require(Group, group_id) for group_id in old.security_groups]
+            group_ids = [group.id for group in groups if group]
+            new = plan_counterpart(old, network_id=network.id, addresses=addresses, security_groups=group_ids)
             self._add(replace(new, id=holders[0].id) if holders else new)

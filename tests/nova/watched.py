@@ -26,7 +26,7 @@ import zonegw.servers.backup.run
 import zonegw.servers.restore.plan
 import zonegw.servers.restore.servers  # noqa: F401
 from zonegw.cli.main import main
-from zonegw.servers.backup import volume_backup as saving
+from zonegw.servers.backup import temporaries
 
 _UPLOAD = "os-volume_upload_image"
 _point, _, _file = sys.argv[1].partition(":")
@@ -85,7 +85,7 @@ def getresponse(self):
 http.client.HTTPConnection.putrequest, http.client.HTTPConnection.getresponse = putrequest, getresponse
 requests.Session.send = send
 if _stops:
-    saving.RENEW_EVERY_S = 0
+    temporaries.RENEW_EVERY_S = 0
 if not _kill_at:
     tracemalloc.start()
 status = main(sys.argv[2:])

@@ -16,3 +16,7 @@ class Refused(ServerError):
     def is_definite(self) -> bool:
         """Whether the request has surely had no effect."""
         return self.status is not None and self.status < 500
+
+
+class Interference(ServerError):
+    """A tenant or another run has interfered with the backup of a server's volumes. A new attempt may succeed."""

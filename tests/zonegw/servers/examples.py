@@ -2,9 +2,15 @@
 
 from types import SimpleNamespace
 
+import msgspec
+
+from zonegw.servers.adapters.gateway import Image
+from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.backup.new_point import NewPoint
+from zonegw.servers.backup.rotation import OwnBackups
+from zonegw.servers.backup.server_settings import describe
 from zonegw.servers.model.backups import Backup
-from zonegw.servers.model.description import VOLUMES, describe, properties_of
+from zonegw.servers.model.description import properties_of
 from zonegw.servers.model.details import Details
 from zonegw.servers.model.volumes import Volume
 
@@ -28,8 +34,16 @@ def server(**fields):
     } | fields  # fmt: skip
 
 
+def typed(shown):
+    return msgspec.convert(shown, Server)
+
+
+def nova_server(**fields):
+    return typed(server(**fields))
+
+
 def properties(shown, at_s=MONDAY_S):
-    return properties_of(shown["id"], shown["name"], describe(shown, "demo", {"private"}), at_s)
+    return properties_of(shown["id"], shown["name"], describe(typed(shown), "demo", {"private"}), at_s)
 
 
 def backup(day=0, shown=None, **fields):
@@ -46,7 +60,10 @@ ROOT, DATA = Volume("root", 1, boot_index=0), Volume("data", 1)
 
 def night(day, volumes=(ROOT, DATA), **details):
     """The backups of a recovery point, the root disk first. Each upload takes two hours."""
-    shown, clock = server(image="", **{VOLUMES: []}), SimpleNamespace(now_s=lambda: now_s)
+    shown, clock = (
+        nova_server(image="", **{"os-extended-volumes:volumes_attached": []}),
+        SimpleNamespace(now_s=lambda: now_s),
+    )
     now_s, backups = MONDAY_S + day * DAY_S, []
     point = NewPoint(clock, shown, "daily", describe(shown, "demo", set()), Details(volumes=list(volumes), **details))
     for volume in point.saved:
@@ -55,3 +72,7 @@ def night(day, volumes=(ROOT, DATA), **details):
         backups.append(backup(id=f"{volume.id} {day}", created_us=now_s * 10**6, properties=properties, **place))
         now_s += 7200
     return backups
+
+
+def own_backups(documents):
+    return OwnBackups(map(Image.from_document, documents))

@@ -6,9 +6,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S, address, properties, server
+from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S, address, properties, server, typed
 from zonegw.database.store import pack
-from zonegw.servers.model.description import Network, describe, description_in
+from zonegw.servers.backup.server_settings import describe
+from zonegw.servers.model.description import Network, description_in
 
 QUICK = settings(max_examples=60, derandomize=True, deadline=None)
 TEXT = st.text(max_size=20) | st.sampled_from(['"', "a\nb", "\\", "日本 😀", "[red]", " " * 20])
@@ -27,7 +28,7 @@ def read(written, at_s=MONDAY_S, server_id=ID):
 def test_any_text_comes_back_from_values_that_nova_accepts(name, values):
     shown = server(name=name, tags=values, metadata={f"k{n}": one for n, one in enumerate(values)})
     written = properties(shown)
-    assert read(written) == describe(shown, "demo", {"private"})
+    assert read(written) == describe(typed(shown), "demo", {"private"})
     assert written.pop("server_name") == name
     assert all(len(value) <= 255 and value.isascii() and value.isprintable() for value in written.values())
 
@@ -72,7 +73,7 @@ def test_an_inherited_description_does_not_count_and_its_pieces_do_not_spoil_a_n
     inherited = properties(server(metadata=dict.fromkeys("abcde", "x" * 255)))
     assert read(inherited, server_id="of the restored server") is None
     assert read(inherited, MONDAY_S + DAY_S) is None, "after a rebuild from its own backup"
-    assert read(inherited | properties(server())) == describe(server(), "demo", {"private"})
+    assert read(inherited | properties(server())) == describe(typed(server()), "demo", {"private"})
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from tests.zonegw.servers.examples import ID, MONDAY_S, address, backup, server
+from tests.zonegw.servers.examples import ID, MONDAY_S, address, backup, nova_server
 from tests.zonegw.servers.test_plan import flavor
 from zonegw.servers.backup.server_settings import details_of
 from zonegw.servers.model.backups import by_server
@@ -51,7 +51,7 @@ SOURCE = [
     replace(PORT, security_groups=["www"]),
     FloatingIp(id="ip", floating_network_id="public", port_id="port", fixed_ip_address="192.168.1.77"),
 ]
-DETAILS = details_of(server(), Topology(SOURCE))
+DETAILS = details_of(nova_server(), Topology(SOURCE))
 
 
 def read(pieces, version=FORMAT):
@@ -87,7 +87,11 @@ def test_details_hold_as_many_rules_as_the_guide_says(count, fits):
     sources = [(draw.randint(1, 9999), f"{ip_address(draw.getrandbits(32))}/32") for _ in range(count)]
     group = Group(id="large", rules=[Rule("ingress", "IPv4", "tcp", port, port, cidr) for port, cidr in sources])
     assert (
-        bool(pieces_of(details_of(server(), Topology([*SOURCE, replace(group, rules=sorted(group.rules, key=str))]))))
+        bool(
+            pieces_of(
+                details_of(nova_server(), Topology([*SOURCE, replace(group, rules=sorted(group.rules, key=str))]))
+            )
+        )
         == fits
     )
 
@@ -129,7 +133,7 @@ def test_an_order_of_ports_that_nova_does_not_show_is_remarked(networks, is_cert
     ports = [replace(PORT, id=f"p{n}", mac_address=f"m{n}", network_id=name) for n, name in enumerate(networks)]
     shown = {name: [address("x", port.mac_address) for port in ports if port.network_id == name] for name in networks}
     details = details_of(
-        server(addresses=shown), Topology([*(Network(id=name, name=name) for name in "ab"), *ports[::-1]])
+        nova_server(addresses=shown), Topology([*(Network(id=name, name=name) for name in "ab"), *ports[::-1]])
     )
     assert (details.ports, not details.remarks) == ([port.id for port in ports], is_certain)
 

@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from raftreg.model.recovery_points import DISK, ORDER
 from raftreg.model.server_description import DESCRIBED, described
-from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S
-from zonegw.servers.backup.rotation import OwnBackups, to_delete
+from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S, own_backups
+from zonegw.servers.backup.rotation import to_delete
 from zonegw.servers.model.retention import Policy, decide
 
 STATES = st.fixed_dictionaries({
@@ -32,8 +32,8 @@ def image(day, **fields):
 
 
 def rotated(images, policy):
-    own = OwnBackups(images)
-    return own.rotated(policy, next(point for point in own.points if not point.flaw))
+    own = own_backups(images)
+    return own.plan_rotation(policy, next(point for point in own.points if not point.flaw))
 
 
 @given(states=st.lists(STATES, max_size=8), keep=st.integers(1, 3))
@@ -60,7 +60,7 @@ def test_each_decision_has_its_reasons():
 
 def test_a_tenants_upload_with_a_copied_description_never_counts_and_is_never_deleted():
     images = [image(-1), image(0), *(image(day, **{DESCRIBED: image(0)[DESCRIBED]}) for day in (0.01, 0.5))]
-    assert OwnBackups(images).current(None, MONDAY_S, MONDAY_S + DAY_S) is None
+    assert own_backups(images).current(None, MONDAY_S, MONDAY_S + DAY_S) is None
     for night in (1, 2, 3):
         deleted = to_delete(rotated(images := [*images, image(night)], Policy(last=1)))
         images = [one for one in images if one["id"] not in deleted]
@@ -68,11 +68,11 @@ def test_a_tenants_upload_with_a_copied_description_never_counts_and_is_never_de
 
 
 def test_a_backup_from_the_future_neither_prevents_nor_replaces_the_next():
-    assert OwnBackups([image(400)]).current(None, MONDAY_S - DAY_S, MONDAY_S) is None
+    assert own_backups([image(400)]).current(None, MONDAY_S - DAY_S, MONDAY_S) is None
     ordered = image(0, **{ORDER: str((MONDAY_S + 401 * DAY_S) * 10**6)})
     assert to_delete(rotated([image(400), ordered], Policy(daily=1))) == ["400"]
-    own = OwnBackups([image(400), image(0)])  # from a gateway of an earlier release
-    assert to_delete(own.rotated(Policy(last=1), own.current("0", MONDAY_S, MONDAY_S))) == []
+    own = own_backups([image(400), image(0)])  # from a gateway of an earlier release
+    assert to_delete(own.plan_rotation(Policy(last=1), own.current("0", MONDAY_S, MONDAY_S))) == []
 
 
 def test_the_disks_of_a_recovery_point_count_only_together():
@@ -81,7 +81,11 @@ def test_the_disks_of_a_recovery_point_count_only_together():
 
 
 def test_expiry_deletes_the_oldest_first_and_no_protected_backup():
-    assert to_delete(OwnBackups([image(1), image(3), image(2, protected=True), image(0)]).expired()) == ["0", "1", "3"]
+    assert to_delete(own_backups([image(1), image(3), image(2, protected=True), image(0)]).plan_expiry()) == [
+        "0",
+        "1",
+        "3",
+    ]
 
 
 @pytest.mark.release
@@ -105,7 +109,7 @@ def test_two_years_of_irregular_backups_are_kept_as_by_restic_forget(tmp_path):
     for counts in [(7,), (0, 14), (0, 0, 8), (0, 0, 0, 12), (0, 7, 4, 12), (3, 30, 2, 6), (0, 0, 200), (2, 0, 0, 36)]:
         options = [f"--keep-{name}={count}" for name, count in asdict(Policy(*counts)).items()]
         (group,) = json.loads(restic("forget", "--dry-run", "--json", *options))
-        kept = [decision for decision in decide(OwnBackups(images).points, Policy(*counts), (), {}) if decision.keep]
+        kept = [decision for decision in decide(own_backups(images).points, Policy(*counts), (), {}) if decision.keep]
         kept = [one for one in kept if keeps_oldest or not all(why.startswith("oldest") for why in one.reasons)]
         assert [decision.created for decision in kept] == [snapshot["time"] for snapshot in group["keep"]], options
 

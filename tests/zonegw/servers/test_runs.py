@@ -11,11 +11,12 @@ import pytest
 from rich.console import Console
 
 from tests.harness.guide import blocks_of
-from tests.zonegw.servers.examples import ID, server
+from tests.zonegw.servers.examples import ID, nova_server
 from zonegw.cli import main
 from zonegw.cli import server as command
 from zonegw.cli.server import arguments, backup, report
-from zonegw.servers.backup.findings import Findings, before_backup
+from zonegw.servers.adapters.gateway import Finding
+from zonegw.servers.backup.findings import Findings, initial_finding
 from zonegw.servers.backup.options import NO_BACKUP, Selection
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.jobs import Job, Outcome, run_jobs
@@ -36,7 +37,7 @@ OURS = NIGHTLY.digest()
 )
 def test_options_choose_servers(choice, other):
     wanted = Selection("daily", **choice)
-    assert (wanted.covers(server()), wanted.covers(server(**other))) == (True, False)
+    assert (wanted.covers(nova_server()), wanted.covers(nova_server(**other))) == (True, False)
 
 
 @pytest.mark.parametrize(
@@ -59,33 +60,32 @@ def test_options_choose_servers(choice, other):
     ],
 )
 def test_a_run_makes_every_server_known_and_hides_none_of_another_run(tags, was, chosen_by, reported):
-    previous = was and {"result": was, "reason": "", "selection": chosen_by, "lacks": []}
-    assert (before_backup(server(tags=tags), [], previous, NIGHTLY) or [None])[0] == reported
+    previous = was and Finding(server=ID, project="demo", name="", result=was, reason="", selection=chosen_by)
+    assert (initial_finding(nova_server(tags=tags), [], previous, NIGHTLY) or [None])[0] == reported
     for elsewhere in (Selection("daily", servers=["db"]), Selection("daily", availability_zone="north")):
-        assert before_backup(server(tags=tags), [], previous, elsewhere) is None
+        assert initial_finding(nova_server(tags=tags), [], previous, elsewhere) is None
 
 
 def test_a_new_volume_is_reported_before_the_backup_with_the_last_result():
-    previous = {"result": "failed", "reason": "why", "selection": OURS, "lacks": []}
-    assert before_backup(server(), ["volumes"], previous, NIGHTLY) == ("failed", "why")
+    previous = Finding(server=ID, project="demo", name="", result="failed", reason="why", selection=OURS)
+    assert initial_finding(nova_server(), ["volumes"], previous, NIGHTLY) == ("failed", "why")
 
 
 @pytest.mark.parametrize(("status", "has_failed"), [(404, False), (503, True)])
 def test_findings_that_the_gateway_refuses_stop_no_run_and_are_posted_again(status, has_failed):
     posts = []
 
-    def ask(_service, method, _path, body=None, **_):
-        if method == "POST":
-            posts.append((len(body["findings"]), body["run"]))
-            if len(posts) == 1:
-                raise Refused("refused", status)
-        return {"findings": [], "next": None, "level": 6}
+    def post(findings, run):
+        posts.append((len(findings), run))
+        if len(posts) == 1:
+            raise Refused("refused", status)
+        return 6
 
-    findings = Findings(SimpleNamespace(ask=ask, now_s=lambda: 1), NIGHTLY, is_dry=False)
+    findings = Findings(SimpleNamespace(list_findings=list, post_findings=post, now_s=lambda: 1), NIGHTLY, is_dry=False)
     for number in range(51):
-        findings.add(server(id=str(number)), "pending")
+        findings.add(nova_server(id=str(number)), "pending")
     with findings.posting(is_nightly=True):
-        findings.add(server(id="0"), "backed_up")
+        findings.add(nova_server(id="0"), "backed_up")
     assert posts == [(50, None), (50, None), (1, "ended")]
     assert (findings.has_failed, "may lack the results" in findings.remark) == (has_failed, True)
 

@@ -5,9 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.zonegw.servers.examples import DATA, ID, MONDAY_S, ROOT, night, server
-from zonegw.servers.backup.attached_volumes import why_not
-from zonegw.servers.backup.rotation import OwnBackups, to_delete
+from tests.zonegw.servers.examples import DATA, ID, MONDAY_S, ROOT, night, nova_server, own_backups
+from zonegw.servers.adapters.cinder_records import CinderVolume, Snapshot
+from zonegw.servers.backup.attached_volumes import why_no_point
+from zonegw.servers.backup.rotation import to_delete
 from zonegw.servers.backup.temporaries import LEASE_S, Temporaries, Temporary
 from zonegw.servers.backup.volume_backup import why_unsupported
 from zonegw.servers.errors import Refused
@@ -17,7 +18,7 @@ from zonegw.servers.model.volumes import Volume
 
 def as_images(backups):
     common = {"owner": "demo", "status": "active", "size": 1, "protected": False}
-    return OwnBackups(
+    return own_backups(
         part.properties | common | {"id": part.id, "created_at": part.properties["server_described"].split()[1]}
         for part in backups
     )
@@ -31,30 +32,32 @@ def test_a_run_without_volumes_sees_which_ones_a_recent_point_covers(attached, i
 
 def test_rotation_counts_only_complete_points_and_deletes_the_others():
     own = as_images(night(0) + night(1) + night(2)[1:] + night(3) + night(4)[:1])
-    assert own.partial() == {"data 2", "root 4"}
-    assert {*to_delete(own.rotated(Policy(2), own.points[0]))} == {"root 0", "data 0", "data 2", "root 4"}
+    assert own.unfinished_images() == {"data 2", "root 4"}
+    assert {*to_delete(own.plan_rotation(Policy(2), own.points[0]))} == {"root 0", "data 0", "data 2", "root 4"}
 
 
 @pytest.mark.parametrize("omitted", ["encrypted", "excluded"])
 def test_a_server_has_no_recovery_point_without_its_boot_volume(omitted):
-    assert omitted in why_not(server(image=""), [Volume("root", 1, boot_index=0, omitted=omitted), DATA])
-    assert why_not(server(image=""), [ROOT, Volume("data", 1, omitted=omitted)]) is None
+    assert omitted in why_no_point(nova_server(image=""), [Volume("root", 1, boot_index=0, omitted=omitted), DATA])
+    assert why_no_point(nova_server(image=""), [ROOT, Volume("data", 1, omitted=omitted)]) is None
 
 
 @pytest.mark.parametrize(("level", "reason"), [(None, "upgrade it"), (5, "needs feature level 6"), (6, "None")])
 def test_volumes_need_a_gateway_that_checks_their_sizes(level, reason):
-    def ask(*_, **__):
+    def post(*_, **__):
         if level is None:
             raise Refused("", 404)
-        return {"level": level}
+        return level
 
-    assert reason in str(why_unsupported(SimpleNamespace(ask=ask)))
+    assert reason in str(why_unsupported(SimpleNamespace(post_findings=post)))
 
 
 @pytest.mark.parametrize(("age_s", "is_leased"), [(LEASE_S - 1, True), (LEASE_S, False)])
 def test_another_machine_s_snapshots_are_abandoned_only_after_their_lease(age_s, is_leased):
     with subprocess.Popen(["true"]) as ended:
         name = f"zonegw-temporary.{ID}.{'0' * 16}.{ended.pid}.{'0' * 8}"
-    snapshot = Temporary("snapshot", name, ID, {"metadata": {"zonegw_renewed": str(MONDAY_S)}})
-    clone = Temporary("volume", name, ID, {"created_at": "2000-01-01T00:00:00.000000"})
-    assert bool(Temporaries(SimpleNamespace(now_s=lambda: MONDAY_S + age_s)).in_use([clone, snapshot])) == is_leased
+    snapshot = Temporary("snapshot", name, ID, Snapshot("", "available", metadata={"zonegw_renewed": str(MONDAY_S)}))
+    clone = Temporary("volume", name, ID, CinderVolume("", "available", created_at="2000-01-01T00:00:00.000000"))
+    assert (
+        bool(Temporaries(SimpleNamespace(now_s=lambda: MONDAY_S + age_s)).names_in_use([clone, snapshot])) == is_leased
+    )

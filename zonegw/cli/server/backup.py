@@ -65,7 +65,7 @@ def add_command(verbs: Commands) -> None:
 
 
 def _backup(arguments: argparse.Namespace) -> int:
-    from zonegw.servers.backup.options import Selection, Wanted
+    from zonegw.servers.backup.options import BackupOptions, Selection
     from zonegw.servers.backup.run import BackupRun
     from zonegw.servers.backup.server_backup import DONE, RECENT
 
@@ -73,14 +73,14 @@ def _backup(arguments: argparse.Namespace) -> int:
     selection = Selection(
         kind=arguments.type,
         servers=arguments.servers,
-        projects=list(map(cloud.project_named, arguments.project)),
+        projects=list(map(cloud.keystone.resolve_project, arguments.project)),
         tags=arguments.tag,
         metadata=dict(arguments.metadata),
         availability_zone=arguments.availability_zone,
         excluded=arguments.exclude,
         excluded_tags=arguments.exclude_tag,
     )
-    wanted = Wanted(
+    options = BackupOptions(
         selection,
         _policy(arguments),
         min_age_s=arguments.min_age,
@@ -90,13 +90,13 @@ def _backup(arguments: argparse.Namespace) -> int:
         is_dry=arguments.dry_run,
         volumes=arguments.volumes,
     )
-    run = BackupRun(cloud, wanted)
+    run = BackupRun(cloud, options)
     with run.posting():
         run.remove_temporaries(is_last=False)
         run_with_progress("backups", run.jobs, arguments.parallel, arguments.per_host, run.record)
         run.remove_temporaries(is_last=True)
-        run.settle_deleted(arguments.parallel)
-    rows = [outcome for outcome in run.outcomes if wanted.is_dry or outcome.result not in (DONE, RECENT)]
+        run.handle_deleted(arguments.parallel)
+    rows = [outcome for outcome in run.outcomes if options.is_dry or outcome.result not in (DONE, RECENT)]
     status = print_report(arguments, cloud, run.outcomes, rows, run.remarks())
     if not run.jobs:
         raise RuntimeError(

@@ -17,6 +17,15 @@ T = TypeVar("T")
 RunEvent = Literal["began", "ended"]
 
 
+class BlockDevice(msgspec.Struct):
+    """A disk in the list that Nova attaches to the snapshot of a volume-backed server."""
+
+    snapshot_id: str | None = None
+    disk_bus: str | None = None
+    device_type: str | None = None
+    boot_index: int | None = None
+
+
 class Image(msgspec.Struct):
     """An image of the Images API. `properties` is its whole document, which has the free-form properties too."""
 
@@ -38,6 +47,10 @@ class Image(msgspec.Struct):
     @property
     def created_s(self) -> float:
         return seconds_of(self.created_at)
+
+    @property
+    def block_devices(self) -> list[BlockDevice]:
+        return msgspec.json.decode(self.properties.get("block_device_mapping", "[]"), type=list[BlockDevice])
 
 
 class Finding(msgspec.Struct, kw_only=True):

@@ -1,1 +1,20 @@
-"""`zonegw server backup`."""
+"""`zonegw server backup`: gives each chosen server a current recovery point, and rotates its older ones.
+
+run               one run over all servers
+options           which servers a run chooses, and its other options
+findings          reports each server's result to the registry
+deleted_servers   notes deleted servers in their backups, and expires those
+
+server_backup     the backup of one server: observes it, and takes the next step
+next_step         chooses that step from named states
+hosts             compute hosts that are down, stuck or bare metal
+server_settings   reads the description and details that a backup records
+new_point         the names and properties of a new recovery point's images
+rotation          finds the command's own backups, and those to delete
+
+attached_volumes  which volumes of a server are saved
+volume_backup     saves them within Cinder's quota
+snapshots         takes their snapshots together
+upload            turns one snapshot into an image
+temporaries       tracks and removes temporary snapshots, volumes and images
+"""

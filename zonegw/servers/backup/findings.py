@@ -1,4 +1,4 @@
-"""Reports to the gateway what a run has found out about each server. The gateway passes that on to the registry."""
+"""Reports a run's finding about each server to the gateway, which passes it on to the registry."""
 
 import threading
 from collections.abc import Iterator, Sequence
@@ -7,39 +7,51 @@ from itertools import islice
 
 from raftreg.model.findings import CHARS_MAX, Lack, Result
 from raftreg.model.recovery_points import LEVEL
+from zonegw.servers.adapters.gateway import Finding, Gateway, RunEvent
+from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.backup.options import NO_BACKUP, Selection
-from zonegw.servers.cloud import GATEWAY, Cloud, Document
 from zonegw.servers.errors import Refused
 
-_PATH = "zonegw/v1/findings"
-# A killed run loses the results of so long.
+# A killed run loses the results of one interval.
 _POST_EVERY_S = 30
-# With the longest names and reasons, so many fit into the gateway's largest request.
+# With the longest names and reasons, this many findings fit into the gateway's largest request.
 _BATCH = 50
 
 
-def before_backup(
-    server: Document, lacks: Sequence[Lack], previous: Document | None, selection: Selection
+def lacks_of(server: Server, *, vtpm: bool, saves_volumes: bool = False) -> list[Lack]:
+    """Return the parts of the server that its backup doesn't hold."""
+    lacks: list[Lack] = []
+    if server.has_volumes and not saves_volumes:
+        lacks.append("volumes")
+    if vtpm:
+        lacks.append("vtpm")
+    if server.flavor.ephemeral:
+        lacks.append("ephemeral")
+    return lacks
+
+
+def initial_finding(
+    server: Server, lacks: Sequence[Lack], previous: Finding | None, selection: Selection
 ) -> tuple[Result, str] | None:
-    """Return the result and reason to report of an existing server when a run begins; None leaves its finding."""
+    """Return the result and reason to report for a server when a run begins, or None to leave its previous finding."""
     if not selection.concerns(server):
         return None
-    was, why = previous["result"] if previous else "not_chosen", selection.why_excluded(server)
-    if selection.covers(server) and not why:
-        if not previous or was in ("excluded", "not_chosen", "deleted", "unknown"):
+    if previous and previous.result in ("not_chosen", "deleted", "unknown"):
+        previous = None
+    exclusion = selection.why_excluded(server)
+    if selection.covers(server) and not exclusion:
+        if not previous or previous.result == "excluded":
             return "pending", ""
-        return None if {*previous["lacks"]} == {*lacks} else (previous["result"], previous["reason"])
+        return None if {*previous.lacks} == {*lacks} else (previous.result, previous.reason)
     if selection.servers:
         return None
-    if why and (selection.covers(server) or NO_BACKUP in server["tags"]):
-        return "excluded", why
-    # Filters never hide a server that another selection has chosen.
-    chosen_by = previous["selection"] if previous and was not in ("not_chosen", "deleted", "unknown") else ""
-    if chosen_by not in ("", selection.digest()):
-        return None
-    if chosen_by:
+    if exclusion and (selection.covers(server) or NO_BACKUP in server.tags):
+        return "excluded", exclusion
+    if not (previous and previous.selection):
+        return "not_chosen", ""
+    if previous.selection == selection.digest():
         return "excluded", "the options of the run no longer choose it"
-    return "not_chosen", ""
+    return None  # filters never hide a server that another selection has chosen
 
 
 class Findings:
@@ -48,65 +60,72 @@ class Findings:
     `previous` has the findings from before the run, by server.
     """
 
-    def __init__(self, cloud: Cloud, selection: Selection, *, is_dry: bool) -> None:
-        self._cloud, self._selection, self._is_silent = cloud, selection, is_dry
-        self._time_us, self._lock = int(cloud.now_s() * 1e6), threading.Lock()
-        self._unsent: dict[str, Document] = {}
-        self.previous: dict[str, Document] = {}
+    def __init__(self, gateway: Gateway, selection: Selection, *, is_dry: bool) -> None:
+        self._gateway = gateway
+        self._selection = selection
+        self._is_silent = is_dry
+        self._time_us = int(gateway.now_s() * 1e6)
+        self._lock = threading.Lock()
+        self._unsent: dict[str, Finding] = {}
+        self.previous: dict[str, Finding] = {}
         self.remark: str | None = None
         self.has_failed = False
         try:
-            self.previous = {finding["server"]: finding for finding in self._listed()}
+            self.previous = {finding.server: finding for finding in gateway.list_findings()}
         except Refused as error:
             self._is_silent = True  # or it could replace the findings of other selections
             self._note_failure(error)
 
-    def _listed(self) -> Iterator[Document]:
-        after = None
-        while True:
-            page = self._cloud.ask(GATEWAY, "GET", _PATH, after=after)
-            yield from page["findings"]
-            if not (after := page["next"]):
-                return
-
-    def add(self, server: Document, result: Result, reason: str = "", lacks: Sequence[Lack] = ()) -> None:
-        """It reads the server's `id`, `tenant_id` and `name`, and may be called from any thread."""
-        selection = "" if result == "not_chosen" else self._selection.digest()
+    def add(self, server: Server, result: Result, reason: str = "", lacks: Sequence[Lack] = ()) -> None:
+        """Queue the server's finding, from any thread."""
         if self._selection.servers or result in ("deleted", "unknown"):
-            selection = self.previous.get(server["id"], {}).get("selection", "")
-        strings = {"server": server["id"], "project": server["tenant_id"], "name": server["name"], "reason": reason}
-        finding = {"result": result, "lacks": list(lacks), "time": self._time_us, "selection": selection}
+            previous = self.previous.get(server.id)
+            selection = previous.selection if previous else ""
+        else:
+            selection = "" if result == "not_chosen" else self._selection.digest()
+        finding = Finding(
+            server=server.id[:CHARS_MAX],
+            project=server.project[:CHARS_MAX],
+            name=server.name[:CHARS_MAX],
+            result=result,
+            reason=reason[:CHARS_MAX],
+            lacks=list(lacks),
+            time=self._time_us,
+            selection=selection,
+        )
         with self._lock:
-            self._unsent[server["id"]] = finding | {key: value[:CHARS_MAX] for key, value in strings.items()}
+            self._unsent[server.id] = finding
 
     @contextmanager
     def posting(self, *, is_nightly: bool) -> Iterator[None]:
-        """Post before, during and after the block. A nightly run counts as ended unless the block raises."""
-        stop, run = threading.Event(), None
+        """Post the findings before, during and after the block. A nightly run has ended unless the block raises."""
+        stop = threading.Event()
 
         def post_regularly() -> None:
             while not stop.wait(_POST_EVERY_S):
                 self._post(None)
 
         self._post("began" if is_nightly else None)
-        (thread := threading.Thread(target=post_regularly, daemon=True)).start()
+        thread = threading.Thread(target=post_regularly, daemon=True)
+        thread.start()
+        event: RunEvent | None = None
         try:
             yield
-            run = "ended" if is_nightly else None
+            if is_nightly:
+                event = "ended"
         finally:
             stop.set()
             thread.join()
-            self._post(run)
+            self._post(event)
 
-    def _post(self, run: str | None) -> None:
-        """`run` goes with the last batch. What the gateway has not taken stays for the next call."""
-        while (self._unsent or run) and not self._is_silent:
+    def _post(self, event: RunEvent | None) -> None:
+        """Post the queued findings, and `event` with the last batch. Refused findings stay for the next call."""
+        while (self._unsent or event) and not self._is_silent:
             with self._lock:
-                batch = {key: self._unsent.pop(key) for key in list(islice(self._unsent, _BATCH))}
+                batch = {server_id: self._unsent.pop(server_id) for server_id in list(islice(self._unsent, _BATCH))}
                 is_last = not self._unsent
-            body = {"findings": list(batch.values()), "run": run if is_last else None}
             try:
-                level = self._cloud.ask(GATEWAY, "POST", _PATH, body, repeat=True)["level"]
+                level = self._gateway.post_findings(list(batch.values()), event if is_last else None)
             except Refused as error:
                 with self._lock:
                     self._unsent = batch | self._unsent
@@ -119,5 +138,5 @@ class Findings:
 
     def _note_failure(self, error: Refused) -> None:
         self.has_failed |= error.status != 404
-        why = "upgrade this zone's gateway" if error.status == 404 else error
-        self.remark = f"`raftreg server list` may lack the results of this run: {why}"
+        reason = "upgrade this zone's gateway" if error.status == 404 else error
+        self.remark = f"`raftreg server list` may lack the results of this run: {reason}"

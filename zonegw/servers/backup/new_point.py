@@ -1,72 +1,88 @@
-"""A recovery point while it is made: the names and properties of its images."""
+"""The names and properties of the images of a new recovery point."""
 
 from contextlib import suppress
 from datetime import UTC, datetime
 
 from raftreg.model import server_description, server_disks
 from raftreg.model.server_description import BUILT_FROM, DESCRIBED, NAME
-from zonegw.servers.cloud import GATEWAY, NOVA, Cloud, Document
+from zonegw.servers.adapters.cloud import Cloud
+from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.model.description import Description, properties_of
 from zonegw.servers.model.details import FORMAT, Details, fitting_pieces
 from zonegw.servers.model.volumes import Volume, shares_of
 
-# Nova's own rotation counts unfinished images as backups, and also runs after some failures.
-_NEVER_ROTATE = 2**31 - 1
+# With the type and the time, an image's name stays within 255 characters.
+_DISK_NAME_CHARS_MAX = 200
 
 
 class NewPoint:
-    """`kind` is the type of the backups. `images` has the IDs of those that were begun, the root disk first.
+    """A recovery point that is being made. `kind` is the type of its backups.
 
-    An argument `volume` is one of `saved`, or None for a local root disk. Methods raise ServerError.
+    A method's `volume` is one of `saved`, or None for a local root disk. Methods raise ServerError.
     """
 
-    def __init__(self, cloud: Cloud, server: Document, kind: str, description: Description, details: Details) -> None:
-        self._cloud, self._description, self._details = cloud, description, details
-        self.server, self.kind, self.volumes = server, kind, details.volumes
+    def __init__(self, cloud: Cloud, server: Server, kind: str, description: Description, details: Details) -> None:
+        self._cloud = cloud
+        self._description = description
+        self._details = details
+        self.server = server
+        self.kind = kind
+        self.volumes = details.volumes
         self.saved = [volume for volume in self.volumes if not volume.omitted]
         self.has_local_root = not any(volume.is_root for volume in self.volumes)
-        self.taken_s, self.is_quiesced = cloud.now_s(), server["status"] == "SHUTOFF"
+        self.taken_s = cloud.now_s()
+        self.is_quiesced = server.status == "SHUTOFF"
         self.images: list[str] = []
+        """The IDs of the images that were begun, in the order of the disks."""
         self.notes: list[str] = []
 
     def name(self, volume: Volume | None) -> str:
         device = f" {volume.device:.8}" if volume else ""
-        moment = datetime.fromtimestamp(self.taken_s, UTC)
-        return f"{self.server['name'][: 200 - len(device)]}{device} {self.kind} {moment:%Y-%m-%d %H:%M}"
+        server_name = self.server.name[: _DISK_NAME_CHARS_MAX - len(device)]
+        return f"{server_name}{device} {self.kind} {datetime.fromtimestamp(self.taken_s, UTC):%Y-%m-%d %H:%M}"
 
     def properties(self, volume: Volume | None) -> dict[str, str]:
-        """For an image that is created now. Empty values replace those that it would inherit."""
-        server, own = self.server, dict(server_disks.DEFAULTS)
-        place = self.has_local_root + self.saved.index(volume) if volume else 0
-        own[server_disks.DISK] = f"{place + 1}/{self.has_local_root + len(self.saved)}"
-        own[server_disks.POINT] = server_description.described(server["id"], self.taken_s) if self.saved else ""
-        own[server_disks.DISK_ID] = volume.disk_id if volume else ""
-        if place:
-            return own | {
-                NAME: server["name"],
-                DESCRIBED: server_description.described(server["id"], self._cloud.now_s()),
-            }
-        pieces, self.notes = fitting_pieces(self._details)
+        """Return the properties for a disk's image that is created now. Empty values replace inherited ones."""
+        data_volumes = [saved for saved in self.saved if not saved.is_root]
+        number = 2 + data_volumes.index(volume) if volume and not volume.is_root else 1
+        properties = server_disks.DEFAULTS | {
+            server_disks.DISK: f"{number}/{1 + len(data_volumes)}",
+            server_disks.POINT: server_description.described(self.server.id, self.taken_s) if self.saved else "",
+            server_disks.DISK_ID: volume.disk_id if volume else "",
+        }
+        if number == 1:
+            return properties | self._root_properties()
+        return properties | {
+            NAME: self.server.name,
+            DESCRIBED: server_description.described(self.server.id, self._cloud.now_s()),
+        }
+
+    def _root_properties(self) -> dict[str, str]:
+        server = self.server
+        pieces, notes = fitting_pieces(self._details)
         if self.volumes and not pieces:
             raise ServerError("the list of its volumes is too large for a backup: shorten their names")
+        self.notes += [note for note in notes if note not in self.notes]
         self._description.details = FORMAT, len(pieces)
-        own[server_disks.QUIESCED] = str(self.is_quiesced).lower()
-        own[server_disks.SHARES] = shares_of(self.volumes)
-        own[BUILT_FROM] = "" if volume else server["image"]["id"]
-        return own | properties_of(server["id"], server["name"], self._description, self._cloud.now_s()) | pieces
+        return {
+            server_disks.QUIESCED: str(self.is_quiesced).lower(),
+            server_disks.SHARES: shares_of(self.volumes),
+            BUILT_FROM: server.image.id if server.image and self.has_local_root else "",
+            **properties_of(server.id, server.name, self._description, self._cloud.now_s()),
+            **pieces,
+        }
 
-    def ask_nova(self) -> None:
-        """Begin the backup of the local root disk."""
-        token = self._cloud.token_in(self.server["tenant_id"])
-        request = {"name": self.name(None), "backup_type": self.kind, "rotation": _NEVER_ROTATE}
-        body = {"createBackup": request | {"metadata": self.properties(None)}}
-        self.images.append(
-            self._cloud.ask(NOVA, "POST", f"servers/{self.server['id']}/action", body, token)["image_id"]
+    def begin_local_root(self) -> None:
+        """Have Nova begin the backup of the local root disk."""
+        token = self._cloud.keystone.token(self.server.project)
+        image_id = self._cloud.nova.create_backup(
+            self.server.id, self.name(None), self.kind, self.properties(None), token
         )
+        self.images.append(image_id)
 
     def discard(self) -> None:
         """Delete the images of a point with volumes that can't be completed. Rotation deletes what this misses."""
-        for image in self.images if self.saved else ():
+        for image_id in self.images if self.saved else ():
             with suppress(Refused):
-                self._cloud.find(GATEWAY, f"v2/images/{image}", "DELETE")
+                self._cloud.gateway.delete_image(image_id)

@@ -5,16 +5,16 @@ import json
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from zonegw.servers.cloud import Document
+from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.model.retention import Policy
 
 NO_BACKUP = "zonegw-no-backup"
-"""A server with this tag is backed up only if it is named. In the metadata of a volume, it excludes the volume."""
+"""The tag that excludes a server, unless the server is named. In the metadata of a volume, it excludes the volume."""
 
 
 @dataclass(frozen=True)
 class Selection:
-    """Methods take a server as Nova shows it. `kind` is the type of the backups."""
+    """The filters and exclusions of a run. `kind` is the type of its backups."""
 
     kind: str
     servers: Sequence[str] = ()
@@ -26,37 +26,38 @@ class Selection:
     excluded_tags: Sequence[str] = ()
 
     def digest(self) -> str:
-        """Identifies the runs of one timer, also after its exclusions or its retention have changed."""
+        """Return a hash that identifies the runs of one timer, even after its exclusions or retention have changed."""
         parts = self.kind, sorted({*self.projects}), sorted({*self.tags}), self.metadata, self.availability_zone
         return hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()[:16]
 
-    def concerns(self, server: Document) -> bool:
-        """Whether the run may report on the server."""
-        is_in_zone = self.availability_zone in (None, server.get("OS-EXT-AZ:availability_zone"))
-        return is_in_zone and (not self.servers or server["id"] in self.servers or server["name"] in self.servers)
+    def concerns(self, server: Server) -> bool:
+        """Return whether the run may report on the server."""
+        is_in_zone = self.availability_zone in (None, server.availability_zone)
+        return is_in_zone and (not self.servers or server.id in self.servers or server.name in self.servers)
 
     def has_project(self, project: str) -> bool:
         return not self.projects or project in self.projects
 
-    def covers(self, server: Document) -> bool:
-        """Whether the filters choose the server. It may still be excluded."""
+    def covers(self, server: Server) -> bool:
+        """Return whether the filters choose the server. It may still be excluded."""
         return (
             self.concerns(server)
-            and self.has_project(server["tenant_id"])
-            and set(self.tags) <= set(server["tags"])
-            and self.metadata.items() <= server["metadata"].items()
+            and self.has_project(server.project)
+            and set(self.tags) <= set(server.tags)
+            and self.metadata.items() <= server.metadata.items()
         )
 
-    def why_excluded(self, server: Document) -> str | None:
-        if server["id"] in self.excluded or server["name"] in self.excluded:
+    def why_excluded(self, server: Server) -> str | None:
+        if server.id in self.excluded or server.name in self.excluded:
             return "--exclude names it"
-        tags = () if self.servers else (NO_BACKUP, *self.excluded_tags)
-        return next((f"it has the tag {tag}" for tag in tags if tag in server["tags"]), None)
+        if self.servers:
+            return None
+        return next((f"it has the tag {tag}" for tag in (NO_BACKUP, *self.excluded_tags) if tag in server.tags), None)
 
 
 @dataclass(frozen=True)
-class Wanted:
-    """The options of a run. `timeout_s` bounds one server's backup, and `deadline_s` all of them."""
+class BackupOptions:
+    """The options of a run. `timeout_s` bounds each step of one server's backup, and `deadline_s` all backups."""
 
     selection: Selection
     policy: Policy | None

@@ -1,103 +1,144 @@
-"""The backups that `zonegw server backup` has made of a server, which are the only images that it deletes."""
+"""Finds the backups that `zonegw server backup` has made of a server. Rotation deletes no other images."""
 
 import re
 from collections.abc import Iterable, Sequence
 
 from raftreg.model import server_description
 from raftreg.model.recovery_points import Backup, backup_claimed_by, newest_first, recovery_points
-from zonegw.servers.cloud import GATEWAY, Cloud, Document
-from zonegw.servers.model.description import description_in
-from zonegw.servers.model.details import Details, details_in
+from raftreg.model.server_disks import DISK_ID
+from zonegw.servers.adapters.gateway import Gateway, Image
+from zonegw.servers.model.description import Description, description_in
+from zonegw.servers.model.details import details_in
 from zonegw.servers.model.retention import KEPT, UNFINISHED, Decision, Point, Policy, decide
 from zonegw.servers.model.volumes import Volume
 
-# The time of the gateway is known to a second, and those of a group differ.
-_CLOCKS_APART_MAX_S = 60
+# The gateway's time is known to a second, and the clocks of a group's gateways differ.
+_CLOCK_SKEW_MAX_S = 60
+# Nova creates the image before it gives the server a task.
+_TASK_DELAY_MAX_S = 60
 
 
 def is_in_future(backup: Backup, now_s: float) -> bool:
-    return backup.created_s > now_s + _CLOCKS_APART_MAX_S
+    return backup.created_s > now_s + _CLOCK_SKEW_MAX_S
 
 
-def _is_inherited(image: Document) -> bool:
-    """A server that was rebuilt from a recent backup passes its description on, but not the command's form of name."""
-    base, built_from = image.get("base_image_ref"), image.get(server_description.BUILT_FROM)
+def _is_inherited(image: Image) -> bool:
+    """Return whether the image has only inherited its description, from a server that was rebuilt from a backup.
+
+    Such an image lacks the time with which the command ends its names.
+    """
+    base = image.properties.get("base_image_ref")
+    built_from = image.properties.get(server_description.BUILT_FROM)
     is_rebuilt = bool(base and built_from and base != built_from)
-    return is_rebuilt and not re.search(r" \d{4}-\d\d-\d\d \d\d:\d\d$", image["name"] or "")
+    return is_rebuilt and not re.search(r" \d{4}-\d\d-\d\d \d\d:\d\d$", image.name)
 
 
 class OwnBackups:
-    """Tells the command's backups from a tenant's, among the images of one server and type."""
+    """The command's recovery points among the images of one server and type, which may include a tenant's own."""
 
-    def __init__(self, images: Iterable[Document]) -> None:
-        self.images = by_id = {image["id"]: image for image in images}
-        self.parked = {key for key, image in by_id.items() if image.get("os_glance_parked")}
-        self._held = {key: "protected" for key, image in by_id.items() if image["protected"]}
+    def __init__(self, images: Iterable[Image]) -> None:
+        self.images = {image.id: image for image in images}
+        self.parked = {image.id for image in self.images.values() if image.properties.get("os_glance_parked")}
+        self._held = {image.id: "protected" for image in self.images.values() if image.protected}
         own: list[Backup] = []
         originals: dict[tuple[str, str], str] = {}
-        for backup in reversed(newest_first(map(backup_claimed_by, by_id.values()))):
-            if not server_description.is_current(image := by_id[backup.id], backup.created_s) or _is_inherited(image):
+        for backup in reversed(newest_first(backup_claimed_by(image.properties) for image in self.images.values())):
+            image = self.images[backup.id]
+            if not server_description.is_current(image.properties, backup.created_s) or _is_inherited(image):
                 continue
-            if original := originals.get(key := (image[server_description.DESCRIBED], backup.disk)):
-                # Without the original, the next run would take the upload for a backup, and delete it.
+            key = image.properties[server_description.DESCRIBED], backup.disk
+            if original := originals.get(key):
+                # Without the original, the next run would take the tenant's image for a backup, and delete it.
                 self._held[original] = f"the tenant's image {backup.id} has its description"
                 continue
             own.append(backup)
             if backup.size and backup.status in ("active", "deactivated"):
                 originals[key] = backup.id
         self.points = list(recovery_points(reversed(own)))
+        self._usable = [point for point in self.points if not point.flaw]
 
-    def current(self, asked: str | None, since_s: float, now_s: float) -> Point | None:
-        """Return the whole point that makes another backup needless: that of the image `asked`, or a recent one."""
-        whole = [point for point in self.points if not point.flaw]
-        recent = [at for at in whole[:1] if at.taken_s > since_s and not is_in_future(at.root, now_s)]
-        return next(iter([point for point in whole if point.root.id == asked] or recent), None)
+    def current(self, new_root: str | None, since_s: float, now_s: float) -> Point | None:
+        """Return the usable point whose root disk is the image `new_root`, or else the newest if taken after
+        `since_s`.
+        """
+        for point in self._usable:
+            if point.root.id == new_root:
+                return point
+        newest = next(iter(self._usable), None)
+        return newest if newest and newest.taken_s > since_s and not is_in_future(newest.root, now_s) else None
 
-    def partial(self) -> set[str]:
-        """Return the images of the points with volumes that are not finished. Another run may still work on them."""
+    def may_finish(self, now_s: float) -> bool:
+        """Return whether an unfinished image is so new that Nova may still begin to work on it."""
+        unfinished = (point.root for point in self.points if point.root.status in UNFINISHED)
+        return any(abs(now_s - backup.created_s) < _TASK_DELAY_MAX_S for backup in unfinished)
+
+    def unfinished_images(self) -> set[str]:
+        """Return the images of the unfinished recovery points that have volumes. Another run may still work on them."""
         return {
             backup.id
             for point in self.points
-            if point.flaw == "incomplete" or any(part.point and part.status in UNFINISHED for part in point.backups)
+            if point.flaw == "incomplete" or any(disk.point and disk.status in UNFINISHED for disk in point.backups)
             for backup in point.backups
         }
 
-    def volumes(self, point: Point) -> list[Volume]:
-        image = self.images[point.root.id]
-        return (details_in(image, description_in(image, point.root.created_s)) or Details()).volumes
+    def images_by_disk(self, point: Point) -> dict[str, str]:
+        """Return the IDs of the point's images by the `disk_id` of their volumes. A dry run's point has none."""
+        images = (self.images[backup.id] for backup in point.backups if backup.id in self.images)
+        return {image.properties.get(DISK_ID, ""): image.id for image in images}
 
-    def covers(self, point: Point, volumes: Iterable[str]) -> bool:
-        """Whether the point was made with --volumes, and leaves none of these unprotected."""
-        covered = {volume.id for volume in self.volumes(point) if volume.omitted != "encrypted"}
-        return bool(covered) and covered.issuperset(volumes)
+    def volumes(self, point: Point) -> list[Volume]:
+        """Return the volumes that the point lists, including those of which it has no image."""
+        details = details_in(self.images[point.root.id].properties, self._description(point))
+        return details.volumes if details else []
+
+    def _description(self, point: Point) -> Description | None:
+        return description_in(self.images[point.root.id].properties, point.root.created_s)
+
+    def stands_for(self, point: Point, volumes: Iterable[Volume]) -> bool:
+        """Return whether the point holds each of the volumes, or omits it as a new backup would."""
+        recorded = {(volume.id, volume.omitted, volume.saved_with) for volume in self.volumes(point)}
+        return all(
+            (volume.id, None, None) in recorded or (volume.id, volume.omitted, volume.saved_with) in recorded
+            for volume in volumes
+        )
+
+    def covers(self, point: Point, volume_ids: Iterable[str]) -> bool:
+        """Return whether the point was made with --volumes, and leaves none of these volumes unprotected."""
+        covered = {volume.id for volume in self.volumes(point) if not volume.is_unprotected}
+        return bool(covered) and covered.issuperset(volume_ids)
 
     def hold_volumes(self) -> None:
-        """For a run that saves no volumes, whose backups must not replace the points that have some."""
-        held = {point.root.id for point in self.points if point.root.point and not point.flaw}
-        self._held |= dict.fromkeys(held, "it has volumes, which this run does not back up")
+        """Exempt the points with volumes from rotation. A run that saves no volumes must not replace them."""
+        roots = (point.root.id for point in self._usable if point.root.point)
+        self._held |= dict.fromkeys(roots, "it has volumes, which this run does not back up")
 
     def default_policy(self) -> Policy:
-        """Without a keep option, the periods of the last backup's run hold: a run by hand must not erase the months."""
-        whole = [point.root for point in self.points if not point.flaw]
-        description = description_in(self.images[whole[0].id], whole[0].created_s) if whole else None
-        last, *periods = description.keep if description and description.keep else (0,)
+        """Return the policy for a run without a keep option.
+
+        It has the periods of the last backup's run, so that a manual run doesn't erase the monthly backups.
+        """
+        description = self._description(self._usable[0]) if self._usable else None
+        if not (description and description.keep):
+            return Policy(KEPT)
+        last, *periods = description.keep
         return Policy(max(last, KEPT), *periods)
 
-    def rotated(self, policy: Policy, current: Point) -> list[Decision]:
-        """`current` is the backup of this run, which in a dry run need not exist. It is kept whatever its date."""
+    def plan_rotation(self, policy: Policy, current: Point) -> list[Decision]:
+        """Decide which points to keep. This run's point, `current`, is always kept; in a dry run it need not exist."""
         points = self.points if current in self.points else [current, *self.points]
         return decide(points, policy, self.parked, self._held | {current.root.id: "made by this run"})
 
-    def expired(self) -> list[Decision]:
+    def plan_expiry(self) -> list[Decision]:
+        """Decide which points to delete when the backups of a deleted server expire."""
         return decide(self.points, None, self.parked, self._held)
 
 
-def own_backups(cloud: Cloud, project: str, server: str, kind: str) -> OwnBackups:
-    query = {"owner": project, "instance_uuid": server, "image_type": "backup", "backup_type": kind}
+def read_own_backups(gateway: Gateway, project: str, server_id: str, kind: str) -> OwnBackups:
+    filters = {"owner": project, "instance_uuid": server_id, "image_type": "backup", "backup_type": kind}
     # The gateway's order decides among the backups of one second.
-    return OwnBackups(cloud.each(GATEWAY, "v2/images", "images", sort="created_at:desc", **query))
+    return OwnBackups(gateway.list_images(sort="created_at:desc", **filters))
 
 
 def to_delete(decisions: Sequence[Decision]) -> list[str]:
-    """Return the images with the oldest first, so that an interrupted run leaves the newest."""
+    """Return the images that are not kept, oldest first, so that an interrupted run leaves the newest."""
     return [image for decision in reversed(decisions) if not decision.keep for image in reversed(decision.images)]

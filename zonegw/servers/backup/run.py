@@ -1,183 +1,210 @@
-"""One run of `zonegw server backup`: the servers' order, their findings, and afterwards the deleted servers."""
+"""One run of `zonegw server backup`: chooses and orders the servers, reports them, and then handles deleted servers."""
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
 from functools import cache, partial
 
 from raftreg.model.findings import Result
 from raftreg.model.recovery_points import recovery_points
+from zonegw.servers.adapters.client import seconds_of
+from zonegw.servers.adapters.cloud import Cloud
+from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.backup.deleted_servers import GONE, SETTLED, UNKNOWN, DeletedServers
-from zonegw.servers.backup.findings import Findings, before_backup
-from zonegw.servers.backup.hosts import HOST
-from zonegw.servers.backup.options import Wanted
+from zonegw.servers.backup.findings import Findings, initial_finding, lacks_of
+from zonegw.servers.backup.next_step import BACKUP_TASKS
+from zonegw.servers.backup.options import BackupOptions
 from zonegw.servers.backup.rotation import is_in_future, to_delete
-from zonegw.servers.backup.server_backup import BACKUP_TASKS, DONE, RECENT, ServerBackups
+from zonegw.servers.backup.server_backup import DONE, RECENT, ServerBackups
 from zonegw.servers.backup.volume_backup import REMOVAL_MAX_S, why_unsupported
-from zonegw.servers.cloud import CINDER, GATEWAY, TASK, Cloud, Document, seconds_of
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.jobs import FAILED, SKIPPED, Job, Outcome, run_jobs
-from zonegw.servers.model import backups
-from zonegw.servers.model.backups import Series
-from zonegw.servers.model.description import has_volumes, is_drill, lacks_of
+from zonegw.servers.model.backups import Backup, Series, by_server
 
 EXCLUDED = "excluded"
 _RESULTS: dict[str, Result] = {DONE: "backed_up", RECENT: "backed_up", SKIPPED: "skipped", FAILED: "failed"}
-# For the deleted servers, after the deadline. Each request can take a minute while a cell is down.
+# The time for the deleted servers after the deadline. Each request can take a minute while a cell is down.
 _OVERTIME_MAX_S = 3600
-# Every timer of the zone has seen a server that is so old.
+# The age of a server by which every timer of the zone has seen it.
 _SEEN_AFTER_S = 36 * 3600
 
 
 class BackupRun:
-    """The constructor reads the zone, changes nothing, and raises ServerError.
+    """One run over a zone's servers. The constructor reads the zone, changes nothing, and raises ServerError.
 
-    `jobs` are the backups in their order, `outcomes` the lines of the output. `problems` concern no single server.
+    `jobs` are the backups in their order, and `outcomes` the lines of the output. `problems` concern no single server.
     """
 
-    def __init__(self, cloud: Cloud, wanted: Wanted) -> None:
-        if unsupported := why_unsupported(cloud) if wanted.volumes else None:
-            wanted = replace(wanted, volumes=False)
-        self._cloud, self._wanted, self._deadline_s = cloud, wanted, time.monotonic() + wanted.deadline_s
-        self._backups = ServerBackups(cloud, wanted, self._deadline_s)
+    def __init__(self, cloud: Cloud, options: BackupOptions) -> None:
+        unsupported = why_unsupported(cloud.gateway) if options.volumes else None
+        if unsupported:
+            options = replace(options, volumes=False)
+        self._cloud = cloud
+        self._options = options
+        self._selection = options.selection
+        self._deadline_s = time.monotonic() + options.deadline_s
+        self._backups = ServerBackups(cloud, options, self._deadline_s)
         self._image_has_vtpm = cache(self._read_vtpm)
         self.outcomes: list[Outcome] = []
         self.jobs: list[Job] = []
         self.problems: set[str] = set()
-        # Nova's list comes last, so that a new server is never taken for a deleted one.
-        self.findings = Findings(cloud, wanted.selection, is_dry=wanted.is_dry)
+        # Nova's list is read last, so that a new server is never taken for a deleted one.
+        self.findings = Findings(cloud.gateway, self._selection, is_dry=options.is_dry)
         self._series = self._read_series()
-        self._servers = {server["id"]: server for server in self._read_servers()}
-        self._is_mistyped = bool(self._servers) and not any(map(wanted.selection.covers, self._servers.values()))
-        selections = {finding["selection"] for finding in self.findings.previous.values()}
-        self._is_only_selection = selections <= {"", wanted.selection.digest()}
-        for server in sorted(self._servers.values(), key=self._urgency):
-            if not is_drill(server):
-                self._plan(server)
-        named = {word for outcome in self.outcomes for word in (outcome.server, outcome.name)}
-        if unknown := [typed for typed in wanted.selection.servers if typed not in named]:
-            raise ServerError(f"no chosen server has the name or ID {unknown[0]!r:.80}")
-        idle = {*map(cloud.name_of, wanted.selection.projects)} - {outcome.project for outcome in self.outcomes}
-        self._remarks = [f"project {name} has no server that the options choose" for name in sorted(idle)]
-        unused = [typed for typed in wanted.selection.excluded if typed not in named]
-        self._remarks += [f"--exclude {typed!r:.80} names no server that the options choose" for typed in unused]
-        if unsupported and any(has_volumes(self._servers[job.outcome.server]) for job in self.jobs):
+        self._servers = {server.id: server for server in cloud.nova.list_servers()}
+        self._matches_nothing = bool(self._servers) and not any(map(self._selection.covers, self._servers.values()))
+        selections = {finding.selection for finding in self.findings.previous.values()}
+        self._is_only_selection = selections <= {"", self._selection.digest()}
+        for server in sorted(self._servers.values(), key=self._priority):
+            if self._selection.concerns(server) and not server.is_drill:
+                self._add_server(server)
+        self._remarks = list(self._check_options())
+        if unsupported and any(self._servers[job.outcome.server].has_volumes for job in self.jobs):
             self.problems.add(f"--volumes has no effect, and only local root disks are backed up: {unsupported}")
 
-    def remove_temporaries(self, *, is_last: bool) -> None:
-        """Remove what killed or failed backups of any server have left in Cinder; before `jobs`, and after them."""
-        if not (self._wanted.volumes and self._cloud.has(CINDER)) or self._wanted.is_dry:
-            return
-        try:
-            left = self._backups.volumes.temporaries.remove_abandoned(REMOVAL_MAX_S)
-            problems = {f"the {part.title} is left; the next run tries again to delete it" for part in left}
-        except ServerError as error:
-            problems = {f"temporary snapshots and volumes may be left: {error}"}
-        self.problems |= problems if is_last else set()
-
     def posting(self) -> AbstractContextManager[None]:
-        """A run whose filters choose nothing must not hide that the zone's nightly run has stopped."""
-        return self.findings.posting(is_nightly=not (self._wanted.selection.servers or self._is_mistyped))
+        """Return a context in which the findings are posted.
 
-    def remarks(self) -> list[str]:
-        count = sum(len(to_delete(outcome.retention)) for outcome in self.outcomes if outcome.result != FAILED)
-        deleted = [f"backups {'to delete' if self._wanted.is_dry else 'deleted'}: {count}"] if count else []
-        return [*self._remarks, *deleted, *sorted(self.problems), *filter(None, [self.findings.remark])]
-
-    def _read_series(self) -> dict[tuple[str, str], Series]:
-        """Return the series that have a backup with data, by project and server."""
-        try:
-            found = backups.by_server(self._cloud.gateway.list_backups(self._cloud.zone), [self._cloud.project])
-        except ServerError as error:
-            self.problems.add(f"the backups can't be listed, so deleted servers may not be noted: {error}")
-            return {}
-        found = [series for series in found if any(backup.copies and not backup.kept for backup in series.backups)]
-        return {(series.project, series.server): series for series in found}
-
-    def _read_servers(self) -> list[Document]:
-        try:
-            return list(self._cloud.servers(version="2.98"))  # with the properties of their images
-        except Refused as error:
-            if error.status != 406:
-                raise
-            return list(self._cloud.servers())
-
-    def _backups_of(self, server: Document) -> Sequence[backups.Backup]:
-        series = self._series.get((server["tenant_id"], server["id"]))
-        return [backup for backup in series.backups if not backup.kept] if series else []
-
-    def _urgency(self, server: Document) -> tuple[bool, float]:
-        """Running backups come first, so that they count for their hosts. The oldest recovery points follow."""
-        newest = next((point.root for point in recovery_points(self._backups_of(server)) if not point.flaw), None)
-        created_s = newest.created_s if newest and not is_in_future(newest, self._cloud.now_s()) else 0
-        return server[TASK] not in BACKUP_TASKS, created_s
-
-    def _plan(self, server: Document) -> None:
-        selection = self._wanted.selection
-        if not selection.concerns(server):
-            return
-        previous = self.findings.previous.get(server["id"])
-        # Until its job has read the server's volumes, the last run's finding about them holds.
-        known = previous["lacks"] if previous else ()
-        has_vtpm = self._has_vtpm(server) or (not server["image"] and "vtpm" in known)
-        lacks = lacks_of(server, vtpm=has_vtpm, saves_volumes=self._wanted.volumes and "volumes" not in known)
-        finding = before_backup(server, lacks, previous, selection)
-        if finding and (finding[0] != "not_chosen" or self._is_left_out_on_purpose(server)):
-            self.findings.add(server, *finding, lacks)
-        if selection.covers(server):
-            outcome = Outcome(server["id"], server["name"], self._cloud.name_of(server["tenant_id"]), lacks=lacks)
-            self.outcomes.append(outcome)
-            if why := selection.why_excluded(server):
-                outcome.end(EXCLUDED, why)
-            else:
-                self.jobs.append(Job(outcome, partial(self._backups.back_up, outcome), server.get(HOST)))
-
-    def _is_left_out_on_purpose(self, server: Document) -> bool:
-        """For a server that no run has chosen. Another timer may still choose a new one."""
-        is_old = self._cloud.now_s() - seconds_of(server["created"]) > _SEEN_AFTER_S
-        return not self._is_mistyped and (self._is_only_selection or is_old)
-
-    def _has_vtpm(self, server: Document) -> bool:
-        if server["flavor"].get("extra_specs", {}).get("hw:tpm_version"):
-            return True
-        if not (image := server["image"]) or "properties" in image:
-            return bool(image and image["properties"].get("hw_tpm_version"))
-        # The base image may be deleted. Backups inherit its properties.
-        return any(map(self._image_has_vtpm, [image["id"], *(backup.id for backup in self._backups_of(server)[:1])]))
-
-    def _read_vtpm(self, image: str) -> bool:
-        with suppress(Refused):
-            return bool(self._cloud.ask(GATEWAY, "GET", f"v2/images/{image}").get("hw_tpm_version"))
-        return False
+        A run whose filters match nothing is no nightly run: it must not hide that the zone's backups have stopped.
+        """
+        return self.findings.posting(is_nightly=not (self._selection.servers or self._matches_nothing))
 
     def record(self, outcome: Outcome) -> None:
-        """Take the outcome of one of `jobs` as its server's finding."""
+        """Take the outcome of a backup as its server's finding."""
         if result := _RESULTS.get(outcome.result):
             self.findings.add(self._servers[outcome.server], result, outcome.reason, outcome.lacks)
 
-    def settle_deleted(self, parallel: int) -> None:
-        """After `jobs`: deal with the servers that are deleted, or have returned."""
+    def remove_temporaries(self, *, is_last: bool) -> None:
+        """Remove what killed or failed backups have left in Cinder. The last call reports what remains."""
+        if not (self._options.volumes and self._cloud.cinder.exists) or self._options.is_dry:
+            return
+        try:
+            left = self._backups.temporaries.remove_abandoned(REMOVAL_MAX_S)
+            problems = {f"the {temporary.title} is left; the next run tries again to delete it" for temporary in left}
+        except ServerError as error:
+            problems = {f"temporary snapshots and volumes may be left: {error}"}
+        if is_last:
+            self.problems |= problems
+
+    def handle_deleted(self, parallel: int) -> None:
+        """Handle the servers that are deleted, or exist again. Call it after the backups."""
         listed = set(map(id, self.outcomes))
         ended = run_jobs(list(self._deletion_jobs()), parallel, parallel)
         self.outcomes += [outcome for outcome in ended if outcome.result != SETTLED and id(outcome) not in listed]
 
-    def _deletion_jobs(self) -> Iterator[Job]:
-        deleted, previous = DeletedServers(self._cloud, self._wanted, self.findings), self.findings.previous
-        gone = {(self._servers[at.server]["tenant_id"], at.server): at for at in self.outcomes if at.result == GONE}
-        unsettled = {(at["project"], at["server"]) for at in previous.values() if at["result"] not in (GONE, UNKNOWN)}
-        current = self._read_series()
-        for project, server in sorted({*self._series, *unsettled, *gone}):
-            series = current.get((project, server), Series(project, server, []))
-            name = series.name() or previous.get(server, {}).get("name", "")
-            outcome = gone.get((project, server)) or Outcome(server, name, self._cloud.name_of(project))
-            if server in self._servers and outcome.result != GONE:
-                if any(backup.server_deleted_s() for backup in series.backups if not backup.kept):
-                    yield Job(outcome, partial(self._in_time, deleted.undo_note, series, outcome))
-            elif self._wanted.selection.has_project(project) or not series.backups:
-                yield Job(outcome, partial(self._in_time, deleted.settle, series, outcome))
+    def remarks(self) -> list[str]:
+        """Return the lines of the report that concern the whole run."""
+        remarks = list(self._remarks)
+        if count := sum(len(to_delete(outcome.retention)) for outcome in self.outcomes if outcome.result != FAILED):
+            remarks.append(f"backups {'to delete' if self._options.is_dry else 'deleted'}: {count}")
+        remarks += sorted(self.problems)
+        if self.findings.remark:
+            remarks.append(self.findings.remark)
+        return remarks
 
-    def _in_time(self, work: Callable[[Series, Outcome], None], series: Series, outcome: Outcome) -> None:
+    def _check_options(self) -> Iterator[str]:
+        """Yield remarks on options that match no server. Raises ServerError if a named server is not found."""
+        known = {name for outcome in self.outcomes for name in (outcome.server, outcome.name)}
+        for name in self._selection.servers:
+            if name not in known:
+                raise ServerError(f"no chosen server has the name or ID {name!r:.80}")
+        projects = set(map(self._cloud.keystone.project_name, self._selection.projects))
+        for name in sorted(projects - {outcome.project for outcome in self.outcomes}):
+            yield f"project {name} has no server that the options choose"
+        for name in self._selection.excluded:
+            if name not in known:
+                yield f"--exclude {name!r:.80} names no server that the options choose"
+
+    def _read_series(self) -> dict[tuple[str, str], Series]:
+        """Return the series that have an undeleted backup with data, by project and server."""
+        try:
+            backups = self._cloud.gateway.list_backups(self._cloud.zone)
+        except ServerError as error:
+            self.problems.add(f"the backups can't be listed, so deleted servers may not be noted: {error}")
+            return {}
+        return {
+            (series.project, series.server): series
+            for series in by_server(backups, [self._cloud.project])
+            if any(backup.copies and not backup.kept for backup in series.backups)
+        }
+
+    def _backups_of(self, server: Server) -> list[Backup]:
+        series = self._series.get((server.project, server.id))
+        return [backup for backup in series.backups if not backup.kept] if series else []
+
+    def _priority(self, server: Server) -> tuple[bool, float]:
+        """Return the server's sort key: running backups first, to count for their hosts, and then the oldest."""
+        newest = next((point.root for point in recovery_points(self._backups_of(server)) if not point.flaw), None)
+        created_s = newest.created_s if newest and not is_in_future(newest, self._cloud.now_s()) else 0
+        return server.task not in BACKUP_TASKS, created_s
+
+    def _add_server(self, server: Server) -> None:
+        """Add the server's initial finding, and if the options choose it, its outcome and its job."""
+        previous = self.findings.previous.get(server.id)
+        # Until its job has read the server's volumes, the last run's finding about them holds.
+        known_lacks = previous.lacks if previous else []
+        has_vtpm = self._has_vtpm(server) or (not server.image and "vtpm" in known_lacks)
+        lacks = lacks_of(server, vtpm=has_vtpm, saves_volumes=self._options.volumes and "volumes" not in known_lacks)
+        if finding := initial_finding(server, lacks, previous, self._selection):
+            result, reason = finding
+            if result != "not_chosen" or self._is_left_out_on_purpose(server):
+                self.findings.add(server, result, reason, lacks)
+        if not self._selection.covers(server):
+            return
+        outcome = Outcome(server.id, server.name, self._cloud.keystone.project_name(server.project), lacks=lacks)
+        self.outcomes.append(outcome)
+        if exclusion := self._selection.why_excluded(server):
+            outcome.end(EXCLUDED, exclusion)
+        else:
+            self.jobs.append(Job(outcome, partial(self._backups.back_up, outcome), server.host))
+
+    def _is_left_out_on_purpose(self, server: Server) -> bool:
+        """Return whether a server that no run has chosen will stay so. Another timer may still choose a new server."""
+        is_old = self._cloud.now_s() - seconds_of(server.created) > _SEEN_AFTER_S
+        return not self._matches_nothing and (self._is_only_selection or is_old)
+
+    def _has_vtpm(self, server: Server) -> bool:
+        if server.flavor.extra_specs.get("hw:tpm_version"):
+            return True
+        if not server.image:
+            return False
+        if server.image.properties is not None:
+            return bool(server.image.properties.get("hw_tpm_version"))
+        # The base image may be deleted. Backups inherit its properties.
+        image_ids = [server.image.id, *(backup.id for backup in self._backups_of(server)[:1])]
+        return any(map(self._image_has_vtpm, image_ids))
+
+    def _read_vtpm(self, image_id: str) -> bool:
+        with suppress(Refused):
+            image = self._cloud.gateway.find_image(image_id)
+            return bool(image and image.properties.get("hw_tpm_version"))
+        return False
+
+    def _deletion_jobs(self) -> Iterator[Job]:
+        deleted = DeletedServers(self._cloud, self._options, self.findings)
+        previous = self.findings.previous
+        just_deleted = {
+            (self._servers[outcome.server].project, outcome.server): outcome
+            for outcome in self.outcomes
+            if outcome.result == GONE
+        }
+        reported = {
+            (finding.project, finding.server) for finding in previous.values() if finding.result not in (GONE, UNKNOWN)
+        }
+        current = self._read_series()
+        for key in sorted({*self._series, *reported, *just_deleted}):
+            project, server_id = key
+            series = current.get(key, Series(project, server_id, []))
+            name = series.name() or (previous[server_id].name if server_id in previous else "")
+            outcome = just_deleted.get(key) or Outcome(server_id, name, self._cloud.keystone.project_name(project))
+            if server_id in self._servers and outcome.result != GONE:
+                if any(backup.server_deleted_s() for backup in series.backups if not backup.kept):
+                    yield Job(outcome, partial(self._run_in_time, deleted.undo_note, series, outcome))
+            elif self._selection.has_project(project) or not series.backups:
+                yield Job(outcome, partial(self._run_in_time, deleted.handle_missing, series, outcome))
+
+    def _run_in_time(self, work: Callable[[Series, Outcome], None], series: Series, outcome: Outcome) -> None:
         if time.monotonic() > self._deadline_s + _OVERTIME_MAX_S:
             raise ServerError("the run reached its --deadline before it could check whether the server is deleted")
         work(series, outcome)

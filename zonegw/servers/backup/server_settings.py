@@ -1,105 +1,146 @@
-"""Gathers a server's description and details for its backup."""
+"""Reads the settings that a backup records of its server: the description and the details."""
 
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from functools import cache
-from itertools import chain
-from urllib.parse import quote
 
 from msgspec.structs import replace
 
+from zonegw.servers.adapters.client import seconds_of
+from zonegw.servers.adapters.cloud import Cloud
+from zonegw.servers.adapters.gateway import Image
 from zonegw.servers.adapters.inventory import Inventory
-from zonegw.servers.cloud import GATEWAY, NOVA, Cloud, Document, seconds_of
-from zonegw.servers.model.description import Description, describe, description_in
+from zonegw.servers.adapters.nova_records import Server
+from zonegw.servers.model.description import RESTORED_FROM, Description, Flavor, description_in, is_own_tag, is_secret
+from zonegw.servers.model.description import Network as DescribedNetwork
 from zonegw.servers.model.details import Details, KeyPair, details_in
 from zonegw.servers.model.topology import Group, Network, Port, Resource, Router, ServerGroup, Topology
-from zonegw.servers.volumes.cinder import image_of
 
 # A run takes hours, and a project's topology takes ten requests.
 _TOPOLOGY_AGE_MAX_S = 300
-_MAC = "OS-EXT-IPS-MAC:mac_addr"
-_UNKNOWN_ORDER = "Nova did not show the order of its ports, which may differ"
 
 
-class Describer:
-    """For one run. Its method may be called from any thread, and raises ServerError."""
+class SettingsReader:
+    """Reads the settings of servers for all threads of a run, and caches the topologies of their projects."""
 
     def __init__(self, cloud: Cloud) -> None:
-        self._cloud, self._lock = cloud, threading.Lock()
-        self._topology_of: Callable[[str], Topology] = Inventory(cloud).of
+        self._cloud = cloud
+        self._lock = threading.Lock()
+        self._cached_topology: Callable[[str], Topology] = Inventory(cloud).of
         self._expires_s = 0.0
 
-    def describe(self, server: Document, backups: Iterable[Document]) -> tuple[Description, Details]:
-        """`backups` are the server's earlier images."""
+    def read(self, server: Server, earlier_backups: Iterable[Image]) -> tuple[Description, Details]:
+        """Return the server's description, and its details without the volumes. Raises ServerError."""
         topology = self._topology(server)
-        own = {network.name for network in topology.all(Network) if not network.owner}
-        description = describe(server, self._cloud.name_of(server["tenant_id"]), own)
+        own_networks = {network.name for network in topology.all(Network) if not network.owner}
+        description = describe(server, self._cloud.keystone.project_name(server.project), own_networks)
         details = details_of(server, topology)
-        if server.get("key_name"):
-            details.key_pair = next(chain(self._in_nova(server), self._in_images(server, backups)), None)
-        if server.get("locked") and self._cloud.has_nova("2.73"):
-            shown = self._cloud.ask(NOVA, "GET", f"servers/{server['id']}", version="2.73")["server"]
-            details.lock = shown["locked_reason"] or ""
+        if server.key_name:
+            details.key_pair = self._key_in_nova(server, server.key_name) or self._key_in_images(
+                server, earlier_backups
+            )
+        if server.locked:
+            details.lock = self._cloud.nova.lock_reason(server.id)
         return description, details
 
-    def _topology(self, server: Document) -> Topology:
+    def _topology(self, server: Server) -> Topology:
+        """Return the topology of the server's project: the cached one, if that has the server's present ports."""
         with self._lock:
             if time.monotonic() > self._expires_s:
-                self._topology_of = cache(Inventory(self._cloud).of)
+                self._cached_topology = cache(Inventory(self._cloud).of)
                 self._expires_s = time.monotonic() + _TOPOLOGY_AGE_MAX_S
-            topology = self._topology_of(server["tenant_id"])
-        known = {port.mac_address for port in topology.all(Port) if port.device == server["id"] and port.addresses}
-        is_current = known == {address[_MAC] for addresses in server["addresses"].values() for address in addresses}
-        return topology if is_current else Inventory(self._cloud).of(server["tenant_id"])
+            topology = self._cached_topology(server.project)
+        cached_macs = {port.mac_address for port in topology.all(Port) if port.device == server.id and port.addresses}
+        macs = {address.mac for addresses in server.addresses.values() for address in addresses}
+        return topology if cached_macs == macs else Inventory(self._cloud).of(server.project)
 
-    def _in_nova(self, server: Document) -> Iterator[KeyPair]:
-        """A pair that is younger than the server has only the name of its pair."""
-        found = self._cloud.find(NOVA, f"os-keypairs/{quote(server['key_name'], safe='')}", user_id=server["user_id"])
-        launched_s = seconds_of(server.get("OS-SRV-USG:launched_at") or server["created"])
-        if found and seconds_of((pair := found["keypair"])["created_at"]) <= launched_s:
-            yield KeyPair(pair["name"], pair["public_key"], pair["type"])
+    def _key_in_nova(self, server: Server, name: str) -> KeyPair | None:
+        """Return the server's key pair if it still exists. A pair that is newer than the server only has its name."""
+        pair = self._cloud.nova.find_key_pair(name, server.user_id)
+        if pair and seconds_of(pair.created_at) <= seconds_of(server.launched_at or server.created):
+            return KeyPair(pair.name, pair.public_key, pair.type)
+        return None
 
-    def _in_images(self, server: Document, backups: Iterable[Document]) -> Iterator[KeyPair]:
-        """For a pair that is deleted, as that of a restored server is."""
-        base_id = image_of(self._cloud, server)
-        base = self._cloud.find(GATEWAY, f"v2/images/{base_id}") if base_id else None
+    def _key_in_images(self, server: Server, backups: Iterable[Image]) -> KeyPair | None:
+        """Find a deleted key pair, such as that of a restored server, in the server's backups or its base image."""
+        base_id = self._cloud.source_image(server)
+        base = self._cloud.gateway.find_image(base_id) if base_id else None
         for image in (*backups, base):
-            if image and image["owner"] == server["tenant_id"]:
-                details = details_in(image, description_in(image, seconds_of(image["created_at"])))
-                if details and (pair := details.key_pair) and server["key_name"] in (pair.name, pair.receipt):
-                    yield pair
+            if image and image.owner == server.project:
+                details = details_in(image.properties, description_in(image.properties, image.created_s))
+                pair = details.key_pair if details else None
+                if pair and server.key_name in (pair.name, pair.receipt):
+                    return pair
+        return None
 
 
-def details_of(server: Document, topology: Topology) -> Details:
-    """The details of a server as Nova shows it, without its key pair."""
+def describe(server: Server, project_name: str, own_networks: set[str]) -> Description:
+    """Return the server's description. `own_networks` are the names of its project's networks."""
+    interfaces: dict[tuple[str, str], list[str]] = {}
+    floating_ips = []
+    for network, addresses in server.addresses.items():
+        for address in addresses:
+            if address.type == "floating":
+                floating_ips.append(address.ip)
+            else:
+                interfaces.setdefault((network, address.mac), []).append(address.ip)
+    secrets = [key for key, value in server.metadata.items() if is_secret(key, value)]
+    flavor = server.flavor
+    return Description(
+        Flavor(flavor.name, flavor.vcpus, flavor.ram, flavor.disk, flavor.ephemeral),
+        project=project_name,
+        networks=[DescribedNetwork(name, name in own_networks, ips) for (name, _), ips in interfaces.items()],
+        floating=floating_ips,
+        groups=sorted({group.name for group in server.security_groups}),
+        key=server.key_name,
+        metadata={key: value for key, value in server.metadata.items() if key not in secrets},
+        tags=[tag for tag in server.tags if not is_own_tag(tag)],
+        volumes=[volume.id for volume in server.volumes],
+        stopped=server.status in ("SHUTOFF", "SUSPENDED", "PAUSED"),
+        config_drive=bool(server.config_drive),
+        left_out=[f"metadata {key}" for key in secrets],
+        ancestors=[tag.removeprefix(RESTORED_FROM) for tag in server.tags if tag.startswith(RESTORED_FROM)],
+    )
+
+
+def details_of(server: Server, topology: Topology) -> Details:
+    """Return the server's details, without its volumes, its key pair and the reason of its lock."""
     ports, is_ordered = _ports_in_order(server, topology)
-    remarks = [] if is_ordered else [_UNKNOWN_ORDER]
-    if server.get("OS-EXT-SRV-ATTR:user_data"):
+    remarks = []
+    if not is_ordered:
+        remarks.append("Nova did not show the order of its ports, which may differ")
+    if server.has_user_data:
         remarks.append("its user data are in no backup")
     groups = topology.all(ServerGroup)
     roots: list[Resource] = [*ports, *(replace(group, members=[]) for group in groups)]
-    roots += [own for own in topology if isinstance(own, Network | Router | Group) and not own.owner]
+    roots += [
+        resource for resource in topology if isinstance(resource, Network | Router | Group) and not resource.owner
+    ]
     return Details(
         ports=[port.id for port in ports],
-        server_group=next((group.id for group in groups if server["id"] in group.members), None),
-        lock="" if server.get("locked") else None,
-        hostname=server.get("OS-EXT-SRV-ATTR:hostname"),
-        description=server.get("description"),
-        extra_specs=server["flavor"].get("extra_specs", {}),
+        server_group=next((group.id for group in groups if server.id in group.members), None),
+        lock="" if server.locked else None,
+        hostname=server.hostname,
+        description=server.description,
+        extra_specs=server.flavor.extra_specs,
         remarks=remarks,
     ).holding(topology.part(roots))
 
 
-def _ports_in_order(server: Document, topology: Topology) -> tuple[list[Port], bool]:
-    """Also returns whether the order is certain. Only Nova knows it, and shows it grouped by the networks' names."""
-    ports = [port for port in topology.all(Port) if port.device == server["id"]]
+def _ports_in_order(server: Server, topology: Topology) -> tuple[list[Port], bool]:
+    """Return the server's ports in the order of its interfaces, and whether that order is certain.
+
+    Only Nova knows the order, and it shows the addresses grouped by the names of their networks.
+    """
+    ports = [port for port in topology.all(Port) if port.device == server.id]
     ordered: list[Port] = []
     is_certain = True
-    for name, addresses in server["addresses"].items():
-        places = {address[_MAC]: place for place, address in enumerate(addresses)}
-        inside = [port for port in ports if topology.table(Network)[port.network_id].name == name]
-        ordered += sorted(inside, key=lambda port: places.get(port.mac_address, len(addresses)))
-        is_certain &= len(inside) < 2 or (len(places) == len(inside) and len(ordered) == len(ports))
-    rest = [port for port in ports if port not in ordered]
-    return ordered + rest, is_certain and (not rest or len(ports) == 1)
+    for name, addresses in server.addresses.items():
+        positions = {address.mac: position for position, address in enumerate(addresses)}
+        in_network = [port for port in ports if topology.table(Network)[port.network_id].name == name]
+        ordered += sorted(in_network, key=lambda port: positions.get(port.mac_address, len(addresses)))
+        if len(in_network) > 1:
+            is_certain &= len(positions) == len(in_network) and len(ordered) == len(ports)
+    unlisted = [port for port in ports if port not in ordered]
+    return ordered + unlisted, is_certain and (not unlisted or len(ports) == 1)

@@ -13,7 +13,6 @@ from typing import Any
 import msgspec
 
 from raftreg.model import server_description
-from raftreg.model.findings import Lack
 from raftreg.model.server_description import DESCRIBED, NAME, NAME_CHARS_MAX, PIECES_MAX
 
 RESTORED_FROM, UNFINISHED, DRILL = "restored-from:", "zonegw-restoring", "zonegw-drill"
@@ -87,44 +86,6 @@ def is_own_tag(tag: str) -> bool:
 def is_drill(server: Mapping[str, Any]) -> bool:
     """A tag alone is given too easily, and a drill's server is deleted."""
     return DRILL in server["tags"] and server["name"].startswith(f"{DRILL}-") and not server["addresses"]
-
-
-def has_volumes(server: Mapping[str, Any]) -> bool:
-    return bool(server.get(VOLUMES) or not server["image"])
-
-
-def lacks_of(server: Mapping[str, Any], *, vtpm: bool, saves_volumes: bool = False) -> list[Lack]:
-    """Return what the server has, and no backup holds."""
-    volumes = has_volumes(server) and not saves_volumes
-    has: dict[Lack, object] = {"volumes": volumes, "vtpm": vtpm, "ephemeral": server["flavor"].get("ephemeral")}
-    return [lack for lack in has if has[lack]]
-
-
-def describe(server: Mapping[str, Any], project_name: str, own_networks: set[str]) -> Description:
-    """The description of a server as Nova shows it. `own_networks` are the names of its project's networks."""
-    flavor, interfaces, floating = server["flavor"], dict[tuple[str, str], list[str]](), []
-    for name, addresses in server["addresses"].items():
-        for address in addresses:
-            if address.get("OS-EXT-IPS:type") == "floating":
-                floating.append(address["addr"])
-            else:
-                interfaces.setdefault((name, address.get("OS-EXT-IPS-MAC:mac_addr")), []).append(address["addr"])
-    secrets = [key for key, value in server["metadata"].items() if is_secret(key, value)]
-    return Description(
-        Flavor(flavor["original_name"], flavor["vcpus"], flavor["ram"], flavor["disk"], flavor["ephemeral"]),
-        project=project_name,
-        networks=[Network(name, name in own_networks, addresses) for (name, _), addresses in interfaces.items()],
-        floating=floating,
-        groups=sorted({group["name"] for group in server.get("security_groups", ())}),
-        key=server.get("key_name"),
-        metadata={key: value for key, value in server["metadata"].items() if key not in secrets},
-        tags=[tag for tag in server["tags"] if not is_own_tag(tag)],
-        volumes=[volume["id"] for volume in server.get(VOLUMES, ())],
-        stopped=server["status"] in ("SHUTOFF", "SUSPENDED", "PAUSED"),
-        config_drive=bool(server.get("config_drive")),
-        left_out=[f"metadata {key}" for key in secrets],
-        ancestors=[tag.removeprefix(RESTORED_FROM) for tag in server["tags"] if tag.startswith(RESTORED_FROM)],
-    )
 
 
 def properties_of(server_id: str, name: str, description: Description, now_s: float) -> dict[str, str]:

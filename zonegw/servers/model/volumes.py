@@ -51,6 +51,13 @@ class Volume(msgspec.Struct, omit_defaults=True):
         return self.boot_index == 0
 
     @property
+    def is_unprotected(self) -> bool:
+        """Whether the recovery point lacks the volume, although it is neither excluded nor saved with another
+        server.
+        """
+        return self.omitted == "encrypted"
+
+    @property
     def disk_id(self) -> str:
         return self.ancestor or self.id
 

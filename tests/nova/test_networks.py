@@ -178,6 +178,16 @@ def test_a_server_gets_no_rule_that_its_group_gained_after_its_backup(cloud):
     assert_equal({"staying": home.records()["staying"]}, other.records())
 
 
+def test_a_group_that_began_as_stateless_is_finished_as_stateful_as_in_its_backup(cloud):
+    home, other = tenants(cloud)
+    group = home.group("web", 443)
+    home.build("web", home.port(home.network("app", "10.1.0.0/24"), security_groups=[group]))
+    home.back_up_to(other)
+    other.add("security_group", name="web", stateful=False, description=f"restored-from:{group} zonegw-restoring")
+    assert other.run(WHOLE)["web"]["notes"] == []
+    assert_equal(home.records(), other.records())
+
+
 def rewrite(home, other, image, change):
     """Edit the details of a backup as its tenant can."""
     path = f"/v2/images/{image}"

@@ -6,6 +6,7 @@ further requests, the mark says that it is unfinished until the last of them. So
 
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import cached_property
 from typing import TypeVar
 
 from msgspec.structs import replace
@@ -135,7 +136,7 @@ class Creator:
         if not is_planned(resource):
             if isinstance(resource, Group):
                 description = resource.marked_description(is_unfinished=True)
-                self._update(resource, {"description": description, **_statefulness(resource)})
+                self._update(resource, {"description": description, **self._statefulness(resource)})
             return
         match resource:
             case Network():
@@ -143,7 +144,7 @@ class Creator:
             case Subnet():
                 self._create_subnet(resource)
             case Group():
-                self._create(NeutronGroup, resource, {"name": resource.name, **_statefulness(resource)})
+                self._create(NeutronGroup, resource, {"name": resource.name, **self._statefulness(resource)})
             case Router():
                 self._create_router(resource)
             case Interface():
@@ -217,6 +218,19 @@ class Creator:
             leftovers = self._list_marked(NeutronPort, port, network_id=self._real_id(subnet.network_id))
             fields = {"port_id": leftovers[0].id if leftovers else self.port(port)}
         self._neutron.add_router_interface(router_id, fields, self._token())
+
+    def _statefulness(self, group: Group) -> Fields:
+        """Return the group's request field `stateful`, so that no default of the zone applies.
+
+        A Neutron that has only stateful groups refuses the field, so there it is left out for a stateful group.
+        """
+        if group.stateful and not self._supports_stateless_groups:
+            return {}
+        return {"stateful": group.stateful}
+
+    @cached_property
+    def _supports_stateless_groups(self) -> bool:
+        return self._neutron.has_extension("stateful-security-group")
 
     def _set_rules(self, group: Group) -> None:
         """Give the security group exactly its planned rules. This also deletes unwanted default rules of Neutron."""
@@ -333,8 +347,3 @@ def _nonempty_fields_of(resource: Resource, *names: str) -> dict[str, object]:
 
 def _takes_several_requests(resource: Resource) -> bool:
     return bool(resource.tags) or isinstance(resource, Group | Router)
-
-
-def _statefulness(group: Group) -> Fields:
-    """Return the field `stateful` for a stateless group. A Neutron without stateless groups refuses that field."""
-    return {} if group.stateful else {"stateful": False}

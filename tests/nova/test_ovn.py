@@ -5,18 +5,14 @@ from itertools import permutations
 import pytest
 
 from ops.cloud.cloud import HOME, OTHER, Plan
-from ops.cloud.user import CloudError
 from tests.nova.conftest import MARKS
-from tests.nova.operators import settled
+from tests.nova.operators import settled, watched
 from tests.nova.projects import tenants
 
 pytestmark = [*MARKS, pytest.mark.needs("ovn"), pytest.mark.release]
 
 RESTORE = f"restore --from {HOME} --force --create-networks"
 CLIENT_PORT = 40000
-NOT_BOUND = pytest.mark.xfail(
-    strict=True, raises=CloudError, reason="OVN refuses to bind a port whose plain address is in an address pair"
-)
 
 
 @pytest.fixture(scope="module")
@@ -94,7 +90,7 @@ def test_a_restored_firewall_passes_only_the_connections_that_its_rules_allow(cl
     assert not is_delivered(ovn, ports["bastion"], ports["db"], CLIENT_PORT, 5432, source_address="10.1.0.11")
 
 
-@pytest.mark.parametrize("suffix", ["/32", pytest.param("", marks=NOT_BOUND)], ids=["prefix", "plain"])
+@pytest.mark.parametrize("suffix", ["/32", ""], ids=["prefix", "plain"])
 def test_servers_that_list_each_others_address_as_address_pairs_are_restored(cloud, suffix):
     home, other = tenants(cloud)
     group = home.group("cluster", 443)
@@ -111,3 +107,53 @@ def test_servers_that_list_each_others_address_as_address_pairs_are_restored(clo
     for name, address in paired.items():
         assert [pair["ip_address"].removesuffix("/32") for pair in ports[name]["allowed_address_pairs"]] == [address]
         assert not cloud.ovns[OTHER].is_virtual(ports[name]["id"])
+
+
+def set_pairs(tenant, port_id, *addresses):
+    pairs = [{"ip_address": address} for address in addresses]
+    tenant.neutron(f"ports/{port_id}", {"port": {"allowed_address_pairs": pairs}}, "PUT")
+
+
+def test_a_failover_pair_keeps_its_address_pairs_and_its_virtual_port_after_a_kill_at_each_request(cloud, tmp_path):
+    home, other = tenants(cloud)
+    group = home.group("default")
+    build_servers(home, {"left": "10.1.0.11", "right": "10.1.0.12"}, left=group, right=group)
+    old_ports = bound_ports(home)
+    home.port(old_ports["left"]["network_id"], name="virtual", fixed_ips=[{"ip_address": "10.1.0.250"}])
+    for port in old_ports.values():
+        set_pairs(home, port["id"], "10.1.0.11", "10.1.0.12", "10.1.0.250")
+    home.back_up_to(other)
+
+    line = f"{RESTORE} --parallel 1 --project {other.project}"
+    kills = next(kills for kills in range(40) if watched(other.operator, line, f"3:{tmp_path / 'requests'}"))
+
+    assert kills >= 7
+    ovn = cloud.ovns[OTHER]
+    ports = bound_ports(other)
+    assert ports.keys() == old_ports.keys()
+    for port in ports.values():
+        pairs = {pair["ip_address"] for pair in port["allowed_address_pairs"]}
+        assert pairs == {"10.1.0.11/32", "10.1.0.12/32", "10.1.0.250"}
+        assert not ovn.is_virtual(port["id"])
+    (virtual,) = other.neutron("ports?name=virtual")["ports"]
+    assert ovn.is_virtual(virtual["id"])
+
+
+def test_the_dry_run_names_the_ports_that_would_take_an_address_or_prevent_a_binding(cloud):
+    home, other = tenants(cloud)
+    group = home.group("default")
+    build_servers(home, {"first": "10.1.0.2", "paired": "10.1.0.12"}, first=group, paired=group)
+    home.back_up_to(other)
+
+    planned = other.run(f"{RESTORE} --dry-run")
+    assert "OVN's metadata port may take its address 10.1.0.2" in str(planned["first"]["notes"])
+    assert "may take" not in str(planned["paired"]["notes"])
+    assert "does not keep the address 10.1.0.2" in str(other.run(f"{RESTORE} --networks-only")["first"]["notes"])
+
+    (network,) = other.neutron("networks?name=app")["networks"]
+    peer = other.port(network["id"], fixed_ips=[{"ip_address": "10.1.0.13"}])["port"]
+    set_pairs(other, peer, "10.1.0.12")
+    reason = other.run(f"{RESTORE} --dry-run", 1)["paired"]["reason"]
+    assert f"10.1.0.12/32 instead of 10.1.0.12 on port {peer}" in reason
+    set_pairs(other, peer, "10.1.0.12/32")
+    assert other.run(f"{RESTORE} paired")["paired"]["result"] == "restored"

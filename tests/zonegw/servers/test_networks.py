@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from tests.zonegw.servers.examples import ID, MONDAY_S, address, backup, nova_server
 from tests.zonegw.servers.test_plan import flavor
+from zonegw.servers.adapters.neutron_records import Backend
 from zonegw.servers.backup.server_settings import details_of
 from zonegw.servers.model.backups import by_server
 from zonegw.servers.model.description import Description, Flavor, properties_of
@@ -21,6 +22,7 @@ from zonegw.servers.model.topology import (
     Group,
     Interface,
     Network,
+    Pair,
     Pool,
     Port,
     Router,
@@ -66,8 +68,9 @@ def supplied(target, details=DETAILS, names=None):
     return supply(details.topology(), Twins(details.topology(), target, names or {}, []))
 
 
-def matched(target, details=DETAILS, hosts=1, pairs=None):
-    matcher = Matcher(Offer([flavor("m1.small", extra_specs={})], target, hosts, pairs or {}, bool), NameMap(), [], [])
+def matched(target, details=DETAILS, hosts=1, pairs=None, **backend):
+    offer = Offer([flavor("m1.small", extra_specs={})], target, hosts, pairs or {}, bool, backend=Backend(**backend))
+    matcher = Matcher(offer, NameMap(), [], [])
     return matcher.match_details(backup(), FLAVOR, details, None, floating=True)
 
 
@@ -104,7 +107,7 @@ def test_no_edit_of_one_string_breaks_the_plan():
     ):
         if details := read(packed('"'.join([*parts[:place], value, *parts[place + 1 :]]).encode())):
             supplied(target := Topology([PUBLIC]), details)
-            results.add(bool(matched(target, details).missing))
+            results.add(bool(matched(target, details, has_ovn=True, has_dvr=True).missing))
     assert results == {True, False}
 
 
@@ -256,3 +259,60 @@ def test_the_plan_foresees_that_a_prepared_router_has_an_overlapping_subnet():
     supplied(target := Topology([PUBLIC]), with_a_second_network("old", "router"))
     (missing,) = supplied(target, with_a_second_network("rebuilt", "router")).missing
     assert "detach network 'old', which overlaps" in missing
+
+
+def planned_with(*resources, **port_fields):
+    """Return a target with the planned networks, and the details of a server whose port has these fields."""
+    details = DETAILS.holding(Topology([*DETAILS.resources, *resources, replace(PORT, **port_fields)]))
+    target = Topology([PUBLIC])
+    supplied(target, details)
+    return target, details
+
+
+@pytest.mark.parametrize(
+    ("saved", "with_ovn"),
+    [
+        (["192.168.1.77", "192.168.1.78"], ["192.168.1.77/32", "192.168.1.78/32"]),
+        (["192.168.1.78", "192.168.1.78/32"], ["192.168.1.78/32"]),
+        (["fd00::5"], ["fd00::5/128"]),
+        (["10.0.0.1", "192.168.1.0/25", "192.168.1.250"], ["10.0.0.1", "192.168.1.0/25", "192.168.1.250"]),
+    ],
+)
+def test_only_with_ovn_an_address_pair_that_may_name_a_server_gets_a_prefix_length(saved, with_ovn):
+    virtual = Port(id="virtual", network_id="net", addresses=["192.168.1.250"])
+    subnet = Subnet(id="six", network_id="net", cidr="fd00::/64")
+    target, details = planned_with(virtual, subnet, allowed_address_pairs=list(map(Pair, saved)))
+    for has_ovn, expected in ((False, saved), (True, with_ovn)):
+        match = matched(target, details, has_ovn=has_ovn)
+        ((_, port),) = match.wiring.ports
+        assert port.allowed_address_pairs == list(map(Pair, expected))
+        assert match.missing == match.exposures == match.notes == []
+
+
+def test_only_with_ovn_another_ports_address_pair_is_an_obstacle():
+    target, details = planned_with()
+    target.add(Port(id="peer", network_id="new:net", device="other", allowed_address_pairs=[Pair("192.168.1.77")]))
+    assert matched(target, details).missing == []
+    (missing,) = matched(target, details, has_ovn=True).missing
+    assert missing.startswith("the address pair 192.168.1.77/32 instead of 192.168.1.77 on port peer")
+
+
+@pytest.mark.parametrize(("mac", "is_noted"), [("", False), ("00:00:5E:00:01:07", False), ("02:00:00:00:00:07", True)])
+def test_only_with_ovn_a_foreign_mac_address_in_an_address_pair_is_noted(mac, is_noted):
+    target, details = planned_with(allowed_address_pairs=[Pair("10.0.0.1", mac)])
+    assert matched(target, details).notes == []
+    assert bool(matched(target, details, has_ovn=True).notes) == is_noted
+
+
+def test_a_distributed_router_is_noted_only_where_its_snat_port_can_take_the_address():
+    def warnings(target, details, has_dvr=True):
+        return [note for note in matched(target, details, has_dvr=has_dvr).notes if "may take" in note]
+
+    target, details = planned_with(addresses=["192.168.1.5"])
+    (warning,) = warnings(target, details)
+    assert warning.startswith("the SNAT port of a distributed router may take its address 192.168.1.5")
+    assert not warnings(target, details, has_dvr=False)
+    prepared = Topology(resource for resource in SOURCE if not isinstance(resource, Port))
+    assert not warnings(prepared, details)
+    assert not warnings(*planned_with(addresses=["192.168.1.77"])), "it is outside the pool"
+    assert not warnings(*planned_with(Router(id="router"), addresses=["192.168.1.5"])), "the router has no gateway"

@@ -8,7 +8,14 @@ import msgspec
 
 from zonegw.servers.adapters.cinder import Quota
 from zonegw.servers.adapters.client import Client, Fields, Service, Token
-from zonegw.servers.adapters.neutron_records import NeutronGroup, NeutronPort, NeutronRecord, NeutronRule, RbacPolicy
+from zonegw.servers.adapters.neutron_records import (
+    Backend,
+    NeutronGroup,
+    NeutronPort,
+    NeutronRecord,
+    NeutronRule,
+    RbacPolicy,
+)
 from zonegw.servers.errors import Refused
 from zonegw.servers.model.topology import Rule
 
@@ -17,6 +24,7 @@ N = TypeVar("N", bound=NeutronRecord)
 NEUTRON = Service("Neutron", "network")
 PARENT_GROUP = "PARENT"
 """The remote group in a rule template that stands for the new group itself."""
+_OVN_AGENTS = ("OVN Controller agent", "OVN Controller Gateway agent")
 # A request line may have 8 KiB.
 _IDS_IN_QUERY_MAX = 100
 # The rules of a new group `default` in a Neutron without configurable templates.
@@ -33,6 +41,11 @@ class _QuotaUsage(msgspec.Struct):
     used: int
 
 
+class _Agent(msgspec.Struct):
+    agent_type: str
+    configurations: dict[str, object] = {}
+
+
 class Neutron:
     """The networks, routers, security groups and ports of the zone. A method's `kind` selects the collection."""
 
@@ -41,6 +54,15 @@ class Neutron:
 
     def has_extension(self, alias: str) -> bool:
         return self._client.find(object, f"v2.0/extensions/{alias}") is not None
+
+    def detect_backend(self) -> Backend:
+        # This list is not paged, because OVN's part of it ignores the marker.
+        query = {"agent_type": [*_OVN_AGENTS, "L3 agent"]}
+        agents = self._client.find(list[_Agent], "v2.0/agents", "agents", query=query) or []
+        return Backend(
+            has_ovn=any(agent.agent_type in _OVN_AGENTS for agent in agents),
+            has_dvr=any(agent.configurations.get("agent_mode") == "dvr_snat" for agent in agents),
+        )
 
     def count_ports(self, server_id: str) -> int:
         query = {"device_id": server_id, "fields": "id"}

@@ -12,6 +12,13 @@ from zonegw.servers.model.topology import Pair, Pool, Route, Rule
 _ROUTER_INTERFACE_OWNERS = ("network:router_interface", "network:ha_router_replicated_interface")
 
 
+class Backend(Struct, frozen=True):
+    """How the zone implements its networks, as far as Neutron's agents show it. DVR is distributed routing."""
+
+    has_ovn: bool = False
+    has_dvr: bool = False
+
+
 class NeutronRecord(Struct, kw_only=True):
     """An item of one of Neutron's collections. `noun` names its type in request bodies and quotas."""
 

@@ -106,6 +106,9 @@ class Pool(msgspec.Struct, frozen=True):
     start: str
     end: str
 
+    def has(self, address: str) -> bool:
+        return int(ip_address(self.start)) <= int(ip_address(address)) <= int(ip_address(self.end))
+
 
 class Route(msgspec.Struct, frozen=True, order=True):
     destination: str
@@ -241,6 +244,13 @@ class Pair(msgspec.Struct, frozen=True, order=True, omit_defaults=True):
 
     ip_address: str
     mac_address: str = ""
+
+    def with_prefix(self) -> "Pair":
+        """Return the equivalent pair whose address has a prefix length, such as 10.0.0.5/32 for 10.0.0.5."""
+        if "/" in self.ip_address:
+            return self
+        length = 32 if ip_version(self.ip_address) == 4 else 128
+        return Pair(f"{self.ip_address}/{length}", self.mac_address)
 
 
 class Port(Resource, kw_only=True, frozen=True):

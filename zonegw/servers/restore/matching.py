@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 
 from raftreg.service.human_values import listed
+from zonegw.servers.adapters.neutron_records import Backend
 from zonegw.servers.adapters.nova_records import NovaFlavor
 from zonegw.servers.model.backups import Backup
 from zonegw.servers.model.description import Description, Flavor
@@ -42,6 +43,7 @@ class Offer:
     key_pairs: dict[str, KeyPair]
     nova_supports: Callable[[str], bool]
     shows_allocation: bool = False
+    backend: Backend = field(default_factory=Backend)
 
 
 @dataclass
@@ -70,7 +72,7 @@ class Matcher:
         self._offer = offer
         self._map = names
         self._admin_projects = admin_projects
-        self._ports = PortPlanner(offer.topology, addresses, shows_allocation=offer.shows_allocation)
+        self._ports = PortPlanner(offer.topology, addresses, offer.backend, shows_allocation=offer.shows_allocation)
         self._new_members: Counter[str] = Counter()
 
     def match_details(
@@ -179,6 +181,7 @@ class Matcher:
         """Plan the server's ports, and return the lookup from its old resources to this zone's."""
         twins = Twins(details.topology(), match.target, names.by_kind(), self._admin_projects)
         match.wiring = self._ports.wire([twins.source.table(Port)[key] for key in details.ports], twins, server_id)
+        match.notes += match.wiring.notes
         for old, new in match.wiring.ports:
             network = match.target.table(Network)[new.network_id]
             name = network.name or network.identity

@@ -6,6 +6,7 @@ from functools import cached_property
 from zonegw.servers.adapters.cinder import Quota
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.inventory import Inventory
+from zonegw.servers.adapters.neutron_records import Backend
 from zonegw.servers.adapters.nova_records import NovaFlavor
 from zonegw.servers.model.details import KeyPair
 from zonegw.servers.restore.key_pairs import KeyPairs
@@ -27,11 +28,16 @@ class Offers:
             key_pairs=self._key_pairs,
             nova_supports=self._cloud.nova.supports,
             shows_allocation=self._shows_allocation,
+            backend=self._backend,
         )
 
     def free_quota(self, project: str) -> Quota:
         """Return the project's unused quota in Nova and Neutron. Quotas without a limit are left out."""
         return Counter({**self._cloud.nova.free_quota(project), **self._cloud.neutron.free_quota(project)})
+
+    @cached_property
+    def _backend(self) -> Backend:
+        return self._cloud.neutron.detect_backend()
 
     @cached_property
     def _shows_allocation(self) -> bool:

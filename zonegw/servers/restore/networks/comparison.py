@@ -239,8 +239,9 @@ def _lost_features(title: str, old: Resource, new: Resource | None) -> Iterator[
 
 
 def _extra_pairs(port: Port, other: Port) -> list[str]:
-    """Return the addresses of the allowed address pairs that `port` has and `other` lacks."""
-    return sorted(pair.ip_address for pair in set(port.allowed_address_pairs) - set(other.allowed_address_pairs))
+    """Return the addresses of the allowed address pairs that `port` has and `other` lacks in either spelling."""
+    present = {pair.with_prefix() for pair in other.allowed_address_pairs}
+    return sorted(pair.ip_address for pair in set(port.allowed_address_pairs) if pair.with_prefix() not in present)
 
 
 def _routing_of(router: Router) -> _Routing:

@@ -7,7 +7,9 @@ from ipaddress import ip_address, ip_network
 
 from msgspec.structs import replace
 
+from zonegw.servers.adapters.neutron_records import Backend
 from zonegw.servers.model.topology import FloatingIp, Group, Network, Port, R, Subnet, Topology, ip_version
+from zonegw.servers.restore.networks.backend_limits import adapt_pairs_to_ovn, backend_notes, ovn_binding_obstacles
 from zonegw.servers.restore.networks.counterparts import NoCounterpart, Twins
 from zonegw.servers.restore.networks.missing_resources import is_planned, plan_counterpart
 
@@ -25,6 +27,7 @@ class Wiring:
     temporary: dict[str, str] = field(default_factory=dict)
     """The temporary addresses, by port ID, of ports that need an address only while Nova checks the request."""
     missing: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
 
     def twin(self, counterparts: Twins, kind: type[R], old_id: str) -> R | None:
         """Return the counterpart of a source resource, or None. An absent or unfinished one is added to `missing`."""
@@ -45,12 +48,15 @@ class PortPlanner:
     accepts a port without an address only if Neutron `shows_allocation`, which needs Neutron's segments plugin.
     """
 
-    def __init__(self, target: Topology, old_addresses: Iterable[str], *, shows_allocation: bool) -> None:
+    def __init__(
+        self, target: Topology, old_addresses: Iterable[str], backend: Backend, *, shows_allocation: bool
+    ) -> None:
+        self._backend = backend
         self._target = target
         self._old_addresses = set(old_addresses)
         self._shows_allocation = shows_allocation
         self._taken: set[tuple[str, str]] = set()  # pairs of a network's ID and an IP or MAC address
-        self._assigned_ports: set[str] = set()
+        self._assigned_ports: dict[str, Port] = {}
         for port in target.all(Port):
             self._take_addresses(port)
         for subnet in target.all(Subnet):
@@ -73,14 +79,24 @@ class PortPlanner:
             new = self._find_reusable(old, network, server)
             if new is None:
                 new = self._plan_new(old, network, sorted({group.id for group in groups if group}), wiring)
+                if self._backend.has_ovn:
+                    new = adapt_pairs_to_ovn(old, new, counterparts.source, self._target)
             elif new.is_unfinished:  # a killed run may have left it without tags, or with a temporary address
                 new = replace(new, tags=old.tags, addresses=[] if _had_no_address(old) else new.addresses)
             if not new.addresses and (_had_no_address(old) or not is_planned(new)):
                 self._plan_temporary_address(new, network, wiring)
             self._take_addresses(new)
-            self._assigned_ports.add(new.id)
+            self._assigned_ports[new.id] = new
+            if not new.device:
+                self._check_backend_limits(new, wiring)
             wiring.ports.append((old, new))
         return wiring
+
+    def _check_backend_limits(self, port: Port, wiring: Wiring) -> None:
+        wiring.notes += backend_notes(port, self._target, self._backend)
+        if self._backend.has_ovn:
+            all_ports = self._target.table(Port) | self._assigned_ports
+            wiring.missing += ovn_binding_obstacles(port, all_ports.values())
 
     def _take_addresses(self, port: Port) -> None:
         self._taken.update((port.network_id, address) for address in (port.mac_address, *port.addresses))

@@ -32,10 +32,10 @@ from zonegw.servers.model.topology import (
     Topology,
 )
 from zonegw.servers.restore.matching import Matcher, Offer
-from zonegw.servers.restore.networks.counterparts import Twins
+from zonegw.servers.restore.networks.counterparts import Counterparts
 from zonegw.servers.restore.networks.firewall import uncovered_rules
-from zonegw.servers.restore.networks.missing_resources import supply
-from zonegw.servers.restore.newer_backups import LaterBackups, added_exposures
+from zonegw.servers.restore.networks.missing_resources import plan_missing_resources
+from zonegw.servers.restore.newer_backups import NewerBackups, added_exposures
 from zonegw.servers.restore.options import NameMap
 
 FLAVOR = Flavor("m1.small", 1, 2048, 20)
@@ -65,7 +65,7 @@ def packed(data):
 
 
 def supplied(target, details=DETAILS, names=None):
-    return supply(details.topology(), Twins(details.topology(), target, names or {}, []))
+    return plan_missing_resources(details.topology(), Counterparts(details.topology(), target, names or {}, []))
 
 
 def matched(target, details=DETAILS, hosts=1, pairs=None, **backend):
@@ -189,7 +189,7 @@ def after_a_later_backup(*changed, at_s=None):
     pieces = pieces_of(DETAILS.holding(Topology([*SOURCE, *changed])))
     described = properties_of(ID, "web", Description(FLAVOR, details=(FORMAT, len(pieces))), backup(1).created_s)
     later = backup(1, properties={"instance_uuid": ID} | described | pieces)
-    return LaterBackups(by_server([later], []), at_s).applied_to(DETAILS, MONDAY_S)
+    return NewerBackups(by_server([later], []), at_s).update_details(DETAILS, MONDAY_S)
 
 
 def test_a_group_has_the_rules_of_the_newest_backup_of_its_project():

@@ -189,14 +189,14 @@ def _create_networks(
 
     Afterwards a new plan is made from what really exists. A dry run creates nothing, and predicts the results.
     """
-    from zonegw.servers.restore.network_setup import foreseen, prepare
+    from zonegw.servers.restore.network_setup import create_resources, preview_resources
     from zonegw.servers.restore.plan import Plan
 
     if arguments.dry_run or not any(lacking.resources for _, lacking in plan.lacking.values()):
-        return plan, foreseen(cloud, plan)
+        return plan, preview_resources(cloud, plan)
     print("creating the networks and groups", file=sys.stderr, flush=True)
     try:
-        creations = prepare(cloud, plan, partial(Plan, cloud, options), arguments.parallel)
+        creations = create_resources(cloud, plan, partial(Plan, cloud, options), arguments.parallel)
     except KeyboardInterrupt:
         raise RuntimeError("interrupted: some networks and groups may exist; repeat the command to finish") from None
     return Plan(cloud, options, is_prepared=True), creations

@@ -58,7 +58,7 @@ class Inventory:
         self._cloud = cloud
         self._neutron = cloud.neutron
 
-    def of(self, project: str) -> Topology:
+    def read_topology(self, project: str) -> Topology:
         """Return the project's resources, the resources that are shared with it, and all ports in its networks."""
         for _ in range(_READS_MAX):
             topology = Topology(self._read_resources(project))

@@ -27,7 +27,7 @@ class SettingsReader:
     def __init__(self, cloud: Cloud) -> None:
         self._cloud = cloud
         self._lock = threading.Lock()
-        self._cached_topology: Callable[[str], Topology] = Inventory(cloud).of
+        self._cached_topology: Callable[[str], Topology] = Inventory(cloud).read_topology
         self._expires_s = 0.0
 
     def read(self, server: Server, earlier_backups: Iterable[Image]) -> tuple[Description, Details]:
@@ -48,12 +48,12 @@ class SettingsReader:
         """Return the topology of the server's project: the cached one, if that has the server's present ports."""
         with self._lock:
             if time.monotonic() > self._expires_s:
-                self._cached_topology = cache(Inventory(self._cloud).of)
+                self._cached_topology = cache(Inventory(self._cloud).read_topology)
                 self._expires_s = time.monotonic() + _TOPOLOGY_AGE_MAX_S
             topology = self._cached_topology(server.project)
         cached_macs = {port.mac_address for port in topology.all(Port) if port.device == server.id and port.addresses}
         macs = {address.mac for addresses in server.addresses.values() for address in addresses}
-        return topology if cached_macs == macs else Inventory(self._cloud).of(server.project)
+        return topology if cached_macs == macs else Inventory(self._cloud).read_topology(server.project)
 
     def _key_in_nova(self, server: Server, name: str) -> KeyPair | None:
         """Return the server's key pair if it still exists. A pair that is newer than the server only has its name."""

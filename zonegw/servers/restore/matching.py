@@ -19,7 +19,7 @@ from zonegw.servers.model.details import Details, KeyPair, assumed
 from zonegw.servers.model.topology import FloatingIp, Network, Port, ServerGroup, Topology
 from zonegw.servers.model.volumes import GIB
 from zonegw.servers.restore.networks.comparison import Comparison
-from zonegw.servers.restore.networks.counterparts import Twins
+from zonegw.servers.restore.networks.counterparts import Counterparts
 from zonegw.servers.restore.networks.ports import PortPlanner, Wiring, plan_floating_ips
 from zonegw.servers.restore.options import NameMap
 
@@ -85,22 +85,22 @@ class Matcher:
         self._choose_flavor(match, backup, flavor)
         if match.flavor:
             match.notes += _extra_spec_notes(details.extra_specs, match.flavor.extra_specs)
-        twins = self._plan_ports(match, details, self._map, server_id)
+        counterparts = self._plan_ports(match, details, self._map, server_id)
         for old, new in match.wiring.ports:
-            comparison = Comparison(old, new, twins)
+            comparison = Comparison(old, new, counterparts)
             match.missing += comparison.missing()
             match.exposures += comparison.exposures()
             if not match.wiring.missing:
-                match.notes += comparison.losses()
+                match.notes += comparison.notes()
         if floating:
-            plan_floating_ips(match.wiring, twins)
-        if lost := _lost_floating_ips(match, twins.source):
+            plan_floating_ips(match.wiring, counterparts)
+        if lost := _lost_floating_ips(match, counterparts.source):
             condition = "" if floating else " without --floating-ips"
             match.notes.append(f"it gets no floating IP{condition}; it had {listed(lost)}")
         if details.server_group:
-            group = match.wiring.twin(twins, ServerGroup, details.server_group)
+            group = match.wiring.require_counterpart(counterparts, ServerGroup, details.server_group)
             if group:
-                self._join_group(match, twins.source.table(ServerGroup)[details.server_group], group, server_id)
+                self._join_group(match, counterparts.source.table(ServerGroup)[details.server_group], group, server_id)
         self._choose_hostname(match, details.hostname or "")
         self._choose_key_pair(match, details.key_pair)
         match.missing += match.wiring.missing
@@ -177,10 +177,12 @@ class Matcher:
             match.missing.append(f"a flavor with {_describe_needs(backup)}, which {match.flavor.name!r} lacks")
             match.flavor = None
 
-    def _plan_ports(self, match: Match, details: Details, names: NameMap, server_id: str | None) -> Twins:
+    def _plan_ports(self, match: Match, details: Details, names: NameMap, server_id: str | None) -> Counterparts:
         """Plan the server's ports, and return the lookup from its old resources to this zone's."""
-        twins = Twins(details.topology(), match.target, names.by_kind(), self._admin_projects)
-        match.wiring = self._ports.wire([twins.source.table(Port)[key] for key in details.ports], twins, server_id)
+        counterparts = Counterparts(details.topology(), match.target, names.by_kind(), self._admin_projects)
+        match.wiring = self._ports.plan_ports(
+            [counterparts.source.table(Port)[key] for key in details.ports], counterparts, server_id
+        )
         match.notes += match.wiring.notes
         for old, new in match.wiring.ports:
             network = match.target.table(Network)[new.network_id]
@@ -189,14 +191,14 @@ class Matcher:
             match.labels.append(f"{name}={known}" if known else name)
             if lost := [address for address in old.addresses if address not in new.addresses]:
                 match.notes.append(f"it does not keep the address {listed(lost)} in {name!r}")
-        needed = [reference for key in details.ports for reference in twins.source.table(Port)[key].references()]
+        needed = [reference for key in details.ports for reference in counterparts.source.table(Port)[key].references()]
         if details.server_group:
             needed.append((ServerGroup, details.server_group))
         for kind, key in needed:
-            resource = twins.source.table(kind)[key]
-            if twins.mapped(resource) == "":
+            resource = counterparts.source.table(kind)[key]
+            if counterparts.map_entry(resource) == "":
                 match.notes.append(f"the map leaves out its {resource.title}")
-        return twins
+        return counterparts
 
     def _join_group(self, match: Match, old: ServerGroup, group: ServerGroup, server_id: str | None) -> None:
         match.server_group = group.id

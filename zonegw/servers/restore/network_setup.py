@@ -29,7 +29,7 @@ _Creations = dict[tuple[str, str], Creation]
 """Lines of the report, by the project's ID and the resource's identity."""
 
 
-def foreseen(cloud: Cloud, plan: Plan) -> list[Creation]:
+def preview_resources(cloud: Cloud, plan: Plan) -> list[Creation]:
     """Return the report of a dry run: the resources to create, and then those that the operator must supply."""
     to_create = [
         Creation(cloud.keystone.project_name(project), resource.title, TO_CREATE)
@@ -39,7 +39,7 @@ def foreseen(cloud: Cloud, plan: Plan) -> list[Creation]:
     return to_create + _report_missing(cloud, plan)
 
 
-def prepare(cloud: Cloud, plan: Plan, plan_again: Callable[[], Plan], parallel: int) -> list[Creation]:
+def create_resources(cloud: Cloud, plan: Plan, plan_again: Callable[[], Plan], parallel: int) -> list[Creation]:
     """Create the resources that the plan's projects lack, in `parallel` projects at once, and return the report.
 
     After a failure it tries once more with a new plan, because a killed run's last request may have caused a conflict.

@@ -14,7 +14,7 @@ from zonegw.servers.model.topology import FloatingIp, Group, Port, R, Resource, 
 from zonegw.servers.restore.networks.firewall import describe_rules, uncovered_rules
 
 
-class LaterBackups:
+class NewerBackups:
     """The newest state of a project's security groups and floating IPs in its servers' backups, up to `at_s`."""
 
     def __init__(self, servers: Iterable[Series], at_s: float | None) -> None:
@@ -27,7 +27,7 @@ class LaterBackups:
                     self._newest.add(resource)
                     self._recorded_s[key] = created_s
 
-    def applied_to(self, details: Details, created_s: float) -> Details:
+    def update_details(self, details: Details, created_s: float) -> Details:
         """Return the `details` of a backup made at `created_s` with newer rules, and without moved floating IPs.
 
         Each change that affects the server adds a remark. If the result would be too large, nothing is changed.

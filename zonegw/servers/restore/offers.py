@@ -23,7 +23,7 @@ class Offers:
     def read(self, project: str) -> Offer:
         return Offer(
             flavors=[flavor for flavor, projects in self._flavors if flavor.is_public or project in projects],
-            topology=self._inventory.of(project),
+            topology=self._inventory.read_topology(project),
             hosts=self._working_hosts,
             key_pairs=self._key_pairs,
             nova_supports=self._cloud.nova.supports,

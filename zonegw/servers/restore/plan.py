@@ -18,9 +18,9 @@ from zonegw.servers.model.topology import FloatingIp, Group, Network, Topology
 from zonegw.servers.restore import quota
 from zonegw.servers.restore.existing_servers import select_unbuilt
 from zonegw.servers.restore.matching import Matcher
-from zonegw.servers.restore.networks.counterparts import Twins
-from zonegw.servers.restore.networks.missing_resources import Lacking, supply
-from zonegw.servers.restore.newer_backups import LaterBackups, added_exposures
+from zonegw.servers.restore.networks.counterparts import Counterparts
+from zonegw.servers.restore.networks.missing_resources import ResourcePlan, plan_missing_resources
+from zonegw.servers.restore.newer_backups import NewerBackups, added_exposures
 from zonegw.servers.restore.offers import Offers
 from zonegw.servers.restore.options import RestoreOptions, unused_option_remarks
 from zonegw.servers.restore.point_selection import (
@@ -56,7 +56,7 @@ class Plan:
         """The servers to build. They include servers that lack only quota, which the services enforce themselves."""
         self.existing: list[ServerPlan] = []
         """The servers that are restored already, and are to get their floating IPs."""
-        self.lacking: dict[str, tuple[Topology, Lacking]] = {}
+        self.lacking: dict[str, tuple[Topology, ResourcePlan]] = {}
         """For each project: its topology including the planned resources, and the resources to create."""
         self.incomplete: list[Outcome] = []
         """The outcomes of servers whose volumes or vTPM state no backup holds, even if they are restored already."""
@@ -119,7 +119,7 @@ class Plan:
     def _choose_points(self, selected: list[Series], whole_project: list[Series]) -> list[ServerPlan]:
         """Add an outcome for each selected server of a project, and return plans for those with a recovery point."""
         options = self._options
-        later_backups = LaterBackups(whole_project, options.at_s)
+        newer_backups = NewerBackups(whole_project, options.at_s)
         volume_backups = cache(partial(newest_volume_backups, whole_project, options, self._can_read))
         plans = []
         for series in selected:
@@ -139,7 +139,7 @@ class Plan:
                 outcome.end(FAILED, str(error))
                 continue
             if plan.details and series.deleted_s() is None:  # a deleted server never had the later rules
-                updated = later_backups.applied_to(plan.details, plan.details_s)
+                updated = newer_backups.update_details(plan.details, plan.details_s)
                 plan.later_exposures = list(added_exposures(plan.details, updated))
                 plan.details = updated
             if plan.lacks_data(options):
@@ -221,13 +221,13 @@ class Plan:
         if parts and not self._options.servers:  # the newest backup also supplies the resources that no server uses
             _, newest, _ = parts[0]
             parts.insert(0, ("", newest, newest.topology()))
-        total = Lacking()
+        total = ResourcePlan()
         missing: dict[str, list[str]] = {}
         exceeded: list[str] = []
         for server_id, details, part in parts:
             topology = Topology(target) if self._is_prepared else target
-            needed = supply(
-                part, Twins(details.topology(), topology, self._options.names.by_kind(), self._admin_projects)
+            needed = plan_missing_resources(
+                part, Counterparts(details.topology(), topology, self._options.names.by_kind(), self._admin_projects)
             )
             if self._is_prepared:  # the matcher names missing networks and groups
                 needed.missing += [new.title for new in needed.resources if not isinstance(new, Network | Group)]

@@ -10,7 +10,7 @@ from zonegw.servers.adapters.inventory import FUTURE_DEFAULT
 from zonegw.servers.adapters.neutron import NEUTRON
 from zonegw.servers.adapters.nova import NOVA
 from zonegw.servers.model.topology import Group, Resource, ServerGroup
-from zonegw.servers.restore.networks.creation import NOUNS
+from zonegw.servers.restore.networks.creation import QUOTA_NAMES
 from zonegw.servers.restore.networks.missing_resources import NEW
 from zonegw.servers.restore.server_plan import ServerPlan
 
@@ -35,7 +35,7 @@ def resource_needs(resources: Iterable[Resource]) -> Quota:
         if isinstance(resource, ServerGroup):
             needs[NOVA.name, "server_groups"] += 1
         else:
-            needs[NEUTRON.name, NOUNS.get(type(resource), "port")] += 1
+            needs[NEUTRON.name, QUOTA_NAMES.get(type(resource), "port")] += 1
         if isinstance(resource, Group):
             needs[NEUTRON.name, "security_group_rule"] += len(resource.rules)
     return needs

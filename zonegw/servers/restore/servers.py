@@ -64,7 +64,7 @@ class Restore:
                 # Two builds have competed for the ports, and deleting either server detaches them from both.
                 self._delete_unfinished(plan)
                 server = self._build(plan, creator)
-        creator.remove_free([port for port in plan.new_ports if port.origin])
+        creator.delete_free_ports([port for port in plan.new_ports if port.origin])
         self._finish(plan, server, creator)
 
     @contextmanager
@@ -107,7 +107,7 @@ class Restore:
             server.description = plan.details.description
         server.block_devices = self._builder.volumes(plan.project).restore(plan.volumes, notes)
         try:
-            server.ports = [creator.port(port, match.wiring.temporary.get(port.id)) for port in plan.new_ports]
+            server.ports = [creator.ensure_port(port, match.wiring.temporary.get(port.id)) for port in plan.new_ports]
             with ExitStack() as stack:
                 if match.key_pair:
                     holding = self._key_pairs.holding(match.key_pair, partial(self._delete_unfinished, plan))
@@ -119,7 +119,7 @@ class Restore:
             # The server may exist anyway: from this request, or from a killed run's, which took its ports or quota.
             if not any(self._list_restored(plan) for _ in poll(0 if error.is_definite else _APPEAR_MAX_S)):
                 with suppress(Refused):
-                    creator.remove_free([port for port in plan.new_ports if port.id.startswith(NEW)])
+                    creator.delete_free_ports([port for port in plan.new_ports if port.id.startswith(NEW)])
                 raise
 
     def _await_idle(self, plan: ServerPlan) -> Server:
@@ -166,7 +166,7 @@ class Restore:
     def _assign_floating_ips(self, plan: ServerPlan, creator: Creator) -> None:
         for row, (_, floating) in zip(plan.outcome.floating_ips, plan.match.wiring.floating, strict=True):
             try:
-                row["new"] = creator.floating_ip(floating)
+                row["new"] = creator.assign_floating_ip(floating)
             except ServerError as error:
                 raise ServerError(f"it is restored, but has no floating IP for {row['old']}: {error}") from error
 

@@ -18,7 +18,7 @@ from zonegw.servers.model.topology import (
     Topology,
     ip_version,
 )
-from zonegw.servers.restore.networks.counterparts import Twins
+from zonegw.servers.restore.networks.counterparts import Counterparts
 from zonegw.servers.restore.networks.firewall import are_same_rules, describe_rules, uncovered_rules
 
 _SUBNET_SETTINGS = ("gateway_ip", "enable_dhcp", "dns_nameservers", "host_routes", "ipv6_address_mode", "ipv6_ra_mode")
@@ -66,7 +66,7 @@ class _PortContext:
 class Comparison:
     """Compares a port in a backup with the port that replaces it. Methods yield phrases for the server's report."""
 
-    def __init__(self, old: Port, new: Port, counterparts: Twins) -> None:
+    def __init__(self, old: Port, new: Port, counterparts: Counterparts) -> None:
         self._counterparts = counterparts
         self._old = _PortContext(old, counterparts.source)
         self._new = _PortContext(new, counterparts.target)
@@ -102,12 +102,12 @@ class Comparison:
         """
         for old in self._old.groups:
             new = self._counterparts.find(Group, old.id)
-            if new is None or not new.is_untouched or self._counterparts.mapped(old):
+            if new is None or not new.is_untouched or self._counterparts.map_entry(old):
                 continue
             if uncovered_rules(self._translate(old.rules), new.rules):
                 yield f"{new.title} with its old rules"
 
-    def losses(self) -> Iterator[str]:
+    def notes(self) -> Iterator[str]:
         """Yield the differences that are only noted, and don't keep the server from being restored."""
         old, new = self._old.port, self._new.port
         title = self._port_title

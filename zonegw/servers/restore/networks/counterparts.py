@@ -24,7 +24,7 @@ class NoCounterpart(Exception):
 
 
 @dataclass(frozen=True)
-class Twins:
+class Counterparts:
     """Matches the resources of a backup's topology, `source`, with those of this zone's topology, `target`.
 
     `names` is the operator's map for each type. `providers` are the administrators' projects, whose shared resources
@@ -36,7 +36,7 @@ class Twins:
     names: Mapping[type[Resource], Mapping[str, str]]
     providers: Collection[str]
 
-    def mapped(self, old: Resource) -> str | None:
+    def map_entry(self, old: Resource) -> str | None:
         """Return the name or ID that the map gives the resource: None without an entry, and "" to leave it out."""
         names = self.names.get(type(old), {})
         return names.get(old.id, names.get(old.name))
@@ -44,7 +44,7 @@ class Twins:
     def require(self, kind: type[R], old_id: str) -> R | None:
         """Return the counterpart of a source resource, or None if the map leaves it out. Raises NoCounterpart."""
         old = self.source.table(kind)[old_id]
-        name = self.mapped(old)
+        name = self.map_entry(old)
         if name == "":
             return None
         usable = list(filter(_is_usable, self.target.all(kind)))

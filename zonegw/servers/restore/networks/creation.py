@@ -52,7 +52,7 @@ _NEUTRON_KINDS: dict[type[Resource], type[NeutronResource]] = {
     Port: NeutronPort,
     FloatingIp: NeutronFloatingIp,
 }
-NOUNS = {kind: neutron_kind.noun for kind, neutron_kind in _NEUTRON_KINDS.items()}
+QUOTA_NAMES = {kind: neutron_kind.noun for kind, neutron_kind in _NEUTRON_KINDS.items()}
 """The name of Neutron's quota for each type of resource that has its own quota."""
 
 
@@ -88,7 +88,7 @@ class Creator:
                         errors.setdefault(resource.router_id, f"it lacks its {resource.title}")
         return errors
 
-    def port(self, port: Port, temporary_address: str | None = None) -> str:
+    def ensure_port(self, port: Port, temporary_address: str | None = None) -> str:
         """Create the port unless it exists, and return its ID.
 
         With a `temporary_address`, the port stays unfinished until `remove_temporary_address`.
@@ -107,14 +107,14 @@ class Creator:
         self._update(port, {"fixed_ips": []})
         self._finish(replace(port, id=self._real_id(port.id), is_unfinished=False))
 
-    def remove_free(self, ports: Sequence[Port]) -> None:
+    def delete_free_ports(self, ports: Sequence[Port]) -> None:
         """Delete each port of the project that has the same mark as one of `ports`, and that no device uses."""
         for port in ports:
             for record in self._list_marked(NeutronPort, port):
                 if not record.device:
                     self._neutron.delete(NeutronPort, record.id, self._token())
 
-    def floating_ip(self, floating: FloatingIp) -> str:
+    def assign_floating_ip(self, floating: FloatingIp) -> str:
         """Assign the floating IP to its port, and return its address. It is allocated unless it exists."""
         port_id = self._real_id(floating.port_id)
         fields = {"port_id": port_id}
@@ -216,7 +216,7 @@ class Creator:
                 port_security_enabled=False,
             )
             leftovers = self._list_marked(NeutronPort, port, network_id=self._real_id(subnet.network_id))
-            fields = {"port_id": leftovers[0].id if leftovers else self.port(port)}
+            fields = {"port_id": leftovers[0].id if leftovers else self.ensure_port(port)}
         self._neutron.add_router_interface(router_id, fields, self._token())
 
     def _statefulness(self, group: Group) -> Fields:

@@ -20,7 +20,7 @@ from zonegw.servers.model.topology import (
     Subnet,
     Topology,
 )
-from zonegw.servers.restore.networks.counterparts import NoCounterpart, Twins
+from zonegw.servers.restore.networks.counterparts import Counterparts, NoCounterpart
 from zonegw.servers.restore.networks.firewall import are_same_rules
 
 NEW = "new:"
@@ -28,7 +28,7 @@ NEW = "new:"
 
 
 @dataclass
-class Lacking:
+class ResourcePlan:
     """The resources that a restore must create or finish in one project, and the prerequisites that it can't create."""
 
     resources: list[Resource] = field(default_factory=list)
@@ -47,7 +47,7 @@ def is_planned(resource: Resource) -> bool:
     return resource.id.startswith(NEW)
 
 
-def supply(part: Topology, counterparts: Twins) -> Lacking:
+def plan_missing_resources(part: Topology, counterparts: Counterparts) -> ResourcePlan:
     """Plan the resources that the target lacks for this `part` of the source, and add them to `counterparts.target`."""
     return _ResourcePlanner(part, counterparts).plan()
 
@@ -55,13 +55,13 @@ def supply(part: Topology, counterparts: Twins) -> Lacking:
 class _ResourcePlanner:
     """Plans the missing counterparts of a part of the source, each after the resources that it depends on."""
 
-    def __init__(self, part: Topology, counterparts: Twins) -> None:
+    def __init__(self, part: Topology, counterparts: Counterparts) -> None:
         self._part = part
         self._counterparts = counterparts
         self._target = counterparts.target
-        self._result = Lacking()
+        self._result = ResourcePlan()
 
-    def plan(self) -> Lacking:
+    def plan(self) -> ResourcePlan:
         for network in self._part.all(Network):
             if new_network := self._pending_counterpart(network):
                 self._add(replace(new_network, shared_with=[]))
@@ -97,7 +97,7 @@ class _ResourcePlanner:
             existing = self._counterparts.require(type(old), old.id)
         except NoCounterpart as error:
             return plan_counterpart(old) if error.is_creatable else None
-        if existing is None or existing.owner or self._counterparts.mapped(old):
+        if existing is None or existing.owner or self._counterparts.map_entry(old):
             return None
         may_change = existing.is_unfinished or (isinstance(existing, Group) and existing.is_untouched)
         return replace(plan_counterpart(old), id=existing.id) if may_change else None

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from zonegw.servers.adapters.neutron_records import Backend
 from zonegw.servers.model.topology import FloatingIp, Group, Network, Port, R, Subnet, Topology, ip_version
 from zonegw.servers.restore.networks.backend_limits import adapt_pairs_to_ovn, backend_notes, ovn_binding_obstacles
-from zonegw.servers.restore.networks.counterparts import NoCounterpart, Twins
+from zonegw.servers.restore.networks.counterparts import Counterparts, NoCounterpart
 from zonegw.servers.restore.networks.missing_resources import is_planned, plan_counterpart
 
 
@@ -29,7 +29,7 @@ class Wiring:
     missing: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
-    def twin(self, counterparts: Twins, kind: type[R], old_id: str) -> R | None:
+    def require_counterpart(self, counterparts: Counterparts, kind: type[R], old_id: str) -> R | None:
         """Return the counterpart of a source resource, or None. An absent or unfinished one is added to `missing`."""
         try:
             new = counterparts.require(kind, old_id)
@@ -63,15 +63,15 @@ class PortPlanner:
             for interface in target.subnet_interfaces(subnet.id):
                 self._taken.add((subnet.network_id, interface.address))
 
-    def wire(self, old_ports: Iterable[Port], counterparts: Twins, server: str | None) -> Wiring:
+    def plan_ports(self, old_ports: Iterable[Port], counterparts: Counterparts, server: str | None) -> Wiring:
         """Plan the ports of one server. `server` is the ID of the new server, if an earlier run has created it."""
         wiring = Wiring()
         for old in old_ports:
-            is_left_out = counterparts.mapped(counterparts.source.table(Network)[old.network_id]) == ""
+            is_left_out = counterparts.map_entry(counterparts.source.table(Network)[old.network_id]) == ""
             if is_left_out:
                 continue
-            network = wiring.twin(counterparts, Network, old.network_id)
-            groups = [wiring.twin(counterparts, Group, group_id) for group_id in old.security_groups]
+            network = wiring.require_counterpart(counterparts, Network, old.network_id)
+            groups = [wiring.require_counterpart(counterparts, Group, group_id) for group_id in old.security_groups]
             if network is None:
                 continue
             if network.is_external and not network.shared_with:
@@ -214,7 +214,7 @@ def _automatic_address(subnet: Subnet, mac: str) -> str:
     return subnet.cidr
 
 
-def plan_floating_ips(wiring: Wiring, counterparts: Twins) -> None:
+def plan_floating_ips(wiring: Wiring, counterparts: Counterparts) -> None:
     """Add to `wiring` a replacement for each floating IP of its old ports and of their virtual addresses."""
     source = counterparts.source
     for old_port, new_port in wiring.ports:
@@ -229,9 +229,9 @@ def plan_floating_ips(wiring: Wiring, counterparts: Twins) -> None:
                     wiring.missing.append(f"a free port with the virtual address {old.fixed_ip_address}")
 
 
-def _plan_floating_ip(wiring: Wiring, counterparts: Twins, old: FloatingIp, port: Port) -> None:
+def _plan_floating_ip(wiring: Wiring, counterparts: Counterparts, old: FloatingIp, port: Port) -> None:
     target = counterparts.target
-    external = wiring.twin(counterparts, Network, old.floating_network_id)
+    external = wiring.require_counterpart(counterparts, Network, old.floating_network_id)
     if external is None:
         return
     used = {new.fixed_ip_address for _, new in wiring.floating if new.port_id == port.id}

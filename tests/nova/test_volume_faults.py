@@ -174,13 +174,15 @@ def test_servers_and_runs_take_turns_in_the_operator_s_quota(cloud):
         volumes.set_quota(user.admin, gigabytes=1)
         reason = user.run("backup --volumes a", 1)["a"]["reason"]
         assert "raise the Cinder quota of project admin: this backup needs 1 snapshot, 1 volume and 2 GiB" in reason
-        assert (disks_of(user), volumes.everything(user.operator)) == ([], before)
+        assert (disks_of(user), volumes.everything(user.operator)) == ([("1/1", "active")], before), (
+            "only the root disk"
+        )
         volumes.set_quota(user.admin, gigabytes=2)
         with ThreadPoolExecutor() as pool:
             list(pool.map(user.run, ["backup --volumes"] * 2))
     finally:
         volumes.set_quota(user.admin, gigabytes=1000)
-    assert disks_of(user) == [("1/2", "active"), ("2/2", "active")] * 2
+    assert disks_of(user) == [("1/1", "active")] + [("1/2", "active"), ("2/2", "active")] * 2
     assert volumes.everything(user.operator) == before
 
 
@@ -193,7 +195,9 @@ def test_a_volume_that_cinder_would_not_restore_fails_the_backup_and_replaces_no
     volumes.begin_with(home, nested, disk_images.qcow2()[:512])
     assert nested in home.run("backup --volumes --min-age 0 --keep 1", 1)["db"]["reason"]
     assert any("begins with a qcow2 header" in log.read_text() for log in cloud.logs.glob(f"{HOME}-1*.log"))
-    assert (volumes.everything(home.operator), [image["id"] for image in volumes.backups(home)]) == before
+    root_alone, *complete = volumes.backups(home)
+    assert (root_alone["server_disk"], root_alone["status"]) == ("1/1", "active")
+    assert (volumes.everything(home.operator), [image["id"] for image in complete]) == before
     until("the finding", lambda: cloud.reported(server)["state"] == "backup_failed")
     home.cinder(f"volumes/{nested}/metadata", {"metadata": {"zonegw-no-backup": "true"}})
     home.run("backup --volumes --min-age 0")

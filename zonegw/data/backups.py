@@ -39,7 +39,9 @@ def is_made_in(image: Image, zone: str) -> bool:
 def row_of(image: Image, readable: Mapping[str, str], shared: Mapping[str, Places]) -> dict[str, Any]:
     """Build a backup's entry in the list of backups. `readable` holds the properties that the caller may see."""
     properties = {
-        name: value for name, value in readable.items() if name.startswith("server_") or name == "instance_uuid"
+        name: value
+        for name, value in readable.items()
+        if name.startswith("server_") or name in ("instance_uuid", "hw_disk_bus")
     }
     if (note := recovery_points.deletion_note(image)) or DELETED in properties:
         properties[DELETED] = note

@@ -17,6 +17,30 @@ class Refused(ServerError):
         """Whether the request has surely had no effect."""
         return self.status is not None and self.status < 500
 
+    @property
+    def may_be_transient(self) -> bool:
+        """Whether the service was unavailable, or another client may have changed the object at the same time."""
+        return not self.is_definite or self.status in (404, 409)
+
 
 class Interference(ServerError):
-    """A tenant or another run has interfered with the backup of a server's volumes. A new attempt may succeed."""
+    """Something has interfered with the backup of a server's volumes, and a new attempt may succeed.
+
+    `volume_id` is set if only that volume is affected.
+    """
+
+    def __init__(self, message: str, volume_id: str | None = None) -> None:
+        super().__init__(message)
+        self.volume_id = volume_id
+
+
+LOCAL_ROOT = "local root"
+"""The key of a local root disk in `DisksFailed.reasons`."""
+
+
+class DisksFailed(ServerError):
+    """Some disks of a server can't be saved, but the others may be. `reasons` has a message for each, by volume ID."""
+
+    def __init__(self, reasons: dict[str, str]) -> None:
+        super().__init__("; ".join(reasons.values()))
+        self.reasons = reasons

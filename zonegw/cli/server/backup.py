@@ -39,6 +39,8 @@ def add_command(verbs: Commands) -> None:
     )
     text = "skip servers with this tag, like those tagged zonegw-no-backup, unless given as SERVER; may be repeated"
     add("--exclude-tag", action="extend", type=lambda tags: tags.split(","), default=[], metavar="TAG", help=text)
+    text = "skip the servers of this project, such as Octavia's, unless given as SERVER; may be repeated"
+    add("--exclude-project", action="append", default=[], metavar="PROJECT", help=text)
     text = "a label for the backups; each type is rotated separately; default: scheduled"
     add("--type", default="scheduled", type=parse_word, metavar="WORD", help=text)
     text = f"keep each server's last N backups of this type; default: {KEPT}, unless another keep option is given"
@@ -79,6 +81,7 @@ def _backup(arguments: argparse.Namespace) -> int:
         availability_zone=arguments.availability_zone,
         excluded=arguments.exclude,
         excluded_tags=arguments.exclude_tag,
+        excluded_projects=list(map(cloud.keystone.resolve_project, arguments.exclude_project)),
     )
     options = BackupOptions(
         selection,
@@ -92,9 +95,11 @@ def _backup(arguments: argparse.Namespace) -> int:
     )
     run = BackupRun(cloud, options)
     with run.posting():
-        run.remove_temporaries(is_last=False)
+        run.begin_cleanup()
         run_with_progress("backups", run.jobs, arguments.parallel, arguments.per_host, run.record)
-        run.remove_temporaries(is_last=True)
+        if retries := run.wait_for_retries():
+            run_with_progress("retries", retries, arguments.parallel, arguments.per_host, run.record)
+        run.finish_cleanup()
         run.handle_deleted(arguments.parallel)
     rows = [outcome for outcome in run.outcomes if options.is_dry or outcome.result not in (DONE, RECENT)]
     status = print_report(arguments, cloud, run.outcomes, rows, run.remarks())

@@ -12,9 +12,11 @@ from zonegw.servers.adapters.cinder_records import (
     ListedAttachment,
     Message,
     NewVolume,
+    Pool,
     QuotaUsage,
     Snapshot,
     TypeAccess,
+    VolumeService,
     VolumeType,
 )
 from zonegw.servers.adapters.client import Client, Fields, Service, Token, ignoring
@@ -49,6 +51,18 @@ class Cinder:
         self.exists = bool(client.url)
         self._request_ids: dict[str, str | None] = {}
         """The request with which this command has last created or uploaded each volume or snapshot."""
+
+    def now_s(self) -> float:
+        """Return the time by Cinder's clock, which dates its volumes and snapshots."""
+        return self._client.now_s()
+
+    # Backends.
+
+    def list_volume_services(self) -> list[VolumeService]:
+        return self._client.get("os-services", query={"binary": "cinder-volume"}).read(list[VolumeService], "services")
+
+    def list_pools(self) -> list[Pool]:
+        return self._client.get("scheduler-stats/get_pools", query={"detail": "true"}).read(list[Pool], "pools")
 
     # Volumes.
 
@@ -157,6 +171,11 @@ class Cinder:
     def force_delete(self, kind: Kind, resource_id: str) -> None:
         """Begin to delete a volume or snapshot, whatever its status is."""
         self._client.request("POST", f"{kind}s/{resource_id}/action", {"os-force_delete": {}})
+
+    def reset_status(self, kind: Kind, resource_id: str, status: str) -> None:
+        """Overwrite the status in Cinder's database. A running operation continues."""
+        body = {"os-reset_status": {"status": status}}
+        self._client.request("POST", f"{kind}s/{resource_id}/action", body, retry=True)
 
     def list_messages(self, resource_id: str, token: Token | None = None) -> list[Message]:
         """Return Cinder's messages about a volume or snapshot, newest first; none if they can't be read."""

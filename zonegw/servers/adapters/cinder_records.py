@@ -114,3 +114,24 @@ class QuotaUsage(Struct):
     limit: int
     in_use: int = 0
     reserved: int = 0
+
+
+class VolumeService(Struct):
+    """The cinder-volume of a `HOST@BACKEND`. `state` is `up` or `down`, and `status` is `enabled` or `disabled`."""
+
+    host: str
+    state: str = ""
+    status: str = ""
+    zone: str = ""
+    cluster: str | None = None
+
+
+class Pool(Struct):
+    """A pool of a backend. Its `name` is `HOST@BACKEND#POOL`."""
+
+    name: str
+    capabilities: dict[str, object] = {}
+
+    @property
+    def protocol(self) -> str:
+        return str(self.capabilities.get("storage_protocol", ""))

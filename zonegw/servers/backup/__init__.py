@@ -13,7 +13,8 @@ new_point         the names and properties of a new recovery point's images
 rotation          finds the command's own backups, and those to delete
 
 attached_volumes  which volumes of a server are saved
-volume_backup     saves them within Cinder's quota
+backends          volumes that are busy, and Cinder backends that are down
+volume_backup     saves a server's volumes within Cinder's quota
 snapshots         takes their snapshots together
 upload            turns one snapshot into an image
 temporaries       tracks and removes temporary snapshots, volumes and images

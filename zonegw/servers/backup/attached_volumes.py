@@ -1,16 +1,18 @@
 """Reads the volumes of a server, and decides which of them its recovery point holds."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 
 from raftreg.model.server_disks import DISKS_MAX
 from zonegw.servers.adapters.cinder_records import CinderVolume
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import Server, VolumeAttachment
+from zonegw.servers.backup.backends import Backends
 from zonegw.servers.backup.options import NO_BACKUP
-from zonegw.servers.errors import Interference
+from zonegw.servers.errors import Interference, Refused
 from zonegw.servers.model.backups import is_nova_id
 from zonegw.servers.model.description import is_secret
-from zonegw.servers.model.volumes import DISK_ID, SOURCE, UNFINISHED, Volume, is_of_backup, shares_of
+from zonegw.servers.model.volumes import DISK_ID, SOURCE, UNFINISHED, Volume, correct_buses, is_of_backup, shares_of
 
 # With one more item, the list still fits into a property that Nova accepts. A server saves further volumes itself.
 _SHARES_CHARS_MAX = 200
@@ -22,42 +24,76 @@ _BUS_BY_PREFIX = {"vd": "virtio", "sd": "scsi", "hd": "ide"}
 class AttachedVolumes:
     """Reads the volumes of servers. `gets_backup(server)` is whether this run backs the server up."""
 
-    def __init__(self, cloud: Cloud, gets_backup: Callable[[Server], bool]) -> None:
+    def __init__(self, cloud: Cloud, backends: Backends, gets_backup: Callable[[Server], bool]) -> None:
         self._cloud = cloud
+        self._backends = backends
         self._gets_backup = gets_backup
+        self.unavailable: dict[str, set[str]] = {}
+        """The IDs of the volumes that could get no snapshot when they were last read, by server."""
 
-    def read(self, server: Server) -> list[Volume]:
-        """Return the server's volumes in the order of their devices, the root volume first. Raises ServerError."""
+    def read(self, server: Server, failures: Mapping[str, str]) -> tuple[list[Volume], dict[str, str]]:
+        """Return the server's volumes in the order of their devices, the root first, and why some can't be saved.
+
+        Those are marked as `failed`. They include the `failures` of earlier attempts. Raises ServerError.
+        """
         volumes: list[Volume] = []
-        for volume, in_cinder in self._read_attached(server):
+        reasons = dict(failures)
+        unreadable: dict[str, str] = {}
+        self.unavailable[server.id] = set()
+        for volume, in_cinder in self._read_attached(server, unreadable):
             can_share = len(shares_of(volumes)) <= _SHARES_CHARS_MAX
             if volume.multiattach and not (volume.omitted or volume.is_root) and can_share:
                 volume.saved_with = self._find_other_holder(server, in_cinder)
                 volume.omitted = "shared" if volume.saved_with else None
+            if not volume.omitted:
+                if obstacle := unreadable.get(volume.id) or self._backends.why_unavailable(in_cinder):
+                    reasons.setdefault(volume.id, f"its {volume.title} can't be saved: {obstacle}")
+                    self.unavailable[server.id].add(volume.id)
+                if volume.id in reasons:
+                    volume.omitted = "failed"
             if volume.disk_id in {other.disk_id for other in volumes}:  # a tenant has copied the metadata
                 volume.ancestor = None
             volumes.append(volume)
-        self._correct_buses(server, volumes)
-        return volumes
+        if any(volume.bus == "scsi" for volume in volumes):
+            correct_buses(volumes, self._image_properties(server, volumes[0]))
+        return volumes, reasons
+
+    def nfs_warnings(self, volumes: Sequence[Volume]) -> Iterator[str]:
+        """Yield a note on each volume on NFS that should be saved. No API shows whether its snapshots work."""
+        for volume in volumes:
+            if volume.omitted in (None, "failed"):
+                with suppress(Refused):
+                    if self._backends.is_on_nfs(self._cloud.cinder.get_volume(volume.id)):
+                        yield (
+                            f"its {volume.title} is on NFS: Cinder's generic NFS driver takes snapshots only with "
+                            "`nfs_snapshot_support = true`, and can't for a boot volume's guest with os_require_quiesce"
+                        )
 
     def check_unchanged(self, server_id: str, volumes: Sequence[Volume]) -> None:
         """Raise Interference unless the server still has these volumes, and the saved ones have their sizes."""
         server = self._cloud.nova.find_server(server_id)
-        attached = self._read_attached(server) if server else []
+        unreadable: dict[str, str] = {}
+        attached = self._read_attached(server, unreadable) if server else []
         present = {volume.id: in_cinder for volume, in_cinder in attached}
         if present.keys() != {volume.id for volume in volumes}:
             raise Interference("a volume was attached or detached during its snapshots")
         for volume in volumes:
-            is_resized = present[volume.id].size != volume.size or present[volume.id].status == "extending"
-            if is_resized and not volume.omitted:
-                raise Interference(f"its {volume.title} was resized during its snapshot")
+            if volume.omitted:
+                continue
+            if volume.id in unreadable:
+                raise Interference(f"its {volume.title} can't be read: {unreadable[volume.id]}", volume.id)
+            if present[volume.id].size != volume.size or present[volume.id].status == "extending":
+                raise Interference(f"its {volume.title} was resized during its snapshot", volume.id)
 
-    def _read_attached(self, server: Server) -> list[tuple[Volume, CinderVolume]]:
+    def _read_attached(self, server: Server, unreadable: dict[str, str]) -> list[tuple[Volume, CinderVolume]]:
+        """Return each volume's record with Cinder's. If Cinder doesn't show it, the reason goes into `unreadable`."""
         attached = []
         for attachment in self._cloud.nova.list_attachments(server.id):
-            in_cinder = self._cloud.cinder.find_volume(attachment.volume_id)
-            if in_cinder is None:
-                raise Interference(f"Nova lists its volume {attachment.volume_id}, which Cinder does not have")
+            try:
+                in_cinder = self._cloud.cinder.get_volume(attachment.volume_id)
+            except Refused as error:
+                unreadable[attachment.volume_id] = str(error)
+                in_cinder = CinderVolume(attachment.volume_id, "unknown")
             attached.append((record_of(server, attachment, in_cinder), in_cinder))
         return sorted(attached, key=lambda pair: (not pair[0].is_root, len(pair[0].device), pair[0].device))
 
@@ -67,23 +103,17 @@ class AttachedVolumes:
         for server_id in sorted(filter(is_nova_id, server_ids)):
             other = self._cloud.nova.find_server(server_id)
             if other and other.project == server.project and self._gets_backup(other):
-                volumes = [volume for volume, _ in self._read_attached(other)]
+                volumes = [volume for volume, _ in self._read_attached(other, {})]
                 if shared.id in {volume.id for volume in volumes} and not why_no_point(other, volumes):
                     return server_id
         return None
 
-    def _correct_buses(self, server: Server, volumes: Sequence[Volume]) -> None:
-        """Give devices like /dev/sdb the bus that the server's image names. SCSI, SATA and USB all use such names."""
-        ambiguous = [volume for volume in volumes if volume.bus == "scsi"]
-        if not ambiguous:
-            return
-        properties = volumes[0].image_metadata
-        if server.image and not volumes[0].is_root:
-            image = self._cloud.gateway.find_image(server.image.id)
-            properties = image.properties if image else {}
-        if properties.get("hw_disk_bus") in ("sata", "usb"):
-            for volume in ambiguous:
-                volume.bus = properties["hw_disk_bus"]
+    def _image_properties(self, server: Server, first_volume: Volume) -> Mapping[str, str]:
+        """Return the properties of the server's boot volume or base image; none if that image is deleted."""
+        if first_volume.is_root or not server.image:
+            return first_volume.image_metadata
+        image = self._cloud.gateway.find_image(server.image.id)
+        return image.properties if image else {}
 
 
 def record_of(server: Server, attachment: VolumeAttachment, volume: CinderVolume) -> Volume:

@@ -9,7 +9,7 @@ from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.model.description import Description, properties_of
-from zonegw.servers.model.details import FORMAT, Details, fitting_pieces
+from zonegw.servers.model.details import Details, fitting_pieces
 from zonegw.servers.model.volumes import Volume, shares_of
 
 # With the type and the time, an image's name stays within 255 characters.
@@ -19,10 +19,20 @@ _DISK_NAME_CHARS_MAX = 200
 class NewPoint:
     """A recovery point that is being made. `kind` is the type of its backups.
 
+    Without `saves_root`, it gets only images of the data volumes, and can't restore the server.
     A method's `volume` is one of `saved`, or None for a local root disk. Methods raise ServerError.
     """
 
-    def __init__(self, cloud: Cloud, server: Server, kind: str, description: Description, details: Details) -> None:
+    def __init__(
+        self,
+        cloud: Cloud,
+        server: Server,
+        kind: str,
+        description: Description,
+        details: Details,
+        *,
+        saves_root: bool = True,
+    ) -> None:
         self._cloud = cloud
         self._description = description
         self._details = details
@@ -31,6 +41,7 @@ class NewPoint:
         self.volumes = details.volumes
         self.saved = [volume for volume in self.volumes if not volume.omitted]
         self.has_local_root = not any(volume.is_root for volume in self.volumes)
+        self.saves_root = saves_root
         self.taken_s = cloud.now_s()
         self.is_quiesced = server.status == "SHUTOFF"
         self.images: list[str] = []
@@ -64,7 +75,7 @@ class NewPoint:
         if self.volumes and not pieces:
             raise ServerError("the list of its volumes is too large for a backup: shorten their names")
         self.notes += [note for note in notes if note not in self.notes]
-        self._description.details = FORMAT, len(pieces)
+        self._description.details = self._details.format, len(pieces)
         return {
             server_disks.QUIESCED: str(self.is_quiesced).lower(),
             server_disks.SHARES: shares_of(self.volumes),
@@ -82,7 +93,7 @@ class NewPoint:
         self.images.append(image_id)
 
     def discard(self) -> None:
-        """Delete the images of a point with volumes that can't be completed. Rotation deletes what this misses."""
-        for image_id in self.images if self.saved else ():
+        """Delete the images of a point that can't be completed. Rotation deletes what this misses."""
+        for image_id in self.images:
             with suppress(Refused):
                 self._cloud.gateway.delete_image(image_id)

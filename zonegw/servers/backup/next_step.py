@@ -8,7 +8,7 @@ from zonegw.servers.adapters.nova_records import Server
 BACKUP_TASKS = ("image_backup", "image_pending_upload", "image_uploading")
 BACKUP_STATUSES = ("ACTIVE", "SHUTOFF", "PAUSED", "SUSPENDED")
 """The statuses in which Nova can back up a server."""
-BUSY_MAX_S = 300
+_BUSY_MAX_S = 300
 """The wait for a reboot or a tenant's own snapshot. A task that hangs must not hold up its host for hours."""
 
 
@@ -47,6 +47,8 @@ class Step(Enum):
     PREDICT = auto()
     ROTATE = auto()
     SKIP = auto()
+    # After each failure, the data volumes are still saved.
+    FAIL_ROOT_DISK = auto()
     FAIL_HOST_DOWN = auto()
     FAIL_HOST_STUCK = auto()
     FAIL_UNFINISHED = auto()
@@ -63,6 +65,7 @@ class Situation:
     is_supported: bool = True
     """Whether a server of this kind and status can be backed up at all."""
     has_local_root: bool = True
+    has_root_failed: bool = False
     has_begun: bool = False
     """Whether this run has begun a recovery point."""
     waited_s: float = 0
@@ -92,7 +95,7 @@ def next_step(situation: Situation) -> Step:
         case PointState.CURRENT:
             return Step.ROTATE
     may_settle = situation.server is ServerState.DELETING or situation.point is PointState.MAY_FINISH
-    if may_wait and may_settle and situation.waited_s < BUSY_MAX_S:
+    if may_wait and may_settle and situation.waited_s < _BUSY_MAX_S:
         return Step.WAIT
     return _step_without_point(situation)
 
@@ -108,6 +111,8 @@ def _step_without_point(situation: Situation) -> Step:
     host = situation.host if situation.has_local_root else HostState.UP  # Cinder needs no compute host
     if not (situation.is_supported or situation.has_begun):
         return Step.SKIP
+    if situation.has_root_failed:
+        return Step.FAIL_ROOT_DISK
     if host is HostState.DOWN:
         return Step.FAIL_HOST_DOWN
     if situation.has_begun:
@@ -118,4 +123,4 @@ def _step_without_point(situation: Situation) -> Step:
         return Step.PREDICT
     if situation.server is ServerState.IDLE:
         return Step.BEGIN
-    return Step.WAIT if situation.waited_s < BUSY_MAX_S else Step.FAIL_BUSY
+    return Step.WAIT if situation.waited_s < _BUSY_MAX_S else Step.FAIL_BUSY

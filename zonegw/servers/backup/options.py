@@ -24,6 +24,7 @@ class Selection:
     availability_zone: str | None = None
     excluded: Sequence[str] = ()
     excluded_tags: Sequence[str] = ()
+    excluded_projects: Sequence[str] = ()
 
     def digest(self) -> str:
         """Return a hash that identifies the runs of one timer, even after its exclusions or retention have changed."""
@@ -52,6 +53,8 @@ class Selection:
             return "--exclude names it"
         if self.servers:
             return None
+        if server.project in self.excluded_projects:
+            return "--exclude-project names its project"
         return next((f"it has the tag {tag}" for tag in (NO_BACKUP, *self.excluded_tags) if tag in server.tags), None)
 
 

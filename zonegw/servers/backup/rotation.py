@@ -10,7 +10,7 @@ from zonegw.servers.adapters.gateway import Gateway, Image
 from zonegw.servers.model.description import Description, description_in
 from zonegw.servers.model.details import details_in
 from zonegw.servers.model.retention import KEPT, UNFINISHED, Decision, Point, Policy, decide
-from zonegw.servers.model.volumes import Volume
+from zonegw.servers.model.volumes import Volume, failed_among
 
 # The gateway's time is known to a second, and the clocks of a group's gateways differ.
 _CLOCK_SKEW_MAX_S = 60
@@ -123,10 +123,37 @@ class OwnBackups:
         last, *periods = description.keep
         return Policy(max(last, KEPT), *periods)
 
-    def plan_rotation(self, policy: Policy, current: Point) -> list[Decision]:
-        """Decide which points to keep. This run's point, `current`, is always kept; in a dry run it need not exist."""
+    def plan_rotation(self, policy: Policy, current: Point, failed: Sequence[Volume] = ()) -> list[Decision]:
+        """Decide which points to keep. This run's point, `current`, is always kept; in a dry run it need not exist.
+
+        `failed` are the volumes that it could not save. The last backup of each stays.
+        """
         points = self.points if current in self.points else [current, *self.points]
-        return decide(points, policy, self.parked, self._held | {current.root.id: "made by this run"})
+        partial = {point.root.id for point in self._usable if failed_among(self.volumes(point))}
+        held = self._held | {current.root.id: "made by this run"}
+        for volume in failed:
+            partial.add(current.root.id)
+            if last := next((point for point in self._usable if volume.disk_id in self.images_by_disk(point)), None):
+                held[last.root.id] = f"the last backup of volume {volume.id}"
+        return decide(points, policy, self.parked, held, partial)
+
+    def superseded_volumes(self) -> list[str]:
+        """Return the images in points without a root disk whose volumes have a newer, finished image in such a point.
+
+        A server whose root disk fails every night is never rotated, so these images would accumulate.
+        """
+        saved: set[str] = set()
+        superseded = []
+        for point in self.points:
+            if point.root.disk.startswith("1/"):
+                continue
+            for disk_id, image_id in self.images_by_disk(point).items():
+                status = self.images[image_id].status
+                if disk_id in saved and image_id not in self._held and status != "deactivated":
+                    superseded.append(image_id)
+                elif status == "active" and image_id not in self.parked:
+                    saved.add(disk_id)
+        return superseded
 
     def plan_expiry(self) -> list[Decision]:
         """Decide which points to delete when the backups of a deleted server expire."""

@@ -1,5 +1,6 @@
 """One run of `zonegw server backup`: chooses and orders the servers, reports them, and then handles deleted servers."""
 
+import re
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, suppress
@@ -11,6 +12,7 @@ from raftreg.model.recovery_points import recovery_points
 from zonegw.servers.adapters.client import seconds_of
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import Server
+from zonegw.servers.backup.backends import BUSY
 from zonegw.servers.backup.deleted_servers import GONE, SETTLED, UNKNOWN, DeletedServers
 from zonegw.servers.backup.findings import Findings, initial_finding, lacks_of
 from zonegw.servers.backup.next_step import BACKUP_TASKS
@@ -19,7 +21,8 @@ from zonegw.servers.backup.rotation import is_in_future, to_delete
 from zonegw.servers.backup.server_backup import DONE, RECENT, ServerBackups
 from zonegw.servers.backup.volume_backup import REMOVAL_MAX_S, why_unsupported
 from zonegw.servers.errors import Refused, ServerError
-from zonegw.servers.jobs import FAILED, SKIPPED, Job, Outcome, run_jobs
+from zonegw.servers.jobs import FAILED, SKIPPED, Job, Outcome, poll, run_jobs
+from zonegw.servers.log import log
 from zonegw.servers.model.backups import Backup, Series, by_server
 
 EXCLUDED = "excluded"
@@ -28,6 +31,13 @@ _RESULTS: dict[str, Result] = {DONE: "backed_up", RECENT: "backed_up", SKIPPED: 
 _OVERTIME_MAX_S = 3600
 # The age of a server by which every timer of the zone has seen it.
 _SEEN_AFTER_S = 36 * 3600
+# The wait at the end of a run for volumes that were busy, as with a tenant's own Cinder backup.
+_BUSY_VOLUMES_MAX_S = 1800
+_SERVICE_PROJECT = re.compile("services?|(octavia|trove|manila).*", re.IGNORECASE)
+_TEMPORARY_SPACE = (
+    "during its backup, a volume can't be deleted or migrated, or on thick LVM resized. Backends without thin clones "
+    "need up to twice its size free, and with Ceph, Cinder before 2024.2 needs its size in `image_conversion_dir`"
+)
 
 
 class BackupRun:
@@ -75,17 +85,51 @@ class BackupRun:
         if result := _RESULTS.get(outcome.result):
             self.findings.add(self._servers[outcome.server], result, outcome.reason, outcome.lacks)
 
-    def remove_temporaries(self, *, is_last: bool) -> None:
-        """Remove what killed or failed backups have left in Cinder. The last call reports what remains."""
-        if not (self._options.volumes and self._cloud.cinder.exists) or self._options.is_dry:
+    @property
+    def _uses_cinder(self) -> bool:
+        return self._options.volumes and self._cloud.cinder.exists and not self._options.is_dry
+
+    def begin_cleanup(self) -> None:
+        """Begin to delete what killed or failed backups have left in Cinder, without waiting for that."""
+        if self._uses_cinder:
+            with suppress(ServerError):  # `finish_cleanup` reports it
+                self._backups.temporaries.remove_abandoned(0)
+
+    def finish_cleanup(self) -> None:
+        """Delete all abandoned temporary objects, and report those that remain as problems."""
+        if not self._uses_cinder:
             return
         try:
-            left = self._backups.temporaries.remove_abandoned(REMOVAL_MAX_S)
-            problems = {f"the {temporary.title} is left; the next run tries again to delete it" for temporary in left}
+            left = self._backups.temporaries.remove_abandoned(min(REMOVAL_MAX_S, self._options.timeout_s))
         except ServerError as error:
-            problems = {f"temporary snapshots and volumes may be left: {error}"}
-        if is_last:
-            self.problems |= problems
+            self.problems.add(f"temporary snapshots and volumes may be left: {error}")
+            return
+        for temporary in left:
+            self.problems.add(
+                f"the {temporary.title} is left from server {temporary.server}; the next run tries again to delete "
+                "it. If it stays, search the log of cinder-volume for its ID"
+            )
+
+    def wait_for_retries(self) -> list[Job]:
+        """Wait a while for volumes that were busy. Return the failed jobs whose volumes have become available."""
+        unavailable = self._backups.attached.unavailable
+        jobs = [job for job in self.jobs if job.outcome.result == FAILED and unavailable.get(job.outcome.server)]
+        if not (jobs and self._uses_cinder):
+            return []
+        waiting = {volume_id for job in jobs for volume_id in unavailable[job.outcome.server]}
+        available: set[str] = set()
+        # Half of the remaining time is left for the retries.
+        timeout_s = min(_BUSY_VOLUMES_MAX_S, self._options.timeout_s, (self._deadline_s - time.monotonic()) / 2)
+        with suppress(Refused):
+            for waited_s in poll(timeout_s):
+                volumes = list(filter(None, map(self._cloud.cinder.find_volume, waiting)))
+                available |= {volume.id for volume in volumes if not self._backups.backends.why_unavailable(volume)}
+                waiting = {volume.id for volume in volumes if volume.status in BUSY}
+                if not waiting:
+                    break
+                if not waited_s:
+                    log.info("waiting up to %d s for the busy volumes %s", timeout_s, ", ".join(sorted(waiting)))
+        return [job for job in jobs if timeout_s > 0 and available & unavailable[job.outcome.server]]
 
     def handle_deleted(self, parallel: int) -> None:
         """Handle the servers that are deleted, or exist again. Call it after the backups."""
@@ -96,12 +140,24 @@ class BackupRun:
     def remarks(self) -> list[str]:
         """Return the lines of the report that concern the whole run."""
         remarks = list(self._remarks)
+        if self._options.is_dry:
+            remarks += self._advice()
         if count := sum(len(to_delete(outcome.retention)) for outcome in self.outcomes if outcome.result != FAILED):
             remarks.append(f"backups {'to delete' if self._options.is_dry else 'deleted'}: {count}")
         remarks += sorted(self.problems)
         if self.findings.remark:
             remarks.append(self.findings.remark)
         return remarks
+
+    def _advice(self) -> Iterator[str]:
+        """Yield a dry run's warnings about what it can't check."""
+        for name in sorted(filter(_SERVICE_PROJECT.fullmatch, {job.outcome.project for job in self.jobs})):
+            yield (
+                f"project {name} may hold servers of Octavia, Trove or Manila, which don't work when restored without "
+                "their service: skip it with --exclude-project"
+            )
+        if any(outcome.volumes for outcome in self.outcomes):
+            yield _TEMPORARY_SPACE
 
     def _check_options(self) -> Iterator[str]:
         """Yield remarks on options that match no server. Raises ServerError if a named server is not found."""
@@ -115,6 +171,9 @@ class BackupRun:
         for name in self._selection.excluded:
             if name not in known:
                 yield f"--exclude {name!r:.80} names no server that the options choose"
+        for project in self._selection.excluded_projects:
+            if project not in self._cloud.keystone.projects:
+                yield f"--exclude-project {project} names no project in Keystone"
 
     def _read_series(self) -> dict[tuple[str, str], Series]:
         """Return the series that have an undeleted backup with data, by project and server."""

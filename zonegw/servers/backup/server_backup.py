@@ -5,16 +5,18 @@ The command stores no state. It learns from the images and from Nova's task what
 
 import random
 import time
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 
 from raftreg.model.recovery_points import RecoveryPoint, backup_claimed_by
-from raftreg.model.server_disks import was_quiesced
+from raftreg.model.server_disks import DISK_ID, was_quiesced
 from raftreg.service.human_values import counted
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.backup import attached_volumes
 from zonegw.servers.backup.attached_volumes import AttachedVolumes
+from zonegw.servers.backup.backends import Backends
 from zonegw.servers.backup.deleted_servers import GONE
 from zonegw.servers.backup.findings import lacks_of
 from zonegw.servers.backup.hosts import Hosts
@@ -22,7 +24,6 @@ from zonegw.servers.backup.new_point import NewPoint
 from zonegw.servers.backup.next_step import (
     BACKUP_STATUSES,
     BACKUP_TASKS,
-    BUSY_MAX_S,
     PointState,
     Situation,
     Step,
@@ -34,11 +35,11 @@ from zonegw.servers.backup.rotation import OwnBackups, read_own_backups, to_dele
 from zonegw.servers.backup.server_settings import SettingsReader
 from zonegw.servers.backup.temporaries import Temporaries
 from zonegw.servers.backup.volume_backup import VolumeBackups
-from zonegw.servers.errors import Interference, Refused, ServerError
+from zonegw.servers.errors import LOCAL_ROOT, DisksFailed, Interference, Refused, ServerError
 from zonegw.servers.jobs import SKIPPED, Outcome, poll
 from zonegw.servers.log import log
 from zonegw.servers.model.retention import Point, Policy
-from zonegw.servers.model.volumes import Volume
+from zonegw.servers.model.volumes import Volume, failed_among
 
 DONE = "backed up"
 RECENT = "up to date"
@@ -58,23 +59,36 @@ class ServerBackups:
         self.current_since_s = cloud.now_s() - options.min_age_s
         self.hosts = Hosts(cloud.nova)
         self.settings = SettingsReader(cloud)
-        self.attached = AttachedVolumes(cloud, self._gets_backup)
+        self.backends = Backends(cloud.cinder)
+        self.attached = AttachedVolumes(cloud, self.backends, self._gets_backup)
         self.temporaries = Temporaries(cloud)
         self.volumes = VolumeBackups(cloud, self.attached, self.temporaries, options.timeout_s, deadline_s)
 
     def back_up(self, outcome: Outcome) -> None:
-        """Back up the outcome's server, and try again after an interference. Raises ServerError."""
+        """Back up the outcome's server. Try again after an interference, and without each disk that has failed.
+
+        Raises ServerError, also if only some disks are saved.
+        """
+        outcome.notes.clear()
+        failures: dict[str, str] = {}
         pauses_s = list(_RETRY_PAUSES_S)
-        while True:
+        while time.monotonic() < self.deadline_s:
             try:
-                return _Attempt(self, outcome).run()
+                return _Attempt(self, outcome, failures).run()
+            except DisksFailed as error:
+                log.warning("continuing with the other disks: %s", error)
+                failures |= error.reasons
             except Interference as error:
-                if not pauses_s:
+                if pauses_s:
+                    log.warning("trying again: %s", error)
+                    time.sleep(random.uniform(0, pauses_s.pop(0)))
+                elif error.volume_id:
+                    failures[error.volume_id] = str(error)
+                else:
                     raise
-                log.warning("trying again: %s", error)
-                pause_s = random.uniform(0, pauses_s.pop(0))
-                if not self.options.is_dry:
-                    time.sleep(pause_s)
+        raise ServerError(
+            "; ".join([*failures.values(), "the run reached its --deadline before this server was saved"])
+        )
 
     def _gets_backup(self, server: Server) -> bool:
         """Return whether this run chooses the server, and can probably back it up."""
@@ -85,10 +99,11 @@ class ServerBackups:
 
 
 class _Attempt:
-    """One attempt to give a server a current recovery point. It begins at most one."""
+    """One attempt to give a server a current recovery point, without the disks in `failures`."""
 
-    def __init__(self, shared: ServerBackups, outcome: Outcome) -> None:
+    def __init__(self, shared: ServerBackups, outcome: Outcome, failures: dict[str, str]) -> None:
         self._shared = shared
+        self._earlier_failures = failures
         self._cloud = shared.cloud
         self._options = shared.options
         self._outcome = outcome
@@ -99,12 +114,11 @@ class _Attempt:
         self._backups = OwnBackups([])
         self._unfinished_images: set[str] = set()
         self._volumes: list[Volume] = []
+        self._failures = failures
         self._current: Point | None = None
         self._skip_reason: str | None = None
 
     def run(self) -> None:
-        if time.monotonic() >= self._shared.deadline_s:
-            raise ServerError("the run reached its --deadline before this server")
         self._watch()
         if self._new_point:
             self._watch()
@@ -147,7 +161,7 @@ class _Attempt:
     def _observe_backups(self, server: Server, situation: Situation) -> Situation:
         """Read the server's backups and volumes, and return the situation with their states."""
         self._backups = self._read_backups(server)
-        if not self._options.is_dry and self._is_in_progress(server, situation.waited_s):
+        if not self._options.is_dry and self._is_in_progress(server):
             return replace(situation, point=PointState.IN_PROGRESS)
         self._read_volumes(server)
         new_root = self._new_point.images[0] if self._new_point else None
@@ -160,39 +174,37 @@ class _Attempt:
             situation,
             point=PointState.MAY_FINISH if self._backups.may_finish(self._cloud.now_s()) else PointState.MISSING,
             is_supported=self._skip_reason is None,
-            has_local_root=not any(volume.is_root for volume in self._volumes),
+            has_local_root=self._root_key == LOCAL_ROOT,
+            has_root_failed=self._root_key in self._failures,
         )
+
+    @property
+    def _root_key(self) -> str:
+        return next((volume.id for volume in self._volumes if volume.is_root), LOCAL_ROOT)
 
     def _read_backups(self, server: Server) -> OwnBackups:
         return read_own_backups(self._cloud.gateway, server.project, server.id, self._options.selection.kind)
 
-    def _is_in_progress(self, server: Server, waited_s: float) -> bool:
+    def _is_in_progress(self, server: Server) -> bool:
         """Return whether another run, or Cinder after a killed run, may still work on the server's volumes."""
         unfinished = self._backups.unfinished_images()
         will_save_volumes = self._options.volumes and server.has_volumes and not self._new_point
         if not (unfinished or will_save_volumes):
             return False
-        if self._cloud.cinder.exists and self._has_temporaries(server, waited_s):
-            return True
+        with suppress(Refused):  # a local root disk needs no Cinder
+            if self._shared.temporaries.are_active_for(server.id):
+                return True
         # Their run may have finished the images since they were listed, so they are read once more.
         have_changed = unfinished != self._unfinished_images
         self._unfinished_images = unfinished
         return have_changed
-
-    def _has_temporaries(self, server: Server, waited_s: float) -> bool:
-        temporaries = self._shared.temporaries
-        found = [temporary for temporary in temporaries.list_all() if temporary.server == server.id]
-        for temporary in temporaries.collect(found):
-            if waited_s > BUSY_MAX_S and temporary.status == "error_deleting":
-                raise ServerError(f"Cinder can't delete the {temporary.title} of an earlier run")
-        return bool(found)
 
     def _read_volumes(self, server: Server) -> None:
         """Read the volumes that the recovery point must list, and note in the outcome what it will lack."""
         if self._new_point:
             self._volumes = self._new_point.volumes
         elif self._options.volumes and server.has_volumes:
-            self._volumes = self._shared.attached.read(server)
+            self._volumes, self._failures = self._shared.attached.read(server, self._earlier_failures)
         else:
             self._volumes = []
         has_vtpm = any(volume.is_root and volume.image_metadata.get("hw_tpm_version") for volume in self._volumes)
@@ -223,14 +235,14 @@ class _Attempt:
             self._new_point = self._begin(server)
         except Refused as error:
             # The request may have had its effect, or another client was faster.
-            if self._was_refused or (error.is_definite and error.status not in (404, 409)):
+            if self._was_refused or not error.may_be_transient:
                 raise
             self._was_refused = True
             return False
         self._was_exporting = False
         return True
 
-    def _begin(self, server: Server) -> NewPoint:
+    def _begin(self, server: Server, *, saves_root: bool = True) -> NewPoint:
         """Upload the server's volumes, and have Nova begin the backup of a local root disk."""
         self._cloud.keystone.check_usable(server.project)
         description, details = self._shared.settings.read(server, self._backups.images.values())
@@ -241,7 +253,7 @@ class _Attempt:
         policy = self._policy
         if policy != Policy(policy.last):
             description.keep = policy.last, policy.daily, policy.weekly, policy.monthly
-        point = NewPoint(self._cloud, server, self._options.selection.kind, description, details)
+        point = NewPoint(self._cloud, server, self._options.selection.kind, description, details, saves_root=saves_root)
 
         def is_needed() -> bool:
             return self._read_backups(server).images.keys() <= self._backups.images.keys()
@@ -267,14 +279,45 @@ class _Attempt:
             case Step.SKIP:
                 self._outcome.end(SKIPPED, self._skip_reason or "")
             case _:
-                if self._new_point:
-                    self._new_point.discard()
-                raise ServerError(self._explain(step, server))
+                self._fail_without_root(server, self._explain(step, server))
+
+    def _fail_without_root(self, server: Server, reason: str) -> None:
+        """Save the data volumes of a server that gets no recovery point, and raise ServerError with the reasons."""
+        data_volumes = [volume for volume in self._volumes if not volume.is_root]
+        reasons = [reason, *self._explain_failed(data_volumes)]
+        if not self._options.is_dry and any(not volume.omitted for volume in data_volumes):
+            for volume in self._volumes:
+                if volume.is_root:
+                    volume.omitted = "failed"
+            try:
+                point = self._new_point or self._begin(server, saves_root=False)
+                self._report_data_volumes(server, point)
+            except Refused as error:
+                reasons.append(str(error))
+        self._outcome.notes += self._shared.attached.nfs_warnings(failed_among(self._volumes))
+        raise ServerError("; ".join(reasons))
+
+    def _report_data_volumes(self, server: Server, point: NewPoint) -> None:
+        """Name the images that a failed point has, and delete those of earlier failed points that they replace."""
+        backups = self._read_backups(server)
+        saved = [image for image in backups.images.values() if image.id in point.images and image.status == "active"]
+        images = {image.properties.get(DISK_ID): image.id for image in saved}
+        self._outcome.volumes = [volume.row(images.get(volume.disk_id)) for volume in self._volumes]
+        for volume in point.saved:
+            if image_id := images.get(volume.disk_id):
+                self._outcome.notes.append(f"its {volume.title} is saved as image {image_id}, outside a recovery point")
+        self._delete_images(server, backups.superseded_volumes())
+
+    def _explain_failed(self, volumes: list[Volume]) -> list[str]:
+        """Return the reason for each of the volumes that could not be saved."""
+        return [self._failures[volume.id] for volume in failed_among(volumes) if volume.id in self._failures]
 
     def _explain(self, failure: Step, server: Server) -> str:
         match failure:
+            case Step.FAIL_ROOT_DISK:
+                return self._failures[self._root_key]
             case Step.FAIL_BUSY:
-                return f"it is busy: {server.task or server.status}"
+                return f"it is busy: {server.task or server.status}; repeat the command when that has ended"
             case Step.FAIL_HOST_DOWN:
                 return f"its host {server.host} is down"
             case Step.FAIL_HOST_STUCK:
@@ -305,6 +348,9 @@ class _Attempt:
             "created_at": now,
         }
         self._report_point(server, RecoveryPoint([backup_claimed_by(image)]), self._volumes)
+        self._outcome.notes += self._shared.attached.nfs_warnings(self._volumes)
+        if reasons := self._explain_failed(self._volumes):
+            raise ServerError("; ".join([*reasons, "its other disks would be saved"]))
         missing = "complete backup" if self._volumes else "backup"
         period = " within --min-age" if self._backups.points else ""
         self._outcome.end(DUE, f"it has no {missing} of type {self._options.selection.kind}{period}")
@@ -324,6 +370,8 @@ class _Attempt:
         outcome.age_s = max(0, int(self._cloud.now_s() - point.taken_s))
         outcome.quiesced = was_quiesced(root.properties, root.created_s)
         volumes = self._backups.volumes(point) if self._options.volumes else []
+        if self._options.volumes and self._backups.covers(point, [volume.id for volume in self._volumes]):
+            outcome.lacks = [lack for lack in outcome.lacks if lack != "volumes"]  # a volume has failed only since
         self._report_point(server, point, volumes)
         try:
             self._delete_images(server, to_delete(outcome.retention))
@@ -331,6 +379,9 @@ class _Attempt:
             raise ServerError(f"it is backed up, but an older backup can't be deleted: {error}") from error
         if any(backup.id in self._backups.parked for backup in point.backups):
             raise ServerError("the registry has refused its backup, so it gets no copy: see `zonegw parked list`")
+        if reasons := self._explain_failed(volumes):
+            outcome.notes += self._shared.attached.nfs_warnings(failed_among(volumes))
+            raise ServerError("; ".join([*reasons, "its other disks are saved"]))
         outcome.end(result)
 
     def _delete_images(self, server: Server, image_ids: list[str]) -> None:
@@ -348,7 +399,7 @@ class _Attempt:
             names["volumes"] = f"{counted(len(server.volumes), 'volume')}: that needs --volumes"
             if point in backups.points and backups.covers(point, [volume.id for volume in server.volumes]):
                 outcome.lacks = [lack for lack in outcome.lacks if lack != "volumes"]
-        outcome.retention = backups.plan_rotation(self._policy, point)
+        outcome.retention = backups.plan_rotation(self._policy, point, failed_among(volumes))
         outcome.notes += [f"the backup lacks its {names[lack]}" for lack in outcome.lacks if lack in names]
         outcome.notes += attached_volumes.notes_on(volumes)
         images = backups.images_by_disk(point)

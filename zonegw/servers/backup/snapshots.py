@@ -4,21 +4,27 @@ Nova quiesces a guest only in `createImage` of a server that boots from a volume
 the caller's token, and lists them in an empty image. The list is also the only place where Nova shows their buses.
 """
 
+import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 from raftreg.model import server_disks
+from zonegw.servers.adapters.cinder_records import Snapshot
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.backup.new_point import NewPoint
-from zonegw.servers.backup.temporaries import Workspace
-from zonegw.servers.errors import Interference, Refused, ServerError
-from zonegw.servers.log import working_on
-from zonegw.servers.model.volumes import Volume
+from zonegw.servers.backup.temporaries import FREEZE_MAX_S, TimedOut, Workspace
+from zonegw.servers.errors import DisksFailed, Interference, Refused, ServerError
+from zonegw.servers.jobs import poll
+from zonegw.servers.log import log, working_on
+from zonegw.servers.model.volumes import Volume, failed_among
 
 _HAS_AGENT = "hw_qemu_guest_agent"
 _REQUIRES_QUIESCE = "os_require_quiesce"
 # The number of connections that a session keeps to one service.
 _REQUESTS_MAX = 10
+# Most backends take seconds. A snapshot that hangs must not occupy one of the run's threads for hours.
+_SNAPSHOT_MAX_S = 1800
 
 
 def _is_set(properties: Mapping[str, str], name: str) -> bool:
@@ -28,6 +34,8 @@ def _is_set(properties: Mapping[str, str], name: str) -> bool:
 def should_use_nova(volumes: Sequence[Volume]) -> bool:
     """Return whether Nova should take the snapshots. It includes omitted volumes, which only quiescing is worth."""
     root = volumes[0]
+    if failed_among(volumes):
+        return False  # the guest would stay frozen for a snapshot that fails
     return root.is_root and (_is_set(root.image_metadata, _HAS_AGENT) or not any(volume.omitted for volume in volumes))
 
 
@@ -42,16 +50,20 @@ class Snapshots:
 
     def take(self, *, by_nova: bool) -> None:
         """Take the snapshots, and wait until they are available. Raises ServerError."""
-        self._point.taken_s = self._cloud.now_s()
+        point = self._point
+        root = point.volumes[0]
+        guest = root.image_metadata if root.is_root else {}
+        point.taken_s = self._cloud.now_s()
         refusal = self._request_from_nova() if by_nova else None
         if refusal or not by_nova:
             self._request_from_cinder()
         # This comes second, since Cinder gives the better reason if the volumes or the quota were the cause.
-        guest = self._point.volumes[0].image_metadata
         if refusal and _is_set(guest, _REQUIRES_QUIESCE):
             raise ServerError(f"it has {_REQUIRES_QUIESCE}, and Nova could not quiesce it: {refusal}")
+        if failed_among(point.volumes) and not point.is_quiesced:
+            refusal = "Nova does that only for snapshots of all its volumes"
         if refusal and _is_set(guest, _HAS_AGENT):
-            self._point.notes.append(f"it was not quiesced: {refusal}")
+            point.notes.append(f"it was not quiesced: {refusal}")
         self._wait_until_available()
         if by_nova:
             self._remove_unneeded()
@@ -60,13 +72,61 @@ class Snapshots:
         """Have Nova begin the snapshots. Return None, or the reason why that has failed."""
         # The image inherits properties that the tenant has chosen, and an administrator's token creates it.
         properties = server_disks.DEFAULTS | server_disks.TEMPORARY | {"owner": self._cloud.project}
+        thaw_s = time.monotonic() + FREEZE_MAX_S
+        refusal = None
         try:
             image_id = self._cloud.nova.create_image(self._server.id, self._workspace.name, properties)
         except Refused as error:
+            refusal = str(error)
+        late = self._end_freeze(thaw_s) if self._server.status == "ACTIVE" else {}
+        if late and _is_set(self._point.volumes[0].image_metadata, _REQUIRES_QUIESCE):
+            self._fail_volumes(late)
+        if late:
+            refusal = f"a snapshot {next(iter(late.values()))}"
+        if refusal:
             self._remove_unneeded()
-            return str(error)
-        self._read_devices(image_id)
-        return None
+        else:
+            self._read_devices(image_id)
+        return refusal
+
+    def _end_freeze(self, thaw_s: float) -> dict[str, str]:
+        """Wait for Nova's snapshots until the monotonic time `thaw_s`, and then cancel them, so that it thaws the
+        guest.
+
+        Return a reason for each cancelled snapshot, by volume.
+        """
+        for _ in poll(thaw_s - time.monotonic()):
+            with suppress(Refused):
+                if not self._unfinished_snapshots():
+                    return {}
+        reasons = {}
+        try:
+            for snapshot in self._unfinished_snapshots():
+                log.warning("cancelling snapshot %s, so that Nova thaws the guest", snapshot.id)
+                self._workspace.temporaries.cancel_snapshot(snapshot.id)
+                reasons[snapshot.volume_id] = (
+                    f"was cancelled after {FREEZE_MAX_S} s to thaw the guest: "
+                    f"see the log of cinder-volume for {snapshot.id}"
+                )
+        except Refused as error:
+            raise ServerError(
+                f"its guest may still be frozen: run `openstack volume snapshot set --state error` on the unfinished "
+                f"snapshots for {self._workspace.name}; {error}"
+            ) from error
+        return reasons
+
+    def _unfinished_snapshots(self) -> list[Snapshot]:
+        snapshots = self._cloud.cinder.list_own_snapshots()
+        own = (snapshot for snapshot in snapshots if self._workspace.name in (snapshot.name or ""))
+        return [snapshot for snapshot in own if snapshot.status == "creating"]
+
+    def _fail_volumes(self, problems: Mapping[str, str]) -> None:
+        """Raise DisksFailed if the snapshot of a saved volume has one of the `problems`, which are keyed by volume."""
+        failed = [volume for volume in self._point.saved if volume.id in problems]
+        if failed:
+            raise DisksFailed(
+                {volume.id: f"the snapshot of its {volume.title} {problems[volume.id]}" for volume in failed}
+            )
 
     def _read_devices(self, image_id: str) -> None:
         """Take each volume's snapshot and bus from the empty image that Nova has created."""
@@ -99,24 +159,39 @@ class Snapshots:
             with working_on(server=self._server.id, name=self._server.name, volume=volume.id):
                 return self._cloud.cinder.create_snapshot(volume.id, self._workspace.name)
         except Refused as error:
-            if error.status in (400, 404):  # such as while it is attached, detached or extended
-                raise Interference(f"its {volume.title} gets no snapshot: {error}") from error
-            raise
+            if error.status == 413:
+                raise
+            reason = f"its {volume.title} gets no snapshot: {error}"
+            if error.status == 403:
+                raise DisksFailed({volume.id: reason}) from error
+            raise Interference(reason, volume.id) from error  # such as while it is attached, detached or extended
 
     def _wait_until_available(self) -> None:
+        """Wait until the saved volumes' snapshots have ended. Raises DisksFailed for those that fail or take too
+        long.
+        """
+        with suppress(TimedOut):
+            for waited_s in self._workspace.poll():
+                statuses = self._read_statuses()
+                if "creating" not in statuses.values() or waited_s > _SNAPSHOT_MAX_S:
+                    break
+        problems = {}
+        for volume_id, status in statuses.items():
+            if status != "available":
+                problem = f"has not ended within {waited_s:.0f} s" if status == "creating" else "has failed"
+                problems[volume_id] = (
+                    f"{problem}: {self._cloud.cinder.explain_failure(self._workspace.snapshots[volume_id])}"
+                )
+        self._fail_volumes(problems)
+
+    def _read_statuses(self) -> dict[str, str | None]:
+        """Return the status of each saved volume's snapshot. Raises Interference if another run takes snapshots too."""
         temporaries = self._workspace.temporaries
-        for _ in self._workspace.poll():
-            snapshots = [snapshot for snapshot in temporaries.list_snapshots() if snapshot.server == self._server.id]
-            if temporaries.names_in_use(snapshots) - {self._workspace.name}:
-                raise Interference("another run backs it up at the same time")
-            statuses = {snapshot.id: snapshot.status for snapshot in snapshots}
-            for volume in self._point.saved:
-                snapshot_id = self._workspace.snapshots[volume.id]
-                if statuses.get(snapshot_id) not in ("creating", "available"):
-                    reason = self._cloud.cinder.explain_failure(snapshot_id)
-                    raise ServerError(f"the snapshot of its {volume.title} has failed: {reason}")
-            if "creating" not in statuses.values():
-                return
+        snapshots = [snapshot for snapshot in temporaries.list_snapshots() if snapshot.server == self._server.id]
+        if temporaries.names_in_use(snapshots) - {self._workspace.name}:
+            raise Interference("another run backs it up at the same time")
+        statuses = {snapshot.id: snapshot.status for snapshot in snapshots}
+        return {volume_id: statuses.get(snapshot_id) for volume_id, snapshot_id in self._workspace.snapshots.items()}
 
     def _remove_unneeded(self) -> None:
         self._workspace.remove(lambda object_id: object_id not in self._workspace.snapshots.values())

@@ -12,9 +12,10 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Literal
 
-from raftreg.model.server_disks import TEMPORARY
+from raftreg.model.server_disks import DISK, POINT, TEMPORARY
 from zonegw.servers import processes
 from zonegw.servers.adapters.cinder import Kind
 from zonegw.servers.adapters.cinder_records import CinderVolume, Snapshot
@@ -23,12 +24,21 @@ from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.gateway import Image
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.jobs import poll
-from zonegw.servers.log import working_on
+from zonegw.servers.log import log, working_on
 
 RENEW_EVERY_S = 60
 # The lease outlasts several failed renewals, and the skew between two clocks.
 LEASE_S = 600
+FREEZE_MAX_S = 60
+"""The time for which a snapshot may keep a guest's file systems frozen."""
+RELEASE_MAX_S = 60
+"""The time that one server's backup waits for its snapshots to be deleted. The run's end deletes what remains."""
+# The time for Cinder to begin a requested upload, after which an abandoned upload that sends nothing is cancelled.
+_UPLOAD_DELAY_MAX_S = 30
+# The time after which an operation on an abandoned object counts as lost. A restart of cinder-volume forgets some.
+_STUCK_AFTER_S = 3600
 _RENEWED = "zonegw_renewed"
+_CANCELLED = "zonegw_cancelled"
 # Nova puts a phrase around the name, and may translate that phrase.
 _NAME = re.compile(r"zonegw-temporary\.(?P<server>[0-9a-f-]{36})\.(?P<machine>\w{16})\.(?P<pid>\d{1,7})\.\w{8}")
 
@@ -59,6 +69,37 @@ class Temporary:
         """The time at which the object's lease was last renewed, or else at which it was created."""
         renewed = self.record.metadata.get(_RENEWED, "") if isinstance(self.record, Snapshot) else ""
         return int(renewed) if renewed.isdecimal() else seconds_of(self.record.created_at)
+
+
+class Removal(Enum):
+    """The next step in the removal of a volume or snapshot that no run needs."""
+
+    WAIT = auto()
+    DELETE = auto()
+    FORCE_DELETE = auto()
+    CANCEL_SNAPSHOT = auto()
+    CANCEL_IDLE_UPLOAD = auto()
+
+
+def next_removal(record: CinderVolume | Snapshot, now_s: float) -> Removal:
+    """Return the next step in the removal of a temporary volume or snapshot, from its status and its last change."""
+    unchanged_s = now_s - seconds_of(record.updated_at or record.created_at)
+    if isinstance(record, Snapshot):
+        if record.status == "creating":
+            return Removal.CANCEL_SNAPSHOT if unchanged_s > FREEZE_MAX_S else Removal.WAIT
+        # Cinder may still take a cancelled snapshot. Without its record, that would stay in the backend forever.
+        if record.status == "error" and _CANCELLED in record.metadata and unchanged_s < _STUCK_AFTER_S:
+            return Removal.WAIT
+    match record.status:
+        case "available" | "error":
+            return Removal.DELETE
+        case "error_deleting":
+            return Removal.FORCE_DELETE
+        case "uploading" if unchanged_s > _UPLOAD_DELAY_MAX_S:
+            return Removal.CANCEL_IDLE_UPLOAD
+        case "creating" | "deleting" if unchanged_s > _STUCK_AFTER_S:
+            return Removal.FORCE_DELETE
+    return Removal.WAIT
 
 
 def _temporaries_among(
@@ -115,6 +156,28 @@ class Temporaries:
         """Return whether another run is backing up volumes."""
         return bool(self.names_in_use(self.list_snapshots()) - {*self._own})
 
+    def are_active_for(self, server_id: str) -> bool:
+        """Return whether another run backs up the server, or Cinder still sends a killed run's upload of it.
+
+        This also begins to delete the server's abandoned objects, which otherwise don't delay its backup.
+        """
+        temporaries = [temporary for temporary in self.list_all() if temporary.server == server_id]
+        self.collect(temporaries)
+        if self.names_in_use(temporaries):
+            return True
+        clones = (temporary.record for temporary in temporaries if temporary.status == "uploading")
+        return any(self._may_send(clone) for clone in clones if isinstance(clone, CinderVolume))
+
+    def _may_send(self, clone: CinderVolume) -> bool:
+        """Return whether the gateway receives the data of a clone that is `uploading`, or that may begin soon."""
+        is_new = next_removal(clone, self._cloud.cinder.now_s()) is Removal.WAIT
+        return any(is_new or image.status == "saving" for image in self._images_of(clone))
+
+    def _images_of(self, clone: CinderVolume) -> list[Image]:
+        """Return the images that uploads of the clone have created. They have the clone's image metadata."""
+        filters = {key: clone.image_properties.get(key, "") for key in ("owner", "instance_uuid", POINT, DISK)}
+        return self._cloud.gateway.list_images(**filters) if all(filters.values()) else []
+
     def collect(self, temporaries: list[Temporary]) -> list[Temporary]:
         """Return the abandoned objects among these, and begin to delete those that can be deleted now."""
         in_use = self.names_in_use(temporaries)
@@ -141,12 +204,41 @@ class Temporaries:
                     self._delete(temporary)
 
     def _delete(self, temporary: Temporary) -> None:
-        if temporary.kind == "image":
+        record = temporary.record
+        if temporary.kind == "image" or isinstance(record, Image):
             self._cloud.gateway.delete_image(temporary.id)
-        elif temporary.status in ("available", "error"):
-            self._cloud.cinder.delete(temporary.kind, temporary.id)
-        elif temporary.status == "error_deleting":
-            self._cloud.cinder.force_delete(temporary.kind, temporary.id)
+            return
+        match next_removal(record, self._cloud.cinder.now_s()):
+            case Removal.DELETE:
+                self._cloud.cinder.delete(temporary.kind, record.id)
+            case Removal.FORCE_DELETE:
+                self._cloud.cinder.force_delete(temporary.kind, record.id)
+            case Removal.CANCEL_SNAPSHOT:
+                self.cancel_snapshot(record.id)
+            case Removal.CANCEL_IDLE_UPLOAD if isinstance(record, CinderVolume):
+                self._cancel_idle_upload(record)
+
+    def cancel_snapshot(self, snapshot_id: str) -> None:
+        """Reset an unfinished snapshot to `error`. Nova keeps a guest frozen for as long as it is `creating`."""
+        with suppress(Refused):
+            self._cloud.cinder.set_snapshot_metadata(snapshot_id, {_CANCELLED: "true"})
+        self._cloud.cinder.reset_status("snapshot", snapshot_id, "error")
+
+    def _cancel_idle_upload(self, clone: CinderVolume) -> None:
+        """Delete a clone that is `uploading`, unless the gateway receives its data."""
+        images = self._images_of(clone)
+        if any(image.status == "saving" for image in images):
+            return
+        log.warning("cancelling the abandoned upload of the temporary volume %s, which sends no data", clone.id)
+        # The image goes first: an upload that begins late must not store what a half-deleted clone returns.
+        for image in images:
+            if image.status == "queued":
+                self._cloud.gateway.delete_image(image.id)
+        self._cloud.cinder.force_delete("volume", clone.id)
+
+
+class TimedOut(ServerError):
+    """An attempt to save a server's volumes has reached its time limit."""
 
 
 class Workspace:
@@ -163,12 +255,12 @@ class Workspace:
         """The IDs of the snapshots to upload, by volume, in their order."""
 
     def poll(self) -> Iterator[float]:
-        """Pace a polling loop like `jobs.poll`, and renew the lease. Raises ServerError at the time limit."""
+        """Pace a polling loop like `jobs.poll`, and renew the lease. Raises TimedOut at the time limit."""
         for waited_s in poll(self._end_s - time.monotonic()):
             if self.snapshots and time.monotonic() - self._renewed_s > RENEW_EVERY_S:
                 self._renew_lease()
             yield waited_s
-        raise ServerError(f"the backup of its volumes has not ended within {self._option}: raise that")
+        raise TimedOut(f"the backup of its volumes has not ended within {self._option}: raise that")
 
     def _renew_lease(self) -> None:
         self._renewed_s = time.monotonic()
@@ -177,13 +269,16 @@ class Workspace:
             self._cloud.cinder.set_snapshot_metadata(last_snapshot, {_RENEWED: str(int(self._cloud.now_s()))})
 
     def remove(self, is_unneeded: Callable[[str], bool]) -> None:
-        """Delete the attempt's objects whose IDs `is_unneeded` accepts, and wait until they are gone."""
-        for _ in self.poll():
+        """Delete the attempt's objects whose IDs `is_unneeded` accepts. Those that are stuck stay for later.
+
+        Only the deletion of a clone may take long, since the next clone needs its quota.
+        """
+        for waited_s in self.poll():
             own = (temporary for temporary in self.temporaries.list_all() if temporary.name == self.name)
             unneeded = [temporary for temporary in own if is_unneeded(temporary.id)]
-            if not unneeded:
-                return
-            for temporary in unneeded:
-                if temporary.status == "error_deleting":
-                    raise ServerError(f"Cinder can't delete the {temporary.title}")
             self.temporaries.delete(unneeded)
+            is_deleting_clone = any(
+                (temporary.kind, temporary.status) == ("volume", "deleting") for temporary in unneeded
+            )
+            if not unneeded or (waited_s > RELEASE_MAX_S and not is_deleting_clone):
+                return

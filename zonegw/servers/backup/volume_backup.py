@@ -15,9 +15,9 @@ from zonegw.servers.adapters.gateway import Gateway
 from zonegw.servers.backup.attached_volumes import AttachedVolumes
 from zonegw.servers.backup.new_point import NewPoint
 from zonegw.servers.backup.snapshots import Snapshots, should_use_nova
-from zonegw.servers.backup.temporaries import Temporaries, Workspace
+from zonegw.servers.backup.temporaries import RELEASE_MAX_S, Temporaries, TimedOut, Workspace
 from zonegw.servers.backup.upload import VolumeUpload
-from zonegw.servers.errors import Interference, Refused, ServerError
+from zonegw.servers.errors import LOCAL_ROOT, DisksFailed, Interference, Refused, ServerError
 from zonegw.servers.jobs import poll
 from zonegw.servers.model.volumes import Volume
 
@@ -48,12 +48,12 @@ def _quota_needed(snapshotted: Sequence[Volume], uploaded: Sequence[Volume]) -> 
 class QuotaReservations:
     """Divides the operator's Cinder quota among the servers of a run.
 
-    Otherwise all servers could hold snapshots, and none could get its clone.
+    Otherwise all servers could hold snapshots, and none could get its clone. A server that fits overtakes those that
+    wait, since they may wait for a stuck volume.
     """
 
     def __init__(self, read_free: Callable[[], Quota]) -> None:
         self._read_free = read_free
-        self._queue = threading.Lock()
         self._released = threading.Condition()
         self._free: Quota = Counter()
         self._holders = 0
@@ -61,7 +61,7 @@ class QuotaReservations:
     @contextmanager
     def reserving(self, needs: Quota) -> Iterator[None]:
         """Hold quota during the block. Wait until enough is free, or no other server holds any."""
-        with self._queue, self._released:
+        with self._released:
             self._released.wait_for(lambda: not self._holders or fits(needs, self._free))
             if not self._holders:
                 self._free = self._read_free()
@@ -107,7 +107,7 @@ class VolumeBackups:
             except Refused as error:
                 if error.status != 413:
                     raise
-                raise self._quota_error(needs, error) from error
+                raise self._quota_error(point, needs, error) from error
         if self._cloud.nova.find_server(point.server.id) is None:
             point.notes += self._notes_on_orphans(point.saved)
 
@@ -115,20 +115,25 @@ class VolumeBackups:
         return self._cloud.cinder.free_quota(self._cloud.project)
 
     def _wait_for_quota(self, needs: Quota) -> None:
-        """Wait while other runs hold the quota that a backup needs."""
-        for _ in poll(self._deadline_s - time.monotonic()):
-            if not self._temporaries.are_used_by_others() or fits(needs, self._free_quota()):
+        """Wait while other runs hold the quota that a backup needs, and briefly while abandoned objects do."""
+        for waited_s in poll(self._deadline_s - time.monotonic()):
+            if fits(needs, self._free_quota()):
+                return
+            may_be_freed = self._temporaries.remove_abandoned(0) and waited_s < REMOVAL_MAX_S
+            if not (may_be_freed or self._temporaries.are_used_by_others()):
                 return
 
-    def _quota_error(self, needs: Quota, refusal: Refused) -> ServerError:
+    def _quota_error(self, point: NewPoint, needs: Quota, refusal: Refused) -> ServerError:
+        """Return the error for a lack of quota. It gives up the largest data volume, so that the others may fit."""
+        volume = max(point.saved, key=lambda volume: (not volume.is_root, volume.size))
         project = self._cloud.keystone.project_name(self._cloud.project)
         snapshots = counted(needs[CINDER.name, "snapshots"], "snapshot")
         message = (
-            f"raise the Cinder quota of project {project}: this backup needs {snapshots}, 1 volume and "
-            f"{needs[CINDER.name, 'gigabytes']} GiB; {refusal}"
+            f"its {volume.title} can't be saved: raise the Cinder quota of project {project}: this backup needs "
+            f"{snapshots}, 1 volume and {needs[CINDER.name, 'gigabytes']} GiB; {refusal}"
         )
         may_fit_later = self._temporaries.are_used_by_others() or fits(needs, self._free_quota())
-        return Interference(message) if may_fit_later else ServerError(message)
+        return Interference(message, volume.id) if may_fit_later else DisksFailed({volume.id: message})
 
     @contextmanager
     def _workspace(self, point: NewPoint) -> Iterator[Workspace]:
@@ -145,7 +150,7 @@ class VolumeBackups:
             raise
         finally:
             with suppress(ServerError):  # the run tries again at its end, and reports what is left
-                self._temporaries.remove_abandoned(REMOVAL_MAX_S, name)
+                self._temporaries.remove_abandoned(RELEASE_MAX_S, name)
 
     def _save_disks(self, point: NewPoint, workspace: Workspace, *, by_nova: bool) -> None:
         Snapshots(self._cloud, workspace, point).take(by_nova=by_nova)
@@ -153,12 +158,38 @@ class VolumeBackups:
         server = self._cloud.nova.find_server(point.server.id)
         if server is None or server.status != point.server.status:
             point.is_quiesced = False
-        if point.has_local_root:
-            point.begin_local_root()
+        if point.has_local_root and point.saves_root:
+            self._begin_local_root(point)
         for volume in point.saved:
+            self._upload(point, workspace, volume)
+
+    def _begin_local_root(self, point: NewPoint) -> None:
+        try:
+            point.begin_local_root()
+        except Refused as error:
+            if error.may_be_transient:
+                raise
+            raise DisksFailed({LOCAL_ROOT: f"its root disk can't be saved: {error}"}) from error
+
+    def _upload(self, point: NewPoint, workspace: Workspace, volume: Volume) -> None:
+        """Upload one volume. Errors are attributed to it, except for a lack of quota."""
+        try:
             clone_id = VolumeUpload(self._cloud, workspace, point, volume).run()
             if volume is not point.saved[-1]:
                 workspace.remove({clone_id, workspace.snapshots[volume.id]}.__contains__)
+        except Interference as error:
+            raise Interference(str(error), volume.id) from error
+        except Refused as error:
+            if error.status == 413:
+                raise
+            reason = f"its {volume.title} can't be saved: {error}"
+            if error.may_be_transient:
+                raise Interference(reason, volume.id) from error
+            raise DisksFailed({volume.id: reason}) from error
+        except TimedOut as error:
+            raise DisksFailed({volume.id: f"its {volume.title} is not saved: {error}"}) from error
+        except ServerError as error:
+            raise DisksFailed({volume.id: str(error)}) from error
 
     def _notes_on_orphans(self, volumes: Sequence[Volume]) -> Iterator[str]:
         """Yield a note on each volume that a temporary snapshot has kept from being deleted with its server."""

@@ -16,9 +16,11 @@ from msgspec.structs import replace
 
 from zonegw.servers.model.description import PIECE_CHARS, Description
 from zonegw.servers.model.topology import AnyResource, Group, Network, Port, Resource, ServerGroup, Topology
-from zonegw.servers.model.volumes import Volume
+from zonegw.servers.model.volumes import Volume, failed_among
 
 FORMAT = 1
+PARTIAL_FORMAT = 2
+"""The format of details that list a volume as `failed`. Release 0.4.0 can't read that, so no other details have it."""
 PREFIX = "server_more_"
 # With the description, this leaves over half of an image's 128 properties.
 PIECES_MAX = 40
@@ -59,6 +61,10 @@ class Details(msgspec.Struct, omit_defaults=True):
     remarks: list[str] = []
     volumes: list[Volume] = []
     only_volumes: bool = False
+
+    @property
+    def format(self) -> int:
+        return PARTIAL_FORMAT if failed_among(self.volumes) else FORMAT
 
     def topology(self) -> Topology:
         return Topology(self.resources)
@@ -111,7 +117,7 @@ def _shortened(volume: Volume) -> Volume:
 
 def details_in(properties: Mapping[str, str], description: Description | None) -> Details | None:
     """None unless the description announces details, and they can be read."""
-    if description is None or description.details is None or description.details[0] != FORMAT:
+    if description is None or description.details is None or description.details[0] not in (FORMAT, PARTIAL_FORMAT):
         return None
     try:
         text = "".join(properties[f"{PREFIX}{number}"] for number in range(min(description.details[1], PIECES_MAX)))

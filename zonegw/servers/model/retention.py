@@ -34,28 +34,39 @@ class Decision:
 
 
 def decide(
-    points: Sequence[Point], policy: Policy | None, parked: Collection[str], held: Mapping[str, str]
+    points: Sequence[Point],
+    policy: Policy | None,
+    parked: Collection[str],
+    held: Mapping[str, str],
+    partial: Collection[str] = (),
 ) -> list[Decision]:
-    """Return a decision for each of a server's points, which come with the newest first.
+    """Return a decision for each of a server's points, which come newest first. Without a policy, they have expired.
 
-    Without a policy, they have expired. A `parked` image has no copy elsewhere, so it replaces only parked ones.
-    `held` has the images that must stay in any case, each with its reason.
+    A `parked` image has no copy elsewhere, so it replaces only parked ones. Likewise, a point whose root disk is in
+    `partial` lacks a volume, and replaces no complete point. `held` has the images that must stay, with the reasons.
     """
-    whole = [point for point in points if not point.flaw]
-    registered = [point for point in whole if not any(backup.id in parked for backup in point.backups)]
-    matches = _matches(whole, policy) | _matches(registered, policy) if policy else {}
+    usable = [point for point in points if not point.flaw]
+    complete = [point for point in usable if point.root.id not in partial]
+    matches: dict[str, list[str]] = {}
+    for candidates in (usable, complete):
+        registered = [point for point in candidates if not any(backup.id in parked for backup in point.backups)]
+        if policy:
+            by_root = _matches(candidates, policy) | _matches(registered, policy)
+            matches |= {root: options for root, options in by_root.items() if options}
     decisions = []
     for point in points:
         images = [backup.id for backup in point.backups]
-        reasons = matches.get(point.root.id, []) or [held[image] for image in images if image in held]
-        why_not = "no keep option covers it" if policy else "expired"
+        reasons = matches.get(point.root.id) or [held[image] for image in images if image in held]
+        why_deleted = "no keep option covers it" if policy else "expired"
         if any(backup.status in UNFINISHED for backup in point.backups):
-            why_not = "unfinished"
+            why_deleted = "unfinished"
         elif point.flaw == "incomplete" and all(backup.status == "active" for backup in point.backups):
-            why_not = point.flaw
+            why_deleted = point.flaw
         elif point.flaw:
             reasons.append(point.flaw)
-        decisions.append(Decision(images, f"{_time(point):%Y-%m-%dT%H:%M:%SZ}", bool(reasons), reasons or [why_not]))
+        decisions.append(
+            Decision(images, f"{_time(point):%Y-%m-%dT%H:%M:%SZ}", bool(reasons), reasons or [why_deleted])
+        )
     return decisions
 
 

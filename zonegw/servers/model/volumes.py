@@ -42,7 +42,7 @@ class Volume(msgspec.Struct, omit_defaults=True):
     read_only: bool = False
     metadata: dict[str, str] = {}
     image_metadata: dict[str, str] = {}
-    omitted: Literal["encrypted", "excluded", "shared"] | None = None
+    omitted: Literal["encrypted", "excluded", "shared", "failed"] | None = None
     saved_with: str | None = None
     ancestor: str | None = None
 
@@ -55,7 +55,7 @@ class Volume(msgspec.Struct, omit_defaults=True):
         """Whether the recovery point lacks the volume, although it is neither excluded nor saved with another
         server.
         """
-        return self.omitted == "encrypted"
+        return self.omitted in ("encrypted", "failed")
 
     @property
     def disk_id(self) -> str:
@@ -68,6 +68,19 @@ class Volume(msgspec.Struct, omit_defaults=True):
     def row(self, backup: str | None) -> dict[str, str | int | None]:
         """Return its entry in the output of --json."""
         return {"id": self.id, "name": self.name, "size": self.size, "backup": backup, "omitted": self.omitted}
+
+
+def failed_among(volumes: Iterable[Volume]) -> list[Volume]:
+    """Return the volumes that could not be saved. A recovery point that lists one is *partial*."""
+    return [volume for volume in volumes if volume.omitted == "failed"]
+
+
+def correct_buses(volumes: Iterable[Volume], image_properties: Mapping[str, str]) -> None:
+    """Give the volumes that seem to be on SCSI the bus of their server's image. SATA and USB also use /dev/sdX."""
+    bus = image_properties.get("hw_disk_bus")
+    for volume in volumes:
+        if volume.bus == "scsi" and bus in ("sata", "usb"):
+            volume.bus = bus
 
 
 def shares_of(volumes: Iterable[Volume]) -> str:

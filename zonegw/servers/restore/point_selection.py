@@ -10,9 +10,12 @@ from msgspec import structs
 
 from raftreg.model import recovery_points
 from raftreg.model.recovery_points import RecoveryPoint
+from raftreg.model.server_disks import DISK_ID
+from raftreg.service.human_values import listed
 from zonegw.servers.errors import ServerError
 from zonegw.servers.jobs import FAILED, SKIPPED, Outcome
 from zonegw.servers.model.backups import Backup, Series
+from zonegw.servers.model.volumes import failed_among
 from zonegw.servers.restore.options import RestoreOptions
 from zonegw.servers.restore.server_plan import LEFT_OUT, ServerPlan
 from zonegw.servers.restore.volume_plan import backups_by_volume, plan_volumes
@@ -42,12 +45,17 @@ def choose_point(series: Series, options: RestoreOptions, can_read: CanRead, out
     if point is None:
         outcome.end(FAILED, _why_no_point(series, candidates, options, can_read))
         return None
+    newest = candidates[0]
+    if newest.id not in {backup.id for backup in point.backups}:
+        outcome.notes.append(f"its newer backup of {format_time(newest.taken_s)} {_why_unusable(series, newest)}")
+    while older := _point_with_failed_volumes(point, series, options, can_read):
+        titles = listed([volume.title for volume in failed_among(point.root.volumes())])
+        time = format_time(point.taken_s)
+        outcome.notes.append(f"its newer backup lacks its {titles}: to restore that backup anyway, give --at {time!r}")
+        point = older
     by_id = {backup.id: backup for backup in candidates}
     root = by_id[point.root.id]
     disks = [by_id[backup.id] for backup in point.backups]
-    newest = candidates[0]
-    if newest not in disks:
-        outcome.notes.append(f"its newer backup of {format_time(newest.taken_s)} {_why_unusable(series, newest)}")
     described = _nearest_described(series, root)
     if described is not root:
         time = format_time(described.created_s)
@@ -83,6 +91,21 @@ def recovery_point(
     if point is None and series.server in options.servers:
         return recovery_points.choose(with_retained, can_read)
     return point
+
+
+def _point_with_failed_volumes(
+    point: RecoveryPoint[Backup], series: Series, options: RestoreOptions, can_read: CanRead
+) -> RecoveryPoint[Backup] | None:
+    """Return the newest older point that has a volume which `point` failed to save, unless --at names `point` exactly.
+
+    Disks of different nights don't fit together, so the whole server is restored from the older point.
+    """
+    disk_ids = {volume.disk_id for volume in failed_among(point.root.volumes())}
+    if not disk_ids or options.at_s == int(point.taken_s):
+        return None
+    older = [backup for backup in series.backups if backup.taken_s < point.taken_s]
+    holding = {backup.point for backup in older if backup.is_of_volume and backup.properties[DISK_ID] in disk_ids}
+    return recovery_point(series, [backup for backup in older if backup.point in holding], options, can_read)
 
 
 def why_left_out(series: Series, options: RestoreOptions) -> str | None:

@@ -9,7 +9,7 @@ from zonegw.servers.model.backups import Backup, Series, is_nova_id
 from zonegw.servers.model.description import RESTORED_FROM, Description
 from zonegw.servers.model.details import Details
 from zonegw.servers.model.topology import Port
-from zonegw.servers.model.volumes import Volume
+from zonegw.servers.model.volumes import Volume, failed_among
 from zonegw.servers.restore.matching import Match, Matcher
 from zonegw.servers.restore.options import RestoreOptions
 from zonegw.servers.restore.volume_plan import VolumePlan
@@ -112,7 +112,10 @@ class ServerPlan:
 
 def loss_notes(description: Description, details: Details | None) -> Iterator[str]:
     """Yield notes on the disks and settings that the server had, but that its backup lacks."""
-    yield from (f"its volume {volume} is lost: no backup holds it" for volume in description.volumes)
+    failed = {volume.id for volume in failed_among(details.volumes)} if details else set()
+    for volume_id in description.volumes:
+        reason = "it could not be saved with this backup" if volume_id in failed else "no backup holds it"
+        yield f"its volume {volume_id} is lost: {reason}"
     if description.vtpm:
         yield "its vTPM state is lost: a disk that is sealed to the TPM stays locked"
     if description.flavor.ephemeral:

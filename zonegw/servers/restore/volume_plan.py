@@ -11,7 +11,7 @@ from zonegw.servers.adapters.cinder_records import CinderVolume, VolumeType
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.model.backups import Backup
-from zonegw.servers.model.volumes import GIB, SOURCE, UNFINISHED, Volume
+from zonegw.servers.model.volumes import GIB, SOURCE, UNFINISHED, Volume, correct_buses
 
 _SIZE_QUOTA = "per_volume_gigabytes"
 
@@ -63,7 +63,11 @@ def plan_volumes(point: Sequence[Backup], newest_backups: Callable[[], Mapping[s
     """
     own_backups = backups_by_volume(point)
     plans = []
-    for volume in point[0].volumes():
+    volumes = point[0].volumes()
+    if not point[0].is_of_volume:
+        # The base image may have been deleted before the backup, but Nova gives each backup its properties.
+        correct_buses(volumes, point[0].properties)
+    for volume in volumes:
         candidates = [own_backups.get(volume.id)]
         if volume.multiattach and volume.omitted in (None, "shared") and not volume.is_root:
             candidates.append(newest_backups().get(volume.id))

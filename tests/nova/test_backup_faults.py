@@ -134,9 +134,7 @@ def stalled_volume_service(user):
 
 
 @pytest.mark.needs("git")
-def test_backups_by_release_0_4_0_are_restored_completely_even_with_sata_and_a_deleted_image(
-    cloud, users, release_0_4_0
-):
+def test_backups_by_release_0_4_0_are_restored_whole_even_with_sata_and_a_deleted_image(cloud, users, release_0_4_0):
     home, other = users
     other.public()
     network = home.network("app", "10.1.0.0/24", router=home.router())
@@ -228,9 +226,8 @@ def test_a_restart_of_cinder_during_an_upload_heals(cloud, users, is_run_killed)
     bystander = user.operator.add_volume(name="zonegw-temporary")
     set_status(user, bystander, "uploading")
     before = volumes.everything(user.operator)
-    with started(user, NIGHT) as run:
-        wait_for_line(run, "os-volume_upload_image")
-        until("the upload", lambda: volumes.backups(user)[-1]["status"] == "saving")
+    with started(user, f"{NIGHT} --debug") as run:
+        wait_for_line(run, "receives the data")
         cloud.cinders[user.zone].kill()
         if is_run_killed:
             run.kill()

@@ -1,19 +1,23 @@
 """A backup's decisions about volumes that need no cloud. tests/nova has the backups and restores."""
 
+import random
 import subprocess
+import threading
+from collections import Counter
 from types import SimpleNamespace
 
 import pytest
 
 from tests.zonegw.servers.examples import DATA, ID, MONDAY_S, ROOT, night, nova_server, own_backups
+from tests.zonegw.servers.test_volumes import planned
 from zonegw.servers.adapters.cinder_records import CinderVolume, Snapshot
 from zonegw.servers.backup.attached_volumes import why_no_point
 from zonegw.servers.backup.rotation import to_delete
 from zonegw.servers.backup.temporaries import LEASE_S, Temporaries, Temporary
-from zonegw.servers.backup.volume_backup import why_unsupported
+from zonegw.servers.backup.volume_backup import QuotaReservations, why_unsupported
 from zonegw.servers.errors import Refused
 from zonegw.servers.model.retention import Policy
-from zonegw.servers.model.volumes import Volume
+from zonegw.servers.model.volumes import Volume, failed_among
 
 
 def as_images(backups):
@@ -61,3 +65,45 @@ def test_another_machine_s_snapshots_are_abandoned_only_after_their_lease(age_s,
     assert (
         bool(Temporaries(SimpleNamespace(now_s=lambda: MONDAY_S + age_s)).names_in_use([clone, snapshot])) == is_leased
     )
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_failing_volumes_lose_neither_their_last_backups_nor_the_last_complete_point(seed):
+    draw = random.Random(seed)
+    kept, last_images, last_complete = [], {}, []
+    for day in range(12):
+        volumes = [ROOT, *(Volume(name, 1, omitted=draw.choice([None, "failed"])) for name in "abc")]
+        new = night(day, volumes)
+        last_images |= {image.id.split()[0]: image for image in new}
+        if not failed_among(volumes):
+            last_complete = new
+        own = as_images(kept + new)
+        deleted = to_delete(own.plan_rotation(Policy(1), own.points[0], failed_among(volumes)))
+        kept = [image for image in kept + new if image.id not in deleted]
+        assert {image.point for image in kept} == {image.point for image in [*last_images.values(), *last_complete]}
+        if last_complete:
+            assert planned(kept).point == last_complete
+        assert planned(kept, at_s=new[0].taken_s).point == new
+
+
+def test_a_volume_that_was_never_saved_does_not_send_a_restore_back_in_time():
+    partial = night(1, [ROOT, Volume("new", 1, omitted="failed")])
+    assert planned(night(0, [ROOT]) + partial).point == partial
+
+
+def test_a_server_that_waits_for_quota_delays_none_that_fits():
+    quota = QuotaReservations(lambda: Counter(gigabytes=10))
+    order = []
+
+    def back_up(size):
+        with quota.reserving(Counter(gigabytes=size)):
+            order.append(size)
+
+    large, small = (threading.Thread(target=back_up, args=[size], daemon=True) for size in (9, 1))
+    with quota.reserving(Counter(gigabytes=5)):
+        large.start()
+        small.start()
+        small.join(60)
+        assert order == [1]
+    large.join(60)
+    assert order == [1, 9]

@@ -8,10 +8,13 @@ from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.backup.new_point import NewPoint
 from zonegw.servers.backup.temporaries import Workspace
 from zonegw.servers.errors import Interference, Refused, ServerError
+from zonegw.servers.log import log
 from zonegw.servers.model.volumes import GIB, Volume
 
 # Cinder's own retries don't rewind, so the gateway refuses them. Each of these attempts has a new image.
 _UPLOADS_MAX = 3
+# The time for Cinder to retry or end an upload whose data have stopped. After a restart, it does neither.
+_IDLE_MAX_S = 120
 # An administrator's token creates the image. So of the tenant's image metadata, it gets only what describes the guest.
 _GUEST_PROPERTY = re.compile(r"hw_\w+|architecture|os_(type|distro|version|admin_user|secure_boot|require_quiesce)")
 
@@ -63,7 +66,7 @@ class VolumeUpload:
         image_id = self._cinder.upload_volume(clone_id, name)
         point.images.append(image_id)
         self._check_properties(image_id, properties)
-        self._wait_until_available(clone_id)
+        self._wait_for_upload(clone_id, image_id)
         image = self._gateway.find_image(image_id)
         if image and (image.status, image.size) == ("active", size_bytes):
             return True
@@ -81,6 +84,30 @@ class VolumeUpload:
                     "`reserved_image_namespaces` in cinder.conf"
                 )
 
+    def _wait_for_upload(self, clone_id: str, image_id: str) -> None:
+        """Wait until Cinder has ended the upload. Raises Interference if its data have begun, and then stopped.
+
+        Before the first data, a driver may copy the volume for hours, so only the workspace's time limit applies.
+        """
+        last_data_s = None
+        for waited_s in self._workspace.poll():
+            try:
+                image = self._gateway.find_image(image_id)
+                is_receiving = image is not None and image.status == "saving"
+                has_begun = image is None or image.status != "queued"
+                if is_receiving or (has_begun and last_data_s is None):
+                    log.debug("the gateway receives the data of image %s", image_id)
+                    last_data_s = waited_s
+                if self._cinder.get_volume(clone_id).status != "uploading":
+                    return
+            except Refused as error:
+                if error.is_definite:
+                    raise
+                continue  # the upload may continue while an API restarts
+            if last_data_s is not None and waited_s - last_data_s > _IDLE_MAX_S:
+                advice = self._cinder.explain_failure(clone_id)
+                raise Interference(f"the upload of its {self._volume.title} sends no data any more: {advice}")
+
     def _wait_until_available(self, clone_id: str) -> CinderVolume:
         for _ in self._workspace.poll():
             try:
@@ -88,8 +115,8 @@ class VolumeUpload:
             except Refused as error:
                 if error.is_definite:
                     raise
-                continue  # the upload continues while Cinder's API restarts
-            if clone.status not in ("creating", "uploading"):
+                continue  # the copy continues while Cinder's API restarts
+            if clone.status != "creating":
                 break
         if clone.status != "available":
             raise ServerError(

@@ -138,9 +138,8 @@ def test_backups_by_release_0_4_0_are_restored_whole_even_with_sata_and_a_delete
     home, other = users
     other.public()
     network = home.network("app", "10.1.0.0/24", router=home.router())
-    home.operator.openstack(
-        f"image create --public --disk-format qcow2 --file {cloud.base / 'guest.qcow2'} --property hw_disk_bus=sata sata"
-    )
+    file = cloud.base / "guest.qcow2"
+    home.operator.openstack(f"image create --public --disk-format qcow2 --file {file} --property hw_disk_bus=sata sata")
     home.build("web", network, imageRef=home.image("sata")["id"], block_device_mapping_v2=[disk(volumes.filled(home))])
     home.operator.openstack("image delete sata")
     disks = [disk(volumes.filled(home, IMAGE), boot_index=0), disk(volumes.filled(home, name="data"), tag="data")]

@@ -18,7 +18,7 @@ def machine() -> str:
 
 
 def has_ended(its_machine: str, pid: int) -> bool:
-    """Whether the process is known to have ended."""
+    """Return whether the process is known to have ended, which is possible only on its own machine."""
     if its_machine == machine():
         try:
             os.kill(pid, 0)

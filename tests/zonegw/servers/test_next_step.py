@@ -23,7 +23,7 @@ def situations_for(step):
 
 def test_a_backup_begins_only_once_on_an_idle_server_and_never_in_a_dry_run():
     for situation in situations_for(Step.BEGIN):
-        assert not (situation.is_dry or situation.has_begun or situation.has_root_failed)
+        assert not any([situation.is_dry, situation.has_begun, situation.has_root_failed])
         assert (situation.server, situation.is_supported) == (ServerState.IDLE, True)
         assert situation.point in (PointState.MISSING, PointState.MAY_FINISH)
         assert situation.host is HostState.UP or not situation.has_local_root

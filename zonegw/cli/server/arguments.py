@@ -14,7 +14,7 @@ from zonegw.cli.connection import Commands, add_login
 from zonegw.servers.log import logging_to_stderr
 
 if TYPE_CHECKING:
-    from zonegw.servers.cloud import Cloud
+    from zonegw.servers.adapters.cloud import Cloud
 
 
 def add_verb(verbs: Commands, name: str, text: str, run: Callable[[argparse.Namespace], int]) -> Callable[..., object]:
@@ -102,7 +102,7 @@ def parse_pattern(text: str) -> re.Pattern[str]:
 
 
 def log_in(arguments: argparse.Namespace) -> Cloud:
-    from zonegw.servers.cloud import Cloud
+    from zonegw.servers.adapters.cloud import Cloud
     from zonegw.takeover.login import session_of
 
     return Cloud(*session_of(arguments.os_cloud, arguments.os_region_name, arguments.os_cacert), arguments.role)

@@ -13,7 +13,7 @@ from zonegw.servers.model.volumes import Volume
 
 
 class Backup(recovery_points.Backup, kw_only=True):
-    """A row of GET /zonegw/v1/backups."""
+    """The image of one disk, as the gateway lists it at GET /zonegw/v1/backups."""
 
     project: str | None = None
     owner: str | None = None
@@ -33,7 +33,7 @@ class Backup(recovery_points.Backup, kw_only=True):
         return None if details is None or details.only_volumes else details
 
     def volumes(self) -> list[Volume]:
-        """In the backup of a root disk that was made with --volumes: all volumes of its server."""
+        """Return all volumes of the server if this is a root disk that was saved with --volumes, else none."""
         return (details_in(self.properties, self.description()) or Details()).volumes
 
     @property
@@ -41,7 +41,7 @@ class Backup(recovery_points.Backup, kw_only=True):
         return bool(self.point and self.properties.get(server_disks.DISK_ID))
 
     def server_deleted_s(self) -> float | None:
-        """When the backup's server was deleted, if `zonegw server backup` has noted that."""
+        """Return when the backup's server was deleted, if `zonegw server backup` has noted that."""
         return server_description.time_in(self.properties.get(server_description.DELETED), self.server)
 
 
@@ -57,18 +57,18 @@ class Series:
         return next(filter(None, (backup.name() for backup in self.backups)), None)
 
     def newest(self) -> Backup:
-        """The newest backup that exists, else the newest last copy, else the newest retained one."""
+        """Return the newest undeleted backup, else the newest last copy, else the newest retained copy."""
         return min(self.backups, key=lambda backup: (None, "last", "delay").index(backup.kept))
 
     def description(self) -> Description | None:
-        """The newest. Only the backups of root disks have one."""
+        """Return the newest description. Only the backups of root disks have one."""
         return next(filter(None, (backup.description() for backup in self.backups)), None)
 
     def deleted_s(self) -> float | None:
         return self.newest().server_deleted_s()
 
     def has_nova_id(self) -> bool:
-        """Tenants can write any `instance_uuid`, and it goes into paths, queries and tags."""
+        """Return whether the server's ID is a UUID. Tenants can write any, and it goes into paths, queries and tags."""
         return is_nova_id(self.server)
 
 
@@ -77,7 +77,7 @@ def is_nova_id(text: str) -> bool:
 
 
 def by_server(backups: Iterable[Backup], admin_projects: Collection[str]) -> list[Series]:
-    """A backup that is not trusted counts for the project that owns it. All of `admin_projects` are trusted."""
+    """Group backups into series. An untrusted backup counts for its owner; `admin_projects` are trusted."""
     found: dict[tuple[str, str], list[Backup]] = {}
     for listed_backup in recovery_points.newest_first(backups):
         by_admin = listed_backup.by_admin or listed_backup.owner in admin_projects

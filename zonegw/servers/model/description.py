@@ -1,31 +1,33 @@
-"""The description of a server in the properties of its backup.
+"""A server's *description*: the basic settings that the properties of its backup record.
 
-Nova takes values of 255 characters. So beside the two properties of `raftreg.model.server_description`, there is one
-JSON object in the pieces `server_0`, `server_1` and so on. It is ASCII: Nova copies the properties into its database,
-which may refuse other characters. Tenants can edit it, so it has only wishes, and nothing that a right depends on.
+It is one JSON object, split into `server_0`, `server_1` and so on, because Nova accepts values of 255 characters. It is
+ASCII: Nova copies the properties into its database, which may refuse other characters. Tenants can edit it, so no
+right may depend on it. `raftreg.model.server_description` defines the properties that name and date it.
 """
 
 import json
 import re
 from collections.abc import Mapping
-from typing import Any
 
 import msgspec
 
 from raftreg.model import server_description
 from raftreg.model.server_description import DESCRIBED, NAME, NAME_CHARS_MAX, PIECES_MAX
 
-RESTORED_FROM, UNFINISHED, DRILL = "restored-from:", "zonegw-restoring", "zonegw-drill"
-"""Tags of the servers that a restore or a drill makes. The first is followed by the ID of the lost server."""
-VOLUMES = "os-extended-volumes:volumes_attached"
+RESTORED_FROM = "restored-from:"
+"""The prefix of a restored server's tag. The ID of the lost server follows it."""
+UNFINISHED = "zonegw-restoring"
+"""The tag of a server whose restore has not finished."""
+DRILL = "zonegw-drill"
+"""The tag of a server that a drill has created."""
 
 PIECE_CHARS = 255
-# Cloudbase-init, for one, reads the administrator's password from the metadata.
+# Cloudbase-init, for example, reads the administrator's password from the metadata.
 _SECRET = re.compile(r"(?i)pass|pwd|secret|token|credential|(private|api|access).?key|user.?data")
 
 
 class Flavor(msgspec.Struct, array_like=True, frozen=True):
-    """Memory is in MiB, disks are in GiB."""
+    """The flavor that a server had. Memory is in MiB, and disks are in GiB."""
 
     name: str
     vcpus: int
@@ -38,7 +40,7 @@ class Flavor(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Network(msgspec.Struct, array_like=True, frozen=True):
-    """One interface. `is_own`: the network belongs to the server's project."""
+    """One network interface of a server. `is_own` means that the network belongs to the server's project."""
 
     name: str
     is_own: bool
@@ -46,13 +48,11 @@ class Network(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Description(msgspec.Struct, omit_defaults=True):
-    """`project` is a name, and only for people. `left_out` names what was too long, or may be a secret.
-    `keep` has the retention policy of the run, if that keeps days, weeks or months. `details` has the format of the
-    details and the number of their pieces. `ancestors` are the IDs of the servers from which this one was restored.
-    `volumes` are those that no backup holds, unless they are excluded."""
+    """The basic settings of a server, as its backup stores them."""
 
     flavor: Flavor
     project: str = ""
+    """The project's name, which is only displayed."""
     networks: list[Network] = []
     floating: list[str] = []
     groups: list[str] = []
@@ -60,36 +60,36 @@ class Description(msgspec.Struct, omit_defaults=True):
     metadata: dict[str, str] = {}
     tags: list[str] = []
     volumes: list[str] = []
+    """The IDs of the volumes that the recovery point leaves unprotected."""
     vtpm: bool = False
     stopped: bool = False
     config_drive: bool = False
     left_out: list[str] = []
+    """The settings that were too long to record, or may be secrets."""
     keep: tuple[int, int, int, int] | None = None
+    """The fields of the run's retention policy, if that keeps days, weeks or months."""
     details: tuple[int, int] | None = None
+    """The format of the details, and the number of their properties."""
     ancestors: list[str] = []
+    """The IDs of the servers from which this server was restored."""
 
     def has_data_elsewhere(self) -> bool:
-        """Whether the server had volumes or vTPM state, which a restore does not give back."""
+        """Return whether the server had volumes or vTPM state that its recovery point lacks."""
         return bool(self.volumes or self.vtpm or "volumes" in self.left_out)
 
 
 def is_secret(key: str, value: str) -> bool:
-    """Whether an item of metadata must stay out of backups."""
+    """Return whether an item of metadata looks like a secret, and must stay out of backups."""
     return bool(_SECRET.search(key)) or "PRIVATE KEY" in value
 
 
 def is_own_tag(tag: str) -> bool:
-    """Whether the tag is one of these commands. A restore would take a server that inherits it for another one."""
+    """Return whether restores or drills set this tag. A server that inherited it would be taken for another server."""
     return tag in (UNFINISHED, DRILL) or tag.startswith(RESTORED_FROM)
 
 
-def is_drill(server: Mapping[str, Any]) -> bool:
-    """A tag alone is given too easily, and a drill's server is deleted."""
-    return DRILL in server["tags"] and server["name"].startswith(f"{DRILL}-") and not server["addresses"]
-
-
 def properties_of(server_id: str, name: str, description: Description, now_s: float) -> dict[str, str]:
-    """The properties for a backup that is made now. What does not fit is named in `left_out`."""
+    """Encode a description as the properties of a backup that is made now. `left_out` names what doesn't fit."""
     fields = msgspec.to_builtins(description)
     for field in ("left_out", "metadata", "tags", "floating", "volumes", "networks", "groups", "ancestors", None):
         text = json.dumps(fields, separators=(",", ":"))
@@ -103,7 +103,7 @@ def properties_of(server_id: str, name: str, description: Description, now_s: fl
 
 
 def description_in(properties: Mapping[str, str], created_s: float) -> Description | None:
-    """None unless the image has a description that was made for it, and that can be read."""
+    """Decode an image's description. Return None if it is missing, unreadable, or inherited from another image."""
     text = server_description.text_of(properties, created_s)
     try:
         return msgspec.json.decode(text[: json.JSONDecoder().raw_decode(text)[1]], type=Description)

@@ -24,8 +24,11 @@ PARTIAL_FORMAT = 2
 PREFIX = "server_more_"
 # With the description, this leaves over half of an image's 128 properties.
 PIECES_MAX = 40
-# They bound the work that an edited backup causes. Real details reach PIECES_MAX first.
-_JSON_BYTES_MAX, _RESOURCES_MAX, _ADDRESSES_MAX, _RULES_MAX = 256 * 1024, 500, 500, 5000
+# These limits bound the work that an edited backup causes. Real details reach PIECES_MAX first.
+_JSON_BYTES_MAX = 256 * 1024
+_RESOURCES_MAX = 500
+_ADDRESSES_MAX = 500
+_RULES_MAX = 5000
 _ONLY_USED = "its project's networks are too large for a backup, which has only those that the server uses"
 _NO_DETAILS = "its networks and rules are too large for a backup: a restore needs them prepared, and can't compare them"
 _NO_METADATA = "the metadata of its volumes are too large for a backup, which has only the properties hw_* and os_*"
@@ -38,7 +41,7 @@ class KeyPair(msgspec.Struct, frozen=True):
 
     @property
     def receipt(self) -> str:
-        """A name for this key that no other pair has; see `key_pairs`."""
+        """The name of a second key pair, which marks a restore's copy of this pair as temporary."""
         return f"zonegw-{hashlib.sha256(msgspec.json.encode(self)).hexdigest()[:32]}"
 
     @property
@@ -47,8 +50,11 @@ class KeyPair(msgspec.Struct, frozen=True):
 
 
 class Details(msgspec.Struct, omit_defaults=True):
-    """`ports` and `server_group` are IDs in `resources`. `lock` is the reason, if the server is locked.
-    `remarks` say what no restore can give back. With `only_volumes`, the rest was too large."""
+    """The ports, volumes, topology and further settings of a server, as its backup stores them.
+
+    `ports` and `server_group` are IDs in `resources`. `lock` is the lock's reason, if the server is locked. `remarks`
+    name what no restore can recreate. `only_volumes` means that everything else was too large to store.
+    """
 
     resources: list[AnyResource] = []
     ports: list[str] = []
@@ -70,24 +76,32 @@ class Details(msgspec.Struct, omit_defaults=True):
         return Topology(self.resources)
 
     def used(self) -> Topology:
-        """The part that the server needs. Raises KeyError if a reference leads nowhere."""
-        whole = self.topology()
-        roots: list[Resource] = [whole.table(Port)[key] for key in self.ports]
-        return whole.part(roots + [whole.table(ServerGroup)[key] for key in filter(None, [self.server_group])])
+        """Return the part of the topology that the server needs. Raises KeyError for a dangling reference."""
+        topology = self.topology()
+        roots: list[Resource] = [topology.table(Port)[key] for key in self.ports]
+        if self.server_group:
+            roots.append(topology.table(ServerGroup)[self.server_group])
+        return topology.part(roots)
 
     def is_bounded(self) -> bool:
-        """A rule counts for each port that has it. Raises KeyError as `used` does."""
-        whole = self.topology()
-        addresses = sum(len(port.addresses) for port in whole.all(Port))
-        rules = sum(1 + len(whole.table(Group)[key].rules) for port in whole.all(Port) for key in port.security_groups)
+        """Return whether the resources, addresses and rules are within their limits. Raises KeyError as `used` does.
+
+        A rule counts once for each port that has it.
+        """
+        topology = self.topology()
+        addresses = sum(len(port.addresses) for port in topology.all(Port))
+        rules = sum(
+            1 + len(topology.table(Group)[key].rules) for port in topology.all(Port) for key in port.security_groups
+        )
         return len(self.resources) <= _RESOURCES_MAX and addresses <= _ADDRESSES_MAX and rules <= _RULES_MAX
 
     def holding(self, topology: Topology) -> "Details":
+        """Return a copy of the details that has the topology's resources."""
         return replace(self, resources=cast("list[AnyResource]", list(topology)))
 
 
 def pieces_of(details: Details) -> dict[str, str]:
-    """Return the properties; none if the details are too large."""
+    """Encode the details as image properties. Return none if they are too large."""
     encoded = msgspec.json.encode(details)
     text = base64.b64encode(zlib.compress(encoded, 9)).decode()
     starts = range(0, len(text), PIECE_CHARS)
@@ -116,26 +130,28 @@ def _shortened(volume: Volume) -> Volume:
 
 
 def details_in(properties: Mapping[str, str], description: Description | None) -> Details | None:
-    """None unless the description announces details, and they can be read."""
+    """Decode an image's details. Return None unless its description announces them, and they are valid."""
     if description is None or description.details is None or description.details[0] not in (FORMAT, PARTIAL_FORMAT):
         return None
     try:
         text = "".join(properties[f"{PREFIX}{number}"] for number in range(min(description.details[1], PIECES_MAX)))
-        encoded = (stream := zlib.decompressobj()).decompress(base64.b64decode(text), _JSON_BYTES_MAX)
+        stream = zlib.decompressobj()
+        encoded = stream.decompress(base64.b64decode(text), _JSON_BYTES_MAX)
         details = msgspec.json.decode(encoded, type=Details)
         if not details.is_bounded():
             return None
         details.used()
     except (KeyError, ValueError, RecursionError, zlib.error, msgspec.DecodeError):
         return None
-    is_whole = stream.eof and not details.topology().dangling() and len({*details.ports}) == len(details.ports)
-    return details if is_whole else None
+    is_valid = stream.eof and not details.topology().dangling() and len({*details.ports}) == len(details.ports)
+    return details if is_valid else None
 
 
 def assumed(description: Description, server: str) -> Details:
-    """For a backup without details, as of release 0.3.0: ports without MAC addresses, each with all groups."""
+    """Derive details for a backup that has none, as in release 0.3.0. Each port gets all groups, and no MAC address."""
     groups = [Group(id=f"group-{number}", name=name) for number, name in enumerate(description.groups or ["default"])]
-    details, networks = Details(resources=[*groups]), dict[str, Network]()
+    details = Details(resources=[*groups])
+    networks: dict[str, Network] = {}
     for number, old in enumerate(description.networks):
         network = networks.setdefault(
             old.name, Network(id=f"network-{number}", name=old.name, owner="" if old.is_own else "unknown")

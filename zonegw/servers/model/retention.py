@@ -9,13 +9,13 @@ from raftreg.model.recovery_points import Backup, RecoveryPoint
 Point = RecoveryPoint[Backup]
 
 KEPT = 7
-"""Backups that stay without a keep option."""
+"""The number of backups that are kept without a keep option."""
 UNFINISHED = ("queued", "saving", "uploading", "importing")
 
 
 @dataclass(frozen=True)
 class Policy:
-    """How many to keep, as in `restic forget`. Periods are those of UTC, and count only if they have a backup."""
+    """How many recovery points to keep, as in `restic forget`. Periods are in UTC, and count only with a backup."""
 
     last: int = 0
     daily: int = 0
@@ -25,7 +25,7 @@ class Policy:
 
 @dataclass(frozen=True)
 class Decision:
-    """What becomes of one recovery point. `images` are the IDs of its backups."""
+    """Whether one recovery point is kept, and why. `images` are the IDs of its backups."""
 
     images: list[str]
     created: str

@@ -9,13 +9,13 @@ import msgspec
 from raftreg.model.server_disks import shares_value
 
 GIB = 1 << 30
-DISK_ID, SOURCE, UNFINISHED = "zonegw_disk_id", "zonegw_restored_from", "zonegw_restoring"
-"""Metadata of a restored volume: the IDs of its first ancestor and of the lost volume, and the restore's mark."""
+DISK_ID = "zonegw_disk_id"
+"""The metadata key of a restored volume that has the ID of its first ancestor."""
+SOURCE = "zonegw_restored_from"
+"""The metadata key of a restored volume that has the ID of the lost volume."""
+UNFINISHED = "zonegw_restoring"
+"""The metadata key that marks the volumes of an unfinished restore, or of a drill."""
 
-# Cinder notes these of a volume's source image.
-_OF_SOURCE = {
-    "checksum", "container_format", "disk_format", "image_id", "image_name", "min_disk", "min_ram", "size",
-}  # fmt: skip
 _OF_BACKUP = re.compile(
     r"server_(\d+|more_\d+|name|described|image|deleted|disk|disk_id|disk_bytes|point|quiesced|shares)"
     r"|instance_uuid|image_type|backup_type|os_glance.*"
@@ -23,8 +23,11 @@ _OF_BACKUP = re.compile(
 
 
 class Volume(msgspec.Struct, omit_defaults=True):
-    """`size` is in GiB. `omitted` says why the recovery point has no image of it; if that is `shared`, the backup of
-    the server `saved_with` has one. The other volumes have the point's last images, in their order."""
+    """One of a server's volumes, as a recovery point records it. `size` is in GiB.
+
+    `omitted` is the reason if the point has no image of it. If that is `shared`, the server `saved_with` saves it.
+    The volumes that are not omitted correspond to the point's last images, in their order.
+    """
 
     id: str
     size: int
@@ -59,6 +62,7 @@ class Volume(msgspec.Struct, omit_defaults=True):
 
     @property
     def disk_id(self) -> str:
+        """The identity of the volume across restores."""
         return self.ancestor or self.id
 
     @property
@@ -66,7 +70,7 @@ class Volume(msgspec.Struct, omit_defaults=True):
         return f"volume {self.name!r:.80} ({self.id})" if self.name else f"volume {self.id}"
 
     def row(self, backup: str | None) -> dict[str, str | int | None]:
-        """Return its entry in the output of --json."""
+        """Return the volume's entry in the output of --json, with the ID of its `backup`."""
         return {"id": self.id, "name": self.name, "size": self.size, "backup": backup, "omitted": self.omitted}
 
 
@@ -84,14 +88,10 @@ def correct_buses(volumes: Iterable[Volume], image_properties: Mapping[str, str]
 
 
 def shares_of(volumes: Iterable[Volume]) -> str:
+    """Return the value of the property `server_shares`, which names the servers that save shared volumes."""
     return shares_value((volume.saved_with, volume.disk_id) for volume in volumes if volume.saved_with)
 
 
-def image_properties(shown: Mapping[str, Mapping[str, str]]) -> dict[str, str]:
-    """Return the image metadata that an upload of the volume, as Cinder shows it, would inherit."""
-    return {key: value for key, value in shown.get("volume_image_metadata", {}).items() if key not in _OF_SOURCE}
-
-
 def is_of_backup(key: str) -> bool:
-    """Whether the property would make an upload of a restored volume look like a backup."""
+    """Return whether an image property would make an upload of a restored volume look like a backup."""
     return _OF_BACKUP.fullmatch(key) is not None

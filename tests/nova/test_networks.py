@@ -188,6 +188,32 @@ def test_a_group_that_began_as_stateless_is_finished_as_stateful_as_in_its_backu
     assert_equal(home.records(), other.records())
 
 
+@pytest.fixture
+def dvr_agent(cloud):
+    """Register a stopped L3 agent for distributed routers in the target zone, whose Neutron runs no agents."""
+    table = f"{OTHER}_neutron.agents"
+    cloud.edit_nova(
+        OTHER,
+        f"""INSERT INTO {table} SET id = UUID(), agent_type = 'L3 agent', `binary` = 'neutron-l3-agent',
+        topic = 'l3_agent', host = 'network-node', admin_state_up = 0, configurations = '{{"agent_mode": "dvr_snat"}}',
+        created_at = '2020-01-01', started_at = '2020-01-01', heartbeat_timestamp = '2020-01-01'""",
+    )
+    yield
+    cloud.edit_nova(OTHER, f"DELETE FROM {table}")
+
+
+@pytest.mark.usefixtures("dvr_agent")
+def test_the_dry_run_warns_that_a_distributed_router_may_take_a_servers_address(cloud):
+    home, other = tenants(cloud)
+    home.build("web", home.network("full", "10.1.0.0/30", router=home.router("edge")))
+    home.back_up_to(other)
+    other.admin.router("edge", distributed=True, project_id=other.project)
+    notes = other.run(f"{WHOLE} --dry-run")["web"]["notes"]
+    assert "the SNAT port of a distributed router may take its address 10.1.0.2" in str(notes)
+    reason = other.run(f"{RESTORE} --networks-only", 1)["web"]["reason"]
+    assert reason == "missing: a free address in network 'full' for 10.1.0.2"
+
+
 def rewrite(home, other, image, change):
     """Edit the details of a backup as its tenant can."""
     path = f"/v2/images/{image}"

@@ -13,7 +13,7 @@ from zonegw.servers.adapters.neutron_records import Backend
 from zonegw.servers.model.topology import Pair, Port, Router, Subnet, Topology, ip_version
 from zonegw.servers.restore.networks.missing_resources import is_planned
 
-# RFC 5798, section 7.3.
+# The virtual MAC addresses of VRRP, by IP version.
 _VRRP_MAC_PREFIXES = {4: "00:00:5e:00:01:", 6: "00:00:5e:00:02:"}
 
 

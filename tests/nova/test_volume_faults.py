@@ -120,6 +120,7 @@ def test_volumes_are_resized_detached_and_deleted_during_the_run(cloud):
     before = volumes.everything(home.operator)
 
     def detach(volume):
+        settled(home, server, "SHUTOFF")  # Nova refuses this while it saves the root disk
         home.ask(f"{home.nova.url}/servers/{server}/os-volume_attachments/{volume}", method="DELETE")
         until("the detach", lambda: volumes.shown(home, volume)["status"] == "available")
 

@@ -111,6 +111,12 @@ def backend_of(user):
     return service
 
 
+def set_disabled(user, is_disabled):
+    """Cinder 29 accepts the requests `enable` and `disable`, but does not store them."""
+    update = f"UPDATE {user.zone}_cinder.services SET disabled = {is_disabled} WHERE topic = 'cinder-volume'"
+    user.cloud.edit_nova(user.zone, update)
+
+
 def start_cinder(user):
     cinder = user.cloud.cinders[user.zone]
     cinder.start()
@@ -163,8 +169,7 @@ def test_a_disabled_backend_costs_neither_the_root_disk_nor_the_last_complete_po
     home, other = users
     server = home.build("db", block_device_mapping_v2=[disk(volumes.filled(home))])
     complete = home.back_up_to(other, "--volumes")["db"]
-    service = {"host": backend_of(home)["host"], "binary": "cinder-volume"}
-    home.operator.cinder("os-services/disable", service, "PUT")
+    set_disabled(home, True)
     try:
         assert home.run("backup --volumes")["db"]["lacks"] == []
         for line in (f"{NIGHT} --dry-run", NIGHT, NIGHT):
@@ -172,7 +177,7 @@ def test_a_disabled_backend_costs_neither_the_root_disk_nor_the_last_complete_po
             assert "is disabled: enable it" in row["reason"]
         assert home.run("backup --volumes", 1)["db"]["backup"] == row["backup"], "a repetition adds no backup"
     finally:
-        home.operator.cinder("os-services/enable", service, "PUT")
+        set_disabled(home, False)
     assert disks_of(home) == ["1/1", "1/2", "2/2"]
     until("the copy", lambda: [other.zone in image.get("stores", "") for image in volumes.backups(other)] == [True] * 3)
     until("the finding", lambda: cloud.reported(server)["state"] in ("backup_failed", "volumes"))
@@ -305,4 +310,9 @@ def test_debug_adds_reads_and_tracebacks_but_no_secrets_and_a_project_can_be_exc
     output += output_of(user, f"backup --debug --exclude-project {user.project}", 1)
     assert f"excluded: web ({server}): --exclude-project" in output
     assert "Traceback" in output
+    restore = f"restore --from {user.zone} --dry-run --exclude-project {user.project}"
+    assert [user.run(restore, 1)["web"]["result"], user.run(f"{restore} web")["web"]["result"]] == [
+        "left out",
+        "there already",
+    ]
     assert not re.search(rf"gAAAA|hunter2|aHVudGVyMw|\b{PASSWORD}\b", output)  # each Fernet token begins so

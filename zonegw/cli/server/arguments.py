@@ -39,6 +39,8 @@ def add_verb(verbs: Commands, name: str, text: str, run: Callable[[argparse.Name
     add = parser.add_argument
     add("servers", nargs="*", metavar="SERVER", help="a server's name or ID; default: all servers")
     add("--project", action="append", default=[], help="only the servers of this project (name or ID); may be repeated")
+    text = "skip the servers of this project, such as Octavia's, unless given as SERVER; may be repeated"
+    add("--exclude-project", action="append", default=[], metavar="PROJECT", help=text)
     add("--parallel", default=16, type=parse_count, metavar="N", help="servers to process concurrently; default: 16")
     add("--json", action="store_true", help="print one JSON document")
     add("--debug", action="store_true", help="also log read requests and tracebacks; never tokens or request bodies")

@@ -39,8 +39,6 @@ def add_command(verbs: Commands) -> None:
     )
     text = "skip servers with this tag, like those tagged zonegw-no-backup, unless given as SERVER; may be repeated"
     add("--exclude-tag", action="extend", type=lambda tags: tags.split(","), default=[], metavar="TAG", help=text)
-    text = "skip the servers of this project, such as Octavia's, unless given as SERVER; may be repeated"
-    add("--exclude-project", action="append", default=[], metavar="PROJECT", help=text)
     text = "a label for the backups; each type is rotated separately; default: scheduled"
     add("--type", default="scheduled", type=parse_word, metavar="WORD", help=text)
     text = f"keep each server's last N backups of this type; default: {KEPT}, unless another keep option is given"

@@ -120,6 +120,7 @@ def _restore(arguments: argparse.Namespace) -> int:
         create_networks=arguments.create_networks or arguments.networks_only,
         floating_ips=arguments.floating_ips,
         accept_exposure=arguments.accept_exposure,
+        excluded_projects=list(map(cloud.keystone.resolve_project, arguments.exclude_project)),
     )
     if arguments.dry_run or arguments.drill:
         return _plan_and_restore(arguments, cloud, options)

@@ -59,7 +59,9 @@ class Cinder:
     # Backends.
 
     def list_volume_services(self) -> list[VolumeService]:
-        return self._client.get("os-services", query={"binary": "cinder-volume"}).read(list[VolumeService], "services")
+        # From microversion 3.49 on, this request would wait for the scheduler.
+        response = self._client.get("os-services", query={"binary": "cinder-volume"}, version="volume 3.48")
+        return response.read(list[VolumeService], "services")
 
     def list_pools(self) -> list[Pool]:
         return self._client.get("scheduler-stats/get_pools", query={"detail": "true"}).read(list[Pool], "pools")

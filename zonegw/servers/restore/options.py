@@ -50,6 +50,7 @@ class RestoreOptions:
     create_networks: bool = False
     floating_ips: bool = False
     accept_exposure: bool = False
+    excluded_projects: Sequence[str] = ()
 
     @property
     def until_s(self) -> float:

@@ -112,6 +112,8 @@ def why_left_out(series: Series, options: RestoreOptions) -> str | None:
     """Return why the restore leaves out this server, such as that it was deleted, or None if it is included."""
     if not series.has_nova_id():
         return "this is not the ID of a server of Nova"
+    if series.project in options.excluded_projects and not options.servers:
+        return "--exclude-project names its project"
     if options.servers and (series.server in options.servers or options.at_s is not None):
         return None
     deleted_s = series.deleted_s()

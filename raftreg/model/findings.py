@@ -21,8 +21,8 @@ Lack = Literal["volumes", "vtpm", "ephemeral"]
 class Finding(TypedDict):
     """The result of a backup run for one server. It replaces the server's previous result.
 
-    `lacks` lists the parts of the server that no backup holds. `time` is the start of the run, in microseconds by the
-    gateway's clock.
+    `lacks` lists the parts of the server that no backup holds. `time` is the start of the run, or the end of a
+    partial backup, in microseconds by the gateway's clock.
     """
 
     server: str

@@ -180,7 +180,7 @@ def test_a_disabled_backend_costs_neither_the_root_disk_nor_the_last_complete_po
         set_disabled(home, False)
     assert disks_of(home) == ["1/1", "1/2", "2/2"]
     until("the copy", lambda: [other.zone in image.get("stores", "") for image in volumes.backups(other)] == [True] * 3)
-    until("the finding", lambda: cloud.reported(server)["state"] in ("backup_failed", "volumes"))
+    until("the finding", lambda: cloud.reported(server)["state"] == "backup_failed")
     planned = other.run(f"{RESTORE} --dry-run")["db"]
     assert planned["backup"] == complete
     (at,) = re.findall("--at '.*'", "\n".join(planned["notes"]))

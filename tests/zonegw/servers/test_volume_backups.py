@@ -107,3 +107,15 @@ def test_a_server_that_waits_for_quota_delays_none_that_fits():
         assert order == [1]
     large.join(60)
     assert order == [1, 9]
+
+
+def test_a_failed_volume_keeps_its_image_from_a_night_without_a_root_disk():
+    failed = Volume("data", 1, omitted="failed")
+    own = as_images(night(0)[1:] + night(1)[1:] + night(2, [ROOT, failed]))
+    assert to_delete(own.plan_rotation(Policy(1), own.points[0], [failed])) == ["data 0"]
+
+
+def test_a_restore_does_not_go_back_to_trade_one_failed_volume_for_another():
+    older = night(0, [ROOT, Volume("a", 1), Volume("b", 1, omitted="failed")])
+    newer = night(1, [ROOT, Volume("a", 1, omitted="failed"), Volume("b", 1)])
+    assert planned(older + newer).point == newer

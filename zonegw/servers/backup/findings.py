@@ -65,6 +65,7 @@ class Findings:
         self._selection = selection
         self._is_silent = is_dry
         self._time_us = int(gateway.now_s() * 1e6)
+        self._later_times_us: dict[str, int] = {}
         self._lock = threading.Lock()
         self._unsent: dict[str, Finding] = {}
         self.previous: dict[str, Finding] = {}
@@ -75,6 +76,13 @@ class Findings:
         except Refused as error:
             self._is_silent = True  # or it could replace the findings of other selections
             self._note_failure(error)
+
+    def date_from_now(self, server_id: str) -> None:
+        """Date the server's further findings now, instead of at the run's start.
+
+        The registry ignores a failure that is older than the newest backup, even if that backup is partial.
+        """
+        self._later_times_us[server_id] = int(self._gateway.now_s() * 1e6)
 
     def add(self, server: Server, result: Result, reason: str = "", lacks: Sequence[Lack] = ()) -> None:
         """Queue the server's finding, from any thread."""
@@ -90,7 +98,7 @@ class Findings:
             result=result,
             reason=reason[:CHARS_MAX],
             lacks=list(lacks),
-            time=self._time_us,
+            time=self._later_times_us.get(server.id, self._time_us),
             selection=selection,
         )
         with self._lock:

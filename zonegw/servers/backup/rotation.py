@@ -133,9 +133,23 @@ class OwnBackups:
         held = self._held | {current.root.id: "made by this run"}
         for volume in failed:
             partial.add(current.root.id)
-            if last := next((point for point in self._usable if volume.disk_id in self.images_by_disk(point)), None):
-                held[last.root.id] = f"the last backup of volume {volume.id}"
+            reason = f"the last backup of volume {volume.id}"
+            # Its newest image may be outside a usable point, if the root disk failed in that night.
+            for candidates in (self._usable, self.points):
+                if last := self._newest_image(volume, candidates):
+                    held[last.id] = reason
         return decide(points, policy, self.parked, held, partial)
+
+    def _newest_image(self, volume: Volume, points: Sequence[Point]) -> Backup | None:
+        """Return the newest finished image of the volume in these points, or None."""
+        finished = (backup for point in points for backup in point.backups if backup.status == "active")
+        of_volume = (backup for backup in finished if self.images[backup.id].properties.get(DISK_ID) == volume.disk_id)
+        return next(iter(newest_first(of_volume)), None)
+
+    def ancestor_of(self, volume_id: str) -> str | None:
+        """Return the volume's first ancestor, if an earlier recovery point records one."""
+        recorded = (volume for point in self._usable for volume in self.volumes(point))
+        return next((volume.ancestor for volume in recorded if volume.id == volume_id and volume.ancestor), None)
 
     def superseded_volumes(self) -> list[str]:
         """Return the images in points without a root disk whose volumes have a newer, finished image in such a point.

@@ -82,6 +82,8 @@ class BackupRun:
 
     def record(self, outcome: Outcome) -> None:
         """Take the outcome of a backup as its server's finding."""
+        if any(volume["omitted"] == "failed" for volume in outcome.volumes):
+            self.findings.date_from_now(outcome.server)
         if result := _RESULTS.get(outcome.result):
             self.findings.add(self._servers[outcome.server], result, outcome.reason, outcome.lacks)
 

@@ -205,6 +205,8 @@ class _Attempt:
             self._volumes = self._new_point.volumes
         elif self._options.volumes and server.has_volumes:
             self._volumes, self._failures = self._shared.attached.read(server, self._earlier_failures)
+            for volume in failed_among(self._volumes):  # Cinder may not have shown its metadata
+                volume.ancestor = volume.ancestor or self._backups.ancestor_of(volume.id)
         else:
             self._volumes = []
         has_vtpm = any(volume.is_root and volume.image_metadata.get("hw_tpm_version") for volume in self._volumes)

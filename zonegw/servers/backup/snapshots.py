@@ -4,10 +4,11 @@ Nova quiesces a guest only in `createImage` of a server that boots from a volume
 the caller's token, and lists them in an empty image. The list is also the only place where Nova shows their buses.
 """
 
-import time
 from collections.abc import Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
 
 from raftreg.model import server_disks
 from zonegw.servers.adapters.cinder_records import Snapshot
@@ -25,6 +26,7 @@ _REQUIRES_QUIESCE = "os_require_quiesce"
 _REQUESTS_MAX = 10
 # Most backends take seconds. A snapshot that hangs must not occupy one of the run's threads for hours.
 _SNAPSHOT_MAX_S = 1800
+_CANCEL_EVERY_S = 2
 
 
 def _is_set(properties: Mapping[str, str], name: str) -> bool:
@@ -47,22 +49,21 @@ class Snapshots:
         self._workspace = workspace
         self._point = point
         self._server = point.server
+        self._guest = {} if point.has_local_root else point.volumes[0].image_metadata
 
     def take(self, *, by_nova: bool) -> None:
         """Take the snapshots, and wait until they are available. Raises ServerError."""
         point = self._point
-        root = point.volumes[0]
-        guest = root.image_metadata if root.is_root else {}
         point.taken_s = self._cloud.now_s()
         refusal = self._request_from_nova() if by_nova else None
         if refusal or not by_nova:
             self._request_from_cinder()
         # This comes second, since Cinder gives the better reason if the volumes or the quota were the cause.
-        if refusal and _is_set(guest, _REQUIRES_QUIESCE):
+        if refusal and _is_set(self._guest, _REQUIRES_QUIESCE) and not self._has_blocked_omitted_volume():
             raise ServerError(f"it has {_REQUIRES_QUIESCE}, and Nova could not quiesce it: {refusal}")
         if failed_among(point.volumes) and not point.is_quiesced:
             refusal = "Nova does that only for snapshots of all its volumes"
-        if refusal and _is_set(guest, _HAS_AGENT):
+        if refusal and _is_set(self._guest, _HAS_AGENT):
             point.notes.append(f"it was not quiesced: {refusal}")
         self._wait_until_available()
         if by_nova:
@@ -70,47 +71,64 @@ class Snapshots:
 
     def _request_from_nova(self) -> str | None:
         """Have Nova begin the snapshots. Return None, or the reason why that has failed."""
+        may_freeze = _is_set(self._guest, _HAS_AGENT) and self._is_running()
         # The image inherits properties that the tenant has chosen, and an administrator's token creates it.
         properties = server_disks.DEFAULTS | server_disks.TEMPORARY | {"owner": self._cloud.project}
-        thaw_s = time.monotonic() + FREEZE_MAX_S
-        refusal = None
+        with ThreadPoolExecutor(1) as pool:
+            create_image = partial(self._cloud.nova.create_image, self._server.id, self._workspace.name, properties)
+            request = pool.submit(copy_context().run, create_image)
+            cancelled = self._limit_freeze(request) if may_freeze else {}
+        if _is_set(self._guest, _REQUIRES_QUIESCE):
+            self._fail_volumes(cancelled)
+        problems = [f"a snapshot {cancelled[volume.id]}" for volume in self._point.saved if volume.id in cancelled]
         try:
-            image_id = self._cloud.nova.create_image(self._server.id, self._workspace.name, properties)
+            image_id = request.result()
         except Refused as error:
-            refusal = str(error)
-        late = self._end_freeze(thaw_s) if self._server.status == "ACTIVE" else {}
-        if late and _is_set(self._point.volumes[0].image_metadata, _REQUIRES_QUIESCE):
-            self._fail_volumes(late)
-        if late:
-            refusal = f"a snapshot {next(iter(late.values()))}"
-        if refusal:
+            problems.append(str(error))
+        if problems:
             self._remove_unneeded()
-        else:
-            self._read_devices(image_id)
-        return refusal
+            return problems[0]
+        self._read_devices(image_id)
+        return None
 
-    def _end_freeze(self, thaw_s: float) -> dict[str, str]:
-        """Wait for Nova's snapshots until the monotonic time `thaw_s`, and then cancel them, so that it thaws the
+    def _is_running(self) -> bool:
+        server = self._cloud.nova.find_server(self._server.id)
+        return server is not None and server.status == "ACTIVE"
+
+    def _has_blocked_omitted_volume(self) -> bool:
+        """Return whether Cinder refuses snapshots of a volume that is not saved, which fails Nova's whole request."""
+        omitted = (self._cloud.cinder.find_volume(volume.id) for volume in self._point.volumes if volume.omitted)
+        return any(volume is None or volume.status != "in-use" for volume in omitted)
+
+    def _limit_freeze(self, request: Future[str]) -> dict[str, str]:
+        """Wait for Nova's request and its snapshots. Cancel those that outlast FREEZE_MAX_S, so that it thaws the
         guest.
 
         Return a reason for each cancelled snapshot, by volume.
         """
-        for _ in poll(thaw_s - time.monotonic()):
+        for _ in poll(FREEZE_MAX_S):
             with suppress(Refused):
-                if not self._unfinished_snapshots():
+                if request.done() and not self._unfinished_snapshots():
                     return {}
+        reasons: dict[str, str] = {}
+        while True:
+            has_ended = request.done()  # until then, Nova may begin further snapshots
+            reasons |= self._cancel_unfinished()
+            if has_ended:
+                return reasons
+            wait([request], _CANCEL_EVERY_S)
+
+    def _cancel_unfinished(self) -> dict[str, str]:
         reasons = {}
         try:
             for snapshot in self._unfinished_snapshots():
                 log.warning("cancelling snapshot %s, so that Nova thaws the guest", snapshot.id)
                 self._workspace.temporaries.cancel_snapshot(snapshot.id)
-                reasons[snapshot.volume_id] = (
-                    f"was cancelled after {FREEZE_MAX_S} s to thaw the guest: "
-                    f"see the log of cinder-volume for {snapshot.id}"
-                )
+                advice = self._cloud.cinder.explain_failure(snapshot.id)
+                reasons[snapshot.volume_id] = f"was cancelled after {FREEZE_MAX_S} s to thaw the guest: {advice}"
         except Refused as error:
             raise ServerError(
-                f"its guest may still be frozen: run `openstack volume snapshot set --state error` on the unfinished "
+                "its guest may still be frozen: run `openstack volume snapshot set --state error` on the unfinished "
                 f"snapshots for {self._workspace.name}; {error}"
             ) from error
         return reasons

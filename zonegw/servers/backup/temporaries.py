@@ -271,7 +271,7 @@ class Workspace:
     def remove(self, is_unneeded: Callable[[str], bool]) -> None:
         """Delete the attempt's objects whose IDs `is_unneeded` accepts. Those that are stuck stay for later.
 
-        Only the deletion of a clone may take long, since the next clone needs its quota.
+        Only the deletion of a clone may take long, as when LVM wipes it, since the next clone needs its quota.
         """
         for waited_s in self.poll():
             own = (temporary for temporary in self.temporaries.list_all() if temporary.name == self.name)
@@ -280,5 +280,5 @@ class Workspace:
             is_deleting_clone = any(
                 (temporary.kind, temporary.status) == ("volume", "deleting") for temporary in unneeded
             )
-            if not unneeded or (waited_s > RELEASE_MAX_S and not is_deleting_clone):
+            if not unneeded or waited_s > (_STUCK_AFTER_S if is_deleting_clone else RELEASE_MAX_S):
                 return

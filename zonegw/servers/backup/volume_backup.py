@@ -124,15 +124,20 @@ class VolumeBackups:
                 return
 
     def _quota_error(self, point: NewPoint, needs: Quota, refusal: Refused) -> ServerError:
-        """Return the error for a lack of quota. It gives up the largest data volume, so that the others may fit."""
-        volume = max(point.saved, key=lambda volume: (not volume.is_root, volume.size))
+        """Return the error for a lack of quota. It gives up one volume, so that the others may fit.
+
+        That is a volume that doesn't even fit alone, or else the largest data volume.
+        """
+        free = self._free_quota()
+        too_large = [volume for volume in point.saved if not fits(_quota_needed([volume], [volume]), free)]
+        volume = max(too_large or point.saved, key=lambda volume: (not volume.is_root, volume.size))
         project = self._cloud.keystone.project_name(self._cloud.project)
         snapshots = counted(needs[CINDER.name, "snapshots"], "snapshot")
         message = (
             f"its {volume.title} can't be saved: raise the Cinder quota of project {project}: this backup needs "
             f"{snapshots}, 1 volume and {needs[CINDER.name, 'gigabytes']} GiB; {refusal}"
         )
-        may_fit_later = self._temporaries.are_used_by_others() or fits(needs, self._free_quota())
+        may_fit_later = self._temporaries.are_used_by_others() or fits(needs, free)
         return Interference(message, volume.id) if may_fit_later else DisksFailed({volume.id: message})
 
     @contextmanager

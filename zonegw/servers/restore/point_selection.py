@@ -96,16 +96,23 @@ def recovery_point(
 def _point_with_failed_volumes(
     point: RecoveryPoint[Backup], series: Series, options: RestoreOptions, can_read: CanRead
 ) -> RecoveryPoint[Backup] | None:
-    """Return the newest older point that has a volume which `point` failed to save, unless --at names `point` exactly.
+    """Return the newest older point that has a volume which `point` failed to save, and failed for none that it saved.
 
-    Disks of different nights don't fit together, so the whole server is restored from the older point.
+    Disks of different nights don't fit together, so the whole server is restored from the older point. Return None if
+    there is no such point, or --at names `point` exactly.
     """
-    disk_ids = {volume.disk_id for volume in failed_among(point.root.volumes())}
-    if not disk_ids or options.at_s == int(point.taken_s):
+    failed = _failed_disks(point.root)
+    if not failed or options.at_s == int(point.taken_s):
         return None
+    saved = {backup.properties.get(DISK_ID) for backup in point.backups}
     older = [backup for backup in series.backups if backup.taken_s < point.taken_s]
-    holding = {backup.point for backup in older if backup.is_of_volume and backup.properties[DISK_ID] in disk_ids}
-    return recovery_point(series, [backup for backup in older if backup.point in holding], options, can_read)
+    better = {backup.point for backup in older if backup.is_of_volume and backup.properties[DISK_ID] in failed}
+    better -= {backup.point for backup in older if _failed_disks(backup) & saved}
+    return recovery_point(series, [backup for backup in older if backup.point in better], options, can_read)
+
+
+def _failed_disks(root: Backup) -> set[str]:
+    return {volume.disk_id for volume in failed_among(root.volumes())}
 
 
 def why_left_out(series: Series, options: RestoreOptions) -> str | None:

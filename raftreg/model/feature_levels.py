@@ -32,3 +32,5 @@ BUILD_VERDICTS = 7
 """The level from which zones report withdrawn builds of public images, and why they do or don't serve an earlier build
 in place of a new one.
 """
+PARTIAL_POINTS = 7
+"""The level from which a recovery point that lacks a failed disk replaces no last copy of a complete one."""

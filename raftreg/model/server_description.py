@@ -15,6 +15,10 @@ NAME = "server_name"
 DESCRIBED = "server_described"
 BUILT_FROM = "server_image"
 """The image property with the UUID of the image from which the server was built."""
+PARTIAL = "server_partial"
+"""The property of each image of a backup in which a disk has failed. It repeats DESCRIBED, so an inherited value has no
+effect.
+"""
 DELETED = "server_deleted"
 """The image property that notes in a backup that its server was deleted.
 
@@ -69,6 +73,11 @@ def is_current(properties: Mapping[str, object], created_s: float) -> bool:
     """
     time_s = time_in(properties.get(DESCRIBED), properties.get("instance_uuid"))
     return time_s is not None and created_s - time_s <= APART_MAX_S
+
+
+def is_partial(properties: Mapping[str, object]) -> bool:
+    """Return whether the image belongs to a backup that lacks a failed disk."""
+    return PARTIAL in properties and properties[PARTIAL] == properties.get(DESCRIBED)
 
 
 def is_copied(properties: Mapping[str, object], created_s: float) -> bool:

@@ -9,8 +9,9 @@ from collections import Counter
 from collections.abc import Iterable
 from itertools import islice, takewhile
 
-from raftreg.model import recovery_points
+from raftreg.model import feature_levels, recovery_points
 from raftreg.model.recovery_points import disk_of, holders, order, server_of, zone_of
+from raftreg.model.server_description import is_partial
 from raftreg.state import queries
 from raftreg.state.context import Context, Refused
 from raftreg.state.copies import places, replication
@@ -209,7 +210,7 @@ def _needed_last_copies(ctx: Context, row: Row, zone: str) -> list[int]:
     """Return the image numbers of the server's last copies that `zone` must still retain.
 
     A copy is needed until a newer recovery point has replaced it in that zone, or elsewhere if the rules no longer send
-    backups to the zone.
+    backups to the zone. From `PARTIAL_POINTS` on, a partial point in the zone replaces only partial ones.
     """
     view = ctx.view
     if is_retired(view, zone):
@@ -221,7 +222,15 @@ def _needed_last_copies(ctx: Context, row: Row, zone: str) -> list[int]:
     if standing.has_moved(_newer(newer, last[0]), zone):
         return []
     points = verdicts.successors(view, ctx.head.level, row, [*newer, *rows.intact(view, zone, last)], zone)
-    return [copy["number"] for copy in last if not points or order(copy) >= min(map(order, points[0]))]
+    complete = points
+    if ctx.head.level >= feature_levels.PARTIAL_POINTS:
+        complete = [point for point in points if not is_partial(point[0]["properties"])]
+
+    def is_replaced(copy: Image) -> bool:
+        successors = points if is_partial(copy["properties"]) else complete
+        return bool(successors) and order(copy) < min(map(order, successors[0]))
+
+    return [copy["number"] for copy in last if not is_replaced(copy)]
 
 
 def _save(ctx: Context, row: Row) -> None:

@@ -9,6 +9,7 @@ from functools import partial
 
 from raftreg.model import recovery_points
 from raftreg.model.recovery_points import holders
+from raftreg.model.server_description import is_partial
 from raftreg.state.copies import places
 from raftreg.state.encoding.tables import View
 from raftreg.state.queries import get_image, level
@@ -51,7 +52,7 @@ def reason(view: View, row: Row, verdict: Verdict) -> str:
                 "this is a snapshot whose data are only in Cinder: back its server up with `zonegw server backup "
                 "--volumes`, and remove this line with `raftreg server forget`"
             )
-        return _LACKS[group.state]
+        return _explain_lack(verdict, group.state)
     if finding and group.state in ("no_backup", "backup_failed", *EXEMPT):
         return _result(finding)
     assert newest is not None, "a server without a backup has a finding"
@@ -72,6 +73,12 @@ def reason(view: View, row: Row, verdict: Verdict) -> str:
         return f"its newest backup has only {len(disks)} of {count} disks"
     worst = min(disks, key=lambda image: (image["status"] == "active", len(holders(image))))
     return _why_behind(view, worst) + (f" (disk {disks.index(worst) + 1} of {count})" if count > 1 else "")
+
+
+def _explain_lack(verdict: Verdict, lack: str) -> str:
+    if lack == "volumes" and verdict.newest and is_partial(verdict.newest["properties"]):
+        return "its newest backup lacks a disk that could not be saved, so a restore may go back to an older backup"
+    return _LACKS[lack]
 
 
 def _result(finding: ZoneFinding) -> str:
@@ -106,7 +113,7 @@ def notes(view: View, verdict: Verdict) -> Iterator[str]:
         return
     if verdict.finding and verdict.was_missed and state not in ("no_backup", "backup_failed"):
         yield _result(verdict.finding)
-    yield from (_LACKS[lack] for lack in sorted(verdict.lacks - {state}))
+    yield from (_explain_lack(verdict, lack) for lack in sorted(verdict.lacks - {state}))
     if not verdict.point:
         return
     root = verdict.point[0]

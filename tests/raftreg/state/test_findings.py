@@ -190,6 +190,26 @@ def test_a_recovery_point_counts_and_ends_a_last_copy_only_with_all_its_disks(li
     assert (restores_from(life, root), states(life), last_in(life, monday)) == (True, ["safe"], [])
 
 
+@pytest.mark.parametrize(("level", "holders"), [(6, []), (7, ["ams"])])
+def test_a_partial_point_replaces_only_the_last_copies_of_partial_ones(tmp_path, level, holders):
+    def partial_backup():
+        description = naming(life, "shop")
+        return backup(life, to=["ams"], properties=description | {"server_partial": description["server_described"]})
+
+    with a_state(tmp_path) as view:
+        life = Life(view)
+        life.do(*RAISES[: level - 1], *map(joining, ZONES), *map(lease, ZONES), rule(**BACKUPS))
+        monday, tuesday = backup(life, to=["ams"]), partial_backup()
+        partial_backup()
+        finding(life, "web", "failed", lacks=["volumes"])
+        assert "may go back to an older backup" in the_server(life)["notes"][0]
+        thursday = backup(life)
+        life.do(delete(monday), delete(tuesday))
+        assert (last_in(life, monday), last_in(life, tuesday)) == (holders, [])
+        life.ok(copy(thursday, "ams"))
+        assert last_in(life, monday) == []
+
+
 def test_a_backup_that_was_shared_during_an_administrators_upload_is_not_trusted(life):
     monday = backup(life, to=["ams"])
     claim = {"image_type": "backup", "instance_uuid": "web", "owner_id": "p"}

@@ -4,13 +4,13 @@ from contextlib import suppress
 from datetime import UTC, datetime
 
 from raftreg.model import server_description, server_disks
-from raftreg.model.server_description import BUILT_FROM, DESCRIBED, NAME
+from raftreg.model.server_description import BUILT_FROM, DESCRIBED, NAME, PARTIAL
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.model.description import Description, properties_of
 from zonegw.servers.model.details import Details, fitting_pieces
-from zonegw.servers.model.volumes import Volume, shares_of
+from zonegw.servers.model.volumes import Volume, failed_among, shares_of
 
 # With the type and the time, an image's name stays within 255 characters.
 _DISK_NAME_CHARS_MAX = 200
@@ -63,11 +63,13 @@ class NewPoint:
             server_disks.DISK_ID: volume.disk_id if volume else "",
         }
         if number == 1:
-            return properties | self._root_properties()
-        return properties | {
-            NAME: self.server.name,
-            DESCRIBED: server_description.described(self.server.id, self._cloud.now_s()),
-        }
+            properties |= self._root_properties()
+        else:
+            properties[NAME] = self.server.name
+            properties[DESCRIBED] = server_description.described(self.server.id, self._cloud.now_s())
+        if failed_among(self.volumes) or not self.saves_root:
+            properties[PARTIAL] = properties[DESCRIBED]
+        return properties
 
     def _root_properties(self) -> dict[str, str]:
         server = self.server

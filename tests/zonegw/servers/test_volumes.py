@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.zonegw.servers.examples import DATA, ID, MONDAY_S, ROOT, backup, night, server
-from zonegw.servers.adapters.cinder_records import Attachment, CinderVolume, ListedAttachment
+from zonegw.servers.adapters.cinder_records import Attachment, CinderVolume, ListedAttachment, VolumeType
 from zonegw.servers.errors import ServerError
 from zonegw.servers.jobs import Outcome
 from zonegw.servers.model.backups import Series
@@ -18,7 +18,9 @@ from zonegw.servers.restore.volumes import VolumeCreator, surviving_originals
 
 
 def cloud_with(volume):
-    cinder = SimpleNamespace(list_volumes=lambda **_: [volume], get_volume=lambda _: volume)
+    cinder = SimpleNamespace(
+        list_volumes=lambda **_: [volume], get_volume=lambda _: volume, list_cached_copies=lambda _: []
+    )
     return SimpleNamespace(user="me", cinder=cinder, keystone=SimpleNamespace(member_token=str))
 
 
@@ -119,7 +121,7 @@ def test_the_volumes_survive_details_that_are_too_large():
 
 
 def test_an_unfinished_volume_is_reused_only_with_the_planned_type():
-    volume = VolumePlan(Volume("old", 1), backup(0), "id", "fast")
+    volume = VolumePlan(Volume("old", 1), backup(0), VolumeType("id", "fast"))
     metadata = {"zonegw_restored_from": "old", "zonegw_restoring": volume.backup.id}
     existing = CinderVolume("new", "available", user_id="operator", metadata=metadata, volume_type="fast")
     assert volume.is_restored_as(existing, "operator")

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from raftreg.service import human_values, mistakes
-from raftreg.service.printing import printable
 from zonegw.cli.connection import Commands
 from zonegw.cli.server.arguments import (
     add_verb,
@@ -28,6 +27,7 @@ from zonegw.servers.jobs import FAILED, SKIPPED, Outcome
 
 if TYPE_CHECKING:
     from zonegw.servers.adapters.cloud import Cloud
+    from zonegw.servers.restore.builder import Builder
     from zonegw.servers.restore.network_setup import Creation
     from zonegw.servers.restore.options import RestoreOptions
     from zonegw.servers.restore.plan import Plan
@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 _DRILL_COUNT_DEFAULT = 5
 _RESTORE_TIMEOUT_S = 7200
 _DRILL_TIMEOUT_S = 1800
+# By default, Cinder downloads to the controller's system disk, and its Ceph driver can need twice this space.
+_PARALLEL_GIB_DEFAULT = 100
 
 
 def add_command(verbs: Commands) -> None:
@@ -79,7 +81,16 @@ def add_command(verbs: Commands) -> None:
         "trusted"
     )
     add("--admin-project", action="append", default=[], metavar="PROJECT", help=text)
-    add("--availability-zone", metavar="NAME", help="the Nova availability zone for the new servers")
+    add(
+        "--availability-zone",
+        metavar="NAME",
+        help="the availability zone for the new servers, and if possible their volumes",
+    )
+    text = (
+        "GiB of volumes that Cinder downloads at once into its image_conversion_dir; a larger volume goes alone; "
+        f"default: {_PARALLEL_GIB_DEFAULT}"
+    )
+    add("--parallel-gib", default=_PARALLEL_GIB_DEFAULT, type=parse_count, metavar="N", help=text)
     add("--force", action="store_true", help="restore even if the source zone is alive; its servers may then run twice")
     add("--drill", action="store_true", help="boot some servers without networks, remove them, and record the result")
     text = f"with --drill: boot this many random servers; default: {_DRILL_COUNT_DEFAULT}, or all that are named"
@@ -124,53 +135,51 @@ def _restore(arguments: argparse.Namespace) -> int:
     )
     if arguments.dry_run or arguments.drill:
         return _plan_and_restore(arguments, cloud, options)
-    timeout_s = arguments.timeout or _RESTORE_TIMEOUT_S
-    with restore_lease(cloud, options.projects, timeout_s, lambda line: print(printable(line), file=sys.stderr)):
-        return _plan_and_restore(arguments, cloud, options)
+    with restore_lease(cloud.gateway, options.projects, _timeout_s(arguments)) as lease_warnings:
+        return _plan_and_restore(arguments, cloud, options, lease_warnings)
 
 
-def _plan_and_restore(arguments: argparse.Namespace, cloud: Cloud, options: RestoreOptions) -> int:
+def _timeout_s(arguments: argparse.Namespace) -> int:
+    return arguments.timeout or (_DRILL_TIMEOUT_S if arguments.drill else _RESTORE_TIMEOUT_S)
+
+
+def _plan_and_restore(
+    arguments: argparse.Namespace, cloud: Cloud, options: RestoreOptions, lease_warnings: Sequence[str] = ()
+) -> int:
+    """Make the plan, run it, print the report, and return the exit status. `lease_warnings` may grow meanwhile."""
     from zonegw.servers.restore.builder import Builder
-    from zonegw.servers.restore.drill import Drill
+    from zonegw.servers.restore.downloads import DownloadLimit
     from zonegw.servers.restore.plan import Plan
     from zonegw.servers.restore.server_plan import LEFT_OUT, READY
     from zonegw.servers.restore.servers import Restore
 
     plan = Plan(cloud, options)
-    remarks = plan.remarks
+    remarks = []
     if not (arguments.drill or arguments.networks_only or arguments.force) and plan.is_alive(options.zone):
         if options.zone == cloud.zone:
-            remarks.append(f"this login is for {cloud.zone} itself: log in to another zone, or insist with --force")
+            objection = f"this login is for {cloud.zone} itself: log in to another zone, or insist with --force"
         else:
-            remarks.append(
-                f"{options.zone} is alive, so its servers would run twice: try --drill, or insist with --force"
-            )
+            objection = f"{options.zone} is alive, so its servers would run twice: try --drill, or insist with --force"
         if not arguments.dry_run:
-            raise RuntimeError(f"nothing was restored: {remarks[-1]}")
-    default_timeout_s = _DRILL_TIMEOUT_S if arguments.drill else _RESTORE_TIMEOUT_S
-    builder = Builder(cloud, arguments.timeout or default_timeout_s, arguments.availability_zone)
-    work = partial(run_with_progress, parallel=arguments.parallel, per_host=arguments.parallel)
+            raise RuntimeError(f"nothing was restored: {objection}")
+        remarks.append(objection)
+    timeout_s = _timeout_s(arguments)
+    downloads = DownloadLimit(cloud, arguments.parallel_gib, timeout_s)
+    builder = Builder(cloud, timeout_s, arguments.availability_zone, downloads)
     plan, creations = _create_networks(arguments, cloud, options, plan)
     outcomes = plan.outcomes
     if arguments.dry_run or arguments.networks_only:
+        plan.add_dry_run_advice(arguments.parallel_gib)
         for outcome in outcomes:
-            if outcome.result == READY and outcome.reason:  # a real run leaves quotas to Nova
+            if outcome.result == READY and outcome.reason:  # a real run leaves quotas and backends to the services
                 outcome.result = FAILED
     elif arguments.drill:
-        drill = Drill(builder, arguments.expect or parse_pattern("login:"))
-        removed = work("leftovers", drill.server_cleanup_jobs())
-        try:
-            removed += work("leftover volumes", drill.volume_cleanup_jobs())
-        except ServerError as error:
-            remarks.append(f"an earlier drill may have left volumes: {error}")
-        count = arguments.count or len(arguments.servers) or _DRILL_COUNT_DEFAULT
-        work("drills", drill.jobs(plan.ready, count))
+        removed = _drill(arguments, builder, plan, remarks)
         outcomes = removed + [outcome for outcome in outcomes if outcome.result != READY]
-        if len(plan.ready) > count:
-            remarks.append(f"the drill has tried {count} of {len(plan.ready)} servers; raise --count to try more")
     else:
-        work("servers", Restore(builder).prepare_jobs(plan.ready + plan.existing))
-    remarks += _advice(options, outcomes)
+        jobs = Restore(builder).prepare_jobs(plan.ready + plan.existing)
+        run_with_progress("servers", jobs, arguments.parallel, arguments.parallel)
+    remarks = [*plan.remarks, *remarks, *lease_warnings, *_advice(options, outcomes)]
     incomplete = 0 if arguments.drill else sum(outcome.result != FAILED for outcome in plan.incomplete)
     if incomplete:
         remarks.append(f"no backup holds the volumes or the vTPM state of {human_values.counted(incomplete, 'server')}")
@@ -180,6 +189,24 @@ def _plan_and_restore(arguments: argparse.Namespace, cloud: Cloud, options: Rest
     if all(outcome.result in (LEFT_OUT, SKIPPED) for outcome in plan.outcomes):
         raise RuntimeError("there is no server to start: all are left out or skipped")
     return status
+
+
+def _drill(arguments: argparse.Namespace, builder: Builder, plan: Plan, remarks: list[str]) -> list[Outcome]:
+    """Delete what earlier drills have left, and drill some of the plan's servers. Return the leftovers' outcomes."""
+    from zonegw.servers.restore.drill import Drill
+
+    run = partial(run_with_progress, parallel=arguments.parallel, per_host=arguments.parallel)
+    drill = Drill(builder, arguments.expect or parse_pattern("login:"))
+    removed = run("leftovers", drill.server_cleanup_jobs())
+    try:
+        removed += run("leftover volumes", drill.volume_cleanup_jobs())
+    except ServerError as error:
+        remarks.append(f"an earlier drill may have left volumes: {error}")
+    count = arguments.count or len(arguments.servers) or _DRILL_COUNT_DEFAULT
+    run("drills", drill.jobs(plan.ready, count))
+    if len(plan.ready) > count:
+        remarks.append(f"the drill has tried {count} of {len(plan.ready)} servers; raise --count to try more")
+    return removed
 
 
 def _create_networks(

@@ -20,7 +20,6 @@ from zonegw.servers.adapters.cinder_records import (
     VolumeType,
 )
 from zonegw.servers.adapters.client import Client, Fields, Service, Token, ignoring
-from zonegw.servers.adapters.nova_records import AvailabilityZone
 from zonegw.servers.errors import Refused
 
 # The microversion of Queens, which has multiattach volumes.
@@ -52,6 +51,10 @@ class Cinder:
         self._request_ids: dict[str, str | None] = {}
         """The request with which this command has last created or uploaded each volume or snapshot."""
 
+    def check_access(self, token: Token) -> None:
+        """Send a read request with the token, and raise Refused if it fails."""
+        self._client.get("volumes", query={"limit": 1}, token=token)
+
     def now_s(self) -> float:
         """Return the time by Cinder's clock, which dates its volumes and snapshots."""
         return self._client.now_s()
@@ -65,6 +68,11 @@ class Cinder:
 
     def list_pools(self) -> list[Pool]:
         return self._client.get("scheduler-stats/get_pools", query={"detail": "true"}).read(list[Pool], "pools")
+
+    def list_backends_for(self, type_id: str) -> set[str]:
+        """Return the hosts or clusters on which the scheduler would place a volume of the type, ignoring its size."""
+        response = self._client.get("scheduler-stats/get_pools", query={"volume_type": type_id})
+        return {pool.name.partition("#")[0] for pool in response.read(list[Pool], "pools")}
 
     # Volumes.
 
@@ -112,6 +120,16 @@ class Cinder:
         """Begin to create a volume in the token's project, and return its ID."""
         return self._create("volume", msgspec.to_builtins(volume), token)
 
+    def list_incomplete_volumes(self) -> list[CinderVolume]:
+        """Return the volumes of all projects that Cinder is still creating. A volume may appear twice."""
+        # In the order of a volume's life, so that it is not missed if its status changes between the requests.
+        return self.list_volumes(status="creating") + self.list_volumes(status="downloading")
+
+    def list_cached_copies(self, volume: CinderVolume) -> list[CinderVolume]:
+        """Return the clones of a new volume that Cinder's image-volume cache keeps in its internal project."""
+        namesakes = self.list_volumes(name=f"image-{volume.image_id}")
+        return [clone for clone in namesakes if clone.source_volid == volume.id and clone.project != volume.project]
+
     def clear_bootable(self, volume_id: str, token: Token) -> None:
         self._run_action(volume_id, "os-set_bootable", {"bootable": False}, token)
 
@@ -130,7 +148,7 @@ class Cinder:
     def delete_attachment(self, attachment_id: str, token: Token) -> None:
         self._client.delete(f"attachments/{attachment_id}", token=token)
 
-    # Volume types and availability zones.
+    # Volume types.
 
     def list_usable_types(self, project: str) -> list[VolumeType]:
         """Return the public volume types, and the private types to which the project has access."""
@@ -141,10 +159,6 @@ class Cinder:
 
         types = self._client.get("types", query={"is_public": "None"}).read(list[VolumeType], "volume_types")
         return [volume_type for volume_type in types if volume_type.is_public or has_access(volume_type.id)]
-
-    def list_availability_zones(self) -> list[str]:
-        zones = self._client.get("os-availability-zone").read(list[AvailabilityZone], "availabilityZoneInfo")
-        return [zone.name for zone in zones]
 
     # Snapshots.
 

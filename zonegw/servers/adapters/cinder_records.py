@@ -36,6 +36,7 @@ class CinderVolume(Struct):
     availability_zone: str = ""
     volume_type: str = ""
     snapshot_id: str | None = None
+    source_volid: str | None = None
     bootable: bool = False
     multiattach: bool = False
     encrypted: bool = False
@@ -55,11 +56,11 @@ class CinderVolume(Struct):
 
 
 class NewVolume(Struct, omit_defaults=True):
-    """A volume to create from an image. `size` is in GiB."""
+    """A volume to create, empty or from an image. `size` is in GiB."""
 
-    image_id: str = field(name="imageRef")
     size: int
     metadata: dict[str, str]
+    image_id: str | None = field(name="imageRef", default=None)
     name: str | None = None
     description: str | None = None
     volume_type: str | None = None
@@ -85,6 +86,10 @@ class VolumeType(Struct):
     def allows_multiattach(self) -> bool:
         return self.extra_specs.get("multiattach") == "<is> True"
 
+    def allows_zone(self, availability_zone: str) -> bool:
+        zones = self.extra_specs.get("RESKEY:availability_zones")
+        return zones is None or availability_zone in map(str.strip, zones.split(","))
+
 
 class TypeAccess(Struct):
     project_id: str
@@ -107,6 +112,10 @@ class Message(Struct):
     event_id: str = ""
     request_id: str = ""
 
+    @property
+    def is_lack_of_conversion_space(self) -> bool:
+        return self.event_id.endswith("_007")  # Cinder's NOT_ENOUGH_SPACE_FOR_IMAGE
+
 
 class QuotaUsage(Struct):
     """One quota of a project. A negative `limit` means that there is none."""
@@ -124,6 +133,10 @@ class VolumeService(Struct):
     status: str = ""
     zone: str = ""
     cluster: str | None = None
+
+    @property
+    def is_working(self) -> bool:
+        return self.state == "up" and self.status == "enabled"
 
 
 class Pool(Struct):

@@ -96,6 +96,10 @@ class Gateway:
             )
         return overview.zone
 
+    def check_access(self, token: Token) -> None:
+        """Send a read request with the token, and raise Refused if it fails."""
+        self._client.get("v2/images", query={"limit": 1}, token=token)
+
     def is_alive(self, zone: str) -> bool:
         return self._client.get(f"zonegw/v1/zones/{quote(zone, safe='')}").read(bool, "alive")
 

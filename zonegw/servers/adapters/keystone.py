@@ -8,6 +8,7 @@ import copy
 import threading
 import time
 from datetime import UTC, datetime
+from enum import Enum, auto
 
 import msgspec
 from keystoneauth1.exceptions import ClientException
@@ -22,6 +23,7 @@ from zonegw.servers.errors import Refused, ServerError
 KEYSTONE = Service("Keystone", "identity")
 # A project's token expires with the operator's, and Nova uses it until the upload or the download begins.
 _LOGIN_AGE_MAX_S = 300
+# A token expires with its trust, so a trust is replaced after half of this lifetime.
 _TRUST_S = 24 * 3600
 
 
@@ -29,6 +31,19 @@ class Project(msgspec.Struct):
     id: str
     name: str
     enabled: bool = True
+
+
+class Membership(Enum):
+    """Whether the operator's user has the members' role in a project."""
+
+    NONE = auto()
+    ONLY_MEMBER = auto()
+    WITH_OTHER_ROLES = auto()
+
+
+class _Trust(msgspec.Struct):
+    id: str
+    replace_at_s: float
 
 
 class _Role(msgspec.Struct):
@@ -47,7 +62,7 @@ class Keystone:
         self._logged_in_s = time.monotonic()
         self._login_token = Token("", "")
         self._tokens: dict[tuple[str, bool], Token] = {}
-        self._trusts: dict[str, str] = {}
+        self._trusts: dict[str, _Trust] = {}
         self.joined: list[str] = []
         """The projects in which this command has given the user the role."""
         self.projects = {project.id: project for project in client.list_all(list[Project], "projects", "projects")}
@@ -90,6 +105,15 @@ class Keystone:
         """Return a token with only the rights of the project's members. Their role is granted if missing."""
         return self._cached_token(project, only_member=True)
 
+    def inspect_membership(self, project: str) -> tuple[Token | None, Membership]:
+        """Return a token with the user's present roles in the project, if any, and its membership. Changes nothing."""
+        with self._lock:
+            self._refresh_login()
+            with ignoring(401):  # the user has no role there
+                secret, membership = self._issue_token({"project": {"id": project}})
+                return Token(project, secret), membership
+        return None, Membership.NONE
+
     def _cached_token(self, project: str, *, only_member: bool) -> Token:
         with self._lock:
             self._refresh_login()
@@ -113,30 +137,36 @@ class Keystone:
     def _new_token(self, project: str, only_member: bool) -> str:
         self.check_usable(project)
         scope = {"project": {"id": project}}
-        role = self._role.name.lower()
-        roles: set[str] = set()
+        membership = Membership.NONE
         with ignoring(401):  # the user has no role there
-            secret, roles = self._issue_token(scope)
-        if role not in roles:
+            secret, membership = self._issue_token(scope)
+        if membership is Membership.NONE:
             self._client.request("PUT", f"projects/{project}/users/{self._user}/roles/{self._role.id}")
             self.joined.append(project)
-            secret, roles = self._issue_token(scope)
-        if only_member and roles - {role, "reader"}:
+            secret, membership = self._issue_token(scope)
+        if only_member and membership is Membership.WITH_OTHER_ROLES:
             secret, _ = self._issue_token({"OS-TRUST:trust": {"id": self._trust(project)}})
         return secret
 
-    def _issue_token(self, scope: Fields) -> tuple[str, set[str]]:
-        """Return a new token for the scope, and the names of its roles in lower case."""
+    def _issue_token(self, scope: Fields) -> tuple[str, Membership]:
+        """Return a new token for the scope, and the membership that its roles show."""
         identity = {"methods": ["token"], "token": {"id": self._login_token.secret}}
         body = {"auth": {"identity": identity, "scope": scope}}
         response = self._client.request("POST", "auth/tokens?nocatalog", body, token=self._login_token, is_change=False)
         roles = response.read(list[_Role], "token", "roles")
-        return response.headers["X-Subject-Token"], {role.name.lower() for role in roles}
+        return response.headers["X-Subject-Token"], self._membership({role.name.lower() for role in roles})
+
+    def _membership(self, role_names: set[str]) -> Membership:
+        member = self._role.name.lower()
+        if member not in role_names:
+            return Membership.NONE
+        return Membership.WITH_OTHER_ROLES if role_names - {member, "reader"} else Membership.ONLY_MEMBER
 
     def _trust(self, project: str) -> str:
         """Return the ID of a trust from the user to itself, which is Keystone's way to a token with fewer roles."""
-        if project not in self._trusts:
-            expiry = datetime.fromtimestamp(self._client.now_s() + _TRUST_S, UTC)
+        now_s = self._client.now_s()
+        if project not in self._trusts or now_s >= self._trusts[project].replace_at_s:
+            expiry = datetime.fromtimestamp(now_s + _TRUST_S, UTC)
             trust = {
                 "trustor_user_id": self._user,
                 "trustee_user_id": self._user,
@@ -146,8 +176,8 @@ class Keystone:
                 "expires_at": f"{expiry:%Y-%m-%dT%H:%M:%S.%fZ}",
             }
             response = self._client.request("POST", "OS-TRUST/trusts", {"trust": trust})
-            self._trusts[project] = response.read(str, "trust", "id")
-        return self._trusts[project]
+            self._trusts[project] = _Trust(response.read(str, "trust", "id"), now_s + _TRUST_S / 2)
+        return self._trusts[project].id
 
 
 def _unscoped(login: BaseIdentityPlugin, client: Client) -> BaseIdentityPlugin:

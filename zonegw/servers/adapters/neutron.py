@@ -64,6 +64,10 @@ class Neutron:
             has_dvr=any(agent.configurations.get("agent_mode") == "dvr_snat" for agent in agents),
         )
 
+    def check_access(self, token: Token) -> None:
+        """Send a read request with the token, and raise Refused if it fails."""
+        self._client.get("v2.0/ports", query={"limit": 1}, token=token)
+
     def count_ports(self, server_id: str) -> int:
         query = {"device_id": server_id, "fields": "id"}
         return len(self._client.list_all(list[object], "v2.0/ports", "ports", query=query))

@@ -1,5 +1,6 @@
 """The adapter for Nova."""
 
+import math
 import time
 from collections import Counter
 from collections.abc import Mapping
@@ -21,6 +22,7 @@ from zonegw.servers.adapters.nova_records import (
     ComputeService,
     FlavorAccess,
     Hypervisor,
+    Limits,
     NewServer,
     NovaFlavor,
     NovaKeyPair,
@@ -73,6 +75,10 @@ class Nova:
 
     def supports(self, microversion: str) -> bool:
         return normalize_version_number(self._microversion) >= normalize_version_number(microversion)
+
+    def check_access(self, token: Token) -> None:
+        """Send a read request with the token, and raise Refused if it fails."""
+        self._client.get("servers", query={"limit": 1}, token=token)
 
     # Reading servers.
 
@@ -171,14 +177,18 @@ class Nova:
         response = self._client.get(f"flavors/{flavor_id}/os-flavor-access")
         return {access.tenant_id for access in response.read(list[FlavorAccess], "flavor_access")}
 
-    def free_quota(self, project: str) -> Quota:
-        """Return the project's unused quota. Quotas without a limit are left out."""
+    def read_limits(self, project: str) -> Limits:
         values = self._client.get("limits", query={"tenant_id": project}).read(dict[str, int], "limits", "absolute")
         free: Quota = Counter()
         for name, (limit, used) in _QUOTA_FIELDS.items():
             if values[limit] >= 0:
                 free[NOVA.name, name] = values[limit] - values[used]
-        return free
+        return Limits(
+            free,
+            group_members=_limit(values, "maxServerGroupMembers"),
+            metadata_items=_limit(values, "maxServerMeta"),
+            key_pairs=_limit(values, "maxTotalKeypairs"),
+        )
 
     # Hosts.
 
@@ -233,6 +243,10 @@ class Nova:
 
     def delete_key_pair(self, name: str) -> None:
         self._client.delete(_key_pair_path(name))
+
+
+def _limit(values: Mapping[str, int], name: str) -> float:
+    return values[name] if values.get(name, -1) >= 0 else math.inf
 
 
 def _key_pair_path(name: str) -> str:

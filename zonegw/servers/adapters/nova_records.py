@@ -167,12 +167,24 @@ class FlavorAccess(Struct):
     tenant_id: str
 
 
+class Limits(Struct):
+    """A project's quotas in Nova. `free` has the unused amounts of those that are limited for the whole project.
+
+    The other limits may be infinite. They apply to one user's servers in a group, to one server, and to one user.
+    """
+
+    free: dict[tuple[str, str], int]
+    group_members: float
+    metadata_items: float
+    key_pairs: float
+
+
 class ZoneState(Struct):
     available: bool
 
 
 class AvailabilityZone(Struct):
-    """An availability zone of Nova or Cinder."""
+    """An availability zone of Nova."""
 
     name: str = field(name="zoneName")
     state: ZoneState = field(name="zoneState")

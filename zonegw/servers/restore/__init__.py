@@ -10,8 +10,9 @@ newer_backups     what newer backups show about shared groups and floating IPs
 existing_servers  finds the servers that are restored already
 offers            reads what each project may use in this zone
 matching          chooses a server's flavor, ports and groups from that offer
-volume_plan       chooses each volume's backup and type
+volume_plan       chooses each volume's backup, type and availability zone
 quota             counts the quota that the servers need
+access            tries each project's token at the services
 
 These modules carry out a plan:
 
@@ -19,6 +20,7 @@ servers           the restore
 drill             the drill
 builder           creates and deletes servers, for both
 volumes           creates and deletes volumes, for both
+downloads         bounds the GiB that Cinder downloads at once
 key_pairs         gives a new server its tenant's key pair
 network_setup     --create-networks
 lease             keeps two restores out of the same project

@@ -9,10 +9,12 @@ from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import BlockDevice, NewServer, Server
 from zonegw.servers.errors import ServerError
 from zonegw.servers.jobs import poll
+from zonegw.servers.restore.downloads import DownloadLimit
 from zonegw.servers.restore.server_plan import ServerPlan
 from zonegw.servers.restore.volumes import VolumeCreator
 
 _DELETE_MAX_S = 300
+_CAPACITY_FAULTS = "No valid host", "Insufficient compute resources", "No space left on device"
 
 
 class BuildState(Enum):
@@ -33,6 +35,11 @@ def build_state(server: Server) -> BuildState:
     return BuildState.BUSY if server.task else BuildState.IDLE
 
 
+def lacks_capacity(server: Server) -> bool:
+    """Return whether the server's fault shows that Nova had no suitable host, or no space on it."""
+    return any(text in server.fault.message for text in _CAPACITY_FAULTS)
+
+
 @dataclass(frozen=True)
 class Builder:
     """Creates servers with only the rights of their project's members, and deletes them. Methods raise ServerError."""
@@ -40,6 +47,7 @@ class Builder:
     cloud: Cloud
     timeout_s: int
     availability_zone: str | None
+    downloads: DownloadLimit
 
     def create(self, plan: ServerPlan, server: NewServer) -> str:
         """Begin to build `server` with the plan's flavor, root disk and config drive, and return its ID."""
@@ -68,11 +76,22 @@ class Builder:
                 return
             if server.status == "SOFT_DELETED" and not server.task:
                 nova.force_delete_server(server_id)
-        raise ServerError(f"Nova does not finish the delete of server {server_id}")
+        assert server is not None
+        raise ServerError(f"Nova has not deleted server {server_id} in time: {nova.explain_failure(server, 'delete')}")
 
     def explain_error(self, server: Server) -> str:
         """Return the reason to report for a new server that is in ERROR."""
-        return f"Nova could not build it: {server.fault.message or 'see its log'}"
+        reason = self.cloud.nova.explain_failure(server, "create")
+        fault = server.fault.message.rstrip(". ")
+        if fault not in reason:
+            reason = f"{fault}; {reason}"
+        remedy = "Add or free compute capacity for its flavor" if lacks_capacity(server) else "Fix the cause"
+        return " ".join(f"Nova could not build it: {reason}. {remedy}, and repeat the command".split())
+
+    def explain_timeout(self, server: Server) -> str:
+        """Return the reason to report for a new server that Nova is still working on."""
+        advice = self.cloud.nova.explain_failure(server, "stop" if server.task == "powering-off" else "create")
+        return f"Nova has not built it within --timeout: repeat the command with a longer one, or {advice}"
 
     def volumes(self, project: str) -> VolumeCreator:
-        return VolumeCreator(self.cloud, project, self.timeout_s, self.availability_zone)
+        return VolumeCreator(self.cloud, project, self.timeout_s, self.downloads)

@@ -10,7 +10,7 @@ from zonegw.servers.adapters.nova_records import NewServer, Server
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.jobs import FAILED, Job, Outcome, poll
 from zonegw.servers.model.description import DRILL
-from zonegw.servers.restore.builder import Builder, BuildState, build_state
+from zonegw.servers.restore.builder import Builder, BuildState, build_state, lacks_capacity
 from zonegw.servers.restore.server_plan import ServerPlan
 from zonegw.servers.restore.volumes import UnreadableBackup, list_drill_volumes
 
@@ -66,7 +66,7 @@ class Drill:
         except UnreadableBackup as error:
             failure = str(error)
         except ServerError as error:
-            raise ServerError(f"it could not be tried: {error}") from error
+            raise ServerError("; ".join([f"it could not be tried: {error}", *problems])) from error
         try:
             self._cloud.gateway.record_drill(plan.backup.id, failure)
         except Refused as error:
@@ -93,7 +93,10 @@ class Drill:
 
         with ExitStack() as stack:
             devices = volumes.create_for_drill(
-                plan.volumes, name, lambda volume_id: stack.callback(clean_up, "volume", volumes.delete, volume_id)
+                plan.volumes,
+                name,
+                plan.outcome.notes,
+                lambda volume_id: stack.callback(clean_up, "volume", volumes.delete, volume_id),
             )
             server_id = self._builder.create(plan, NewServer(name, [DRILL], block_devices=devices))
             stack.callback(clean_up, "server", self._builder.delete, server_id)
@@ -106,15 +109,16 @@ class Drill:
                 raise ServerError("its server was deleted meanwhile")
             if build_state(server) is not BuildState.BUILDING:
                 return server
-        raise ServerError("Nova has not built it within --timeout")
+        assert server is not None
+        raise ServerError(self._builder.explain_timeout(server))
 
     def _check_boot(self, server: Server) -> str | None:
         """Return why the server doesn't boot, or None if it does. Raises ServerError if the cloud is the cause."""
         if server.status == "ERROR":
             reason = self._builder.explain_error(server)
-            if "No valid host" in reason:
+            if lacks_capacity(server):
                 raise ServerError(reason)
-            return " ".join(reason.split())
+            return reason
         if not self._expected.pattern:
             return None if server.status == "ACTIVE" else f"it is {server.status}"
         if self._await_console(server.id):

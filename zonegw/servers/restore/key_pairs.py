@@ -45,7 +45,8 @@ class KeyPairs:
         If a concurrent run replaces the pair during the block, this calls `undo` and raises ServerError.
         """
         with self._locks[pair.name.lower()]:
-            temporary_names = _names_to_create(pair, self._nova.find_key_pair(pair.name))
+            namesake = self._nova.find_key_pair(pair.name)
+            temporary_names = names_to_create(pair, _as_saved(namesake) if namesake else None)
             try:
                 for name in temporary_names:
                     with ignoring(409):
@@ -63,9 +64,9 @@ class KeyPairs:
                     self._nova.delete_key_pair(name)
 
 
-def _names_to_create(pair: KeyPair, namesake: NovaKeyPair | None) -> list[str]:
+def names_to_create(pair: KeyPair, namesake: KeyPair | None) -> list[str]:
     """Return the names under which to create the pair, in order. `namesake` is the user's pair of the same name."""
-    if pair.is_receipt or (namesake and _as_saved(namesake) != pair):
+    if pair.is_receipt or (namesake and namesake != pair):
         return [pair.receipt]
     return [] if namesake else [pair.receipt, pair.name]
 

@@ -1,9 +1,7 @@
 """Reads what each project may use in this zone. It changes nothing, and needs no role in the projects."""
 
-from collections import Counter
 from functools import cached_property
 
-from zonegw.servers.adapters.cinder import Quota
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.inventory import Inventory
 from zonegw.servers.adapters.neutron_records import Backend
@@ -30,10 +28,6 @@ class Offers:
             shows_allocation=self._shows_allocation,
             backend=self._backend,
         )
-
-    def free_quota(self, project: str) -> Quota:
-        """Return the project's unused quota in Nova and Neutron. Quotas without a limit are left out."""
-        return Counter({**self._cloud.nova.free_quota(project), **self._cloud.neutron.free_quota(project)})
 
     @cached_property
     def _backend(self) -> Backend:

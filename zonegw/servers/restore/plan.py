@@ -1,6 +1,5 @@
 """The plan of a restore: each server's recovery point, and what this zone lacks to build the server."""
 
-from collections import Counter
 from collections.abc import Iterable, Sequence
 from functools import cache, partial
 from itertools import groupby
@@ -8,14 +7,14 @@ from itertools import groupby
 from raftreg.model.server_disks import was_quiesced
 from raftreg.service.human_values import listed
 from zonegw.errors import ConfigError
-from zonegw.servers.adapters.cinder import Quota
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.errors import ServerError
 from zonegw.servers.jobs import FAILED, Outcome
 from zonegw.servers.log import working_on
 from zonegw.servers.model.backups import Series, by_server
 from zonegw.servers.model.topology import FloatingIp, Group, Network, Topology
-from zonegw.servers.restore import quota
+from zonegw.servers.restore.access import AccessCheck
+from zonegw.servers.restore.downloads import describe_space, peak_gib
 from zonegw.servers.restore.existing_servers import select_unbuilt
 from zonegw.servers.restore.matching import Matcher
 from zonegw.servers.restore.networks.counterparts import Counterparts
@@ -30,8 +29,9 @@ from zonegw.servers.restore.point_selection import (
     recovery_point,
     why_left_out,
 )
+from zonegw.servers.restore.quota import ProjectQuota, reserve
 from zonegw.servers.restore.server_plan import EXISTS, LEFT_OUT, READY, ServerPlan, loss_notes
-from zonegw.servers.restore.volume_plan import VolumeOffer
+from zonegw.servers.restore.volume_plan import VolumeOffer, VolumePlacement
 
 _NAMESAKES_SHOWN_MAX = 10
 
@@ -49,11 +49,13 @@ class Plan:
         self._is_prepared = is_prepared
         self._admin_projects = [cloud.project, *options.admin_projects]
         self._offers = Offers(cloud)
+        self._access = AccessCheck(cloud)
+        self._placement = VolumePlacement(cloud, options.availability_zone)
         self.is_alive = cache(cloud.gateway.is_alive)
         self.outcomes: list[Outcome] = []
         """The outcomes of all selected servers."""
         self.ready: list[ServerPlan] = []
-        """The servers to build. They include servers that lack only quota, which the services enforce themselves."""
+        """The servers to build. They include servers that lack only quota or a backend of Cinder."""
         self.existing: list[ServerPlan] = []
         """The servers that are restored already, and are to get their floating IPs."""
         self.lacking: dict[str, tuple[Topology, ResourcePlan]] = {}
@@ -69,6 +71,27 @@ class Plan:
         for project, selected in _by_project(self._select(all_series)).items():
             with working_on(project=project):
                 self._plan_project(project, self._choose_points(selected, by_project[project]))
+        self.remarks += sorted(self._placement.remarks)
+
+    def add_dry_run_advice(self, parallel_gib: int) -> None:
+        """Add remarks and notes on what the restore needs, but the plan could not check."""
+        self.remarks += self._access.unchecked_remarks()
+        sizes = {volume.old.id: volume.size_gib for plan in self.ready for volume in plan.volumes}
+        if not sizes:
+            return
+        self.remarks += [
+            f"not checked: with --parallel-gib {parallel_gib}, the restore needs "
+            f"{describe_space(peak_gib(sizes.values(), parallel_gib))}, unless Cinder can clone the backups in Ceph. "
+            "A download that outlasts a token also needs [service_user] in cinder.conf",
+            "not checked: with image_volume_cache_enabled, Cinder keeps a copy of each restored volume in its internal "
+            "project; the restore names these copies, and doesn't delete them",
+        ]
+        for plan in self.ready:
+            if plan.volumes:
+                largest_gib = max(volume.size_gib for volume in plan.volumes)
+                plan.outcome.notes.append(
+                    f"its largest volume needs over {largest_gib} GiB of Cinder's conversion space"
+                )
 
     def _check_options(self) -> None:
         options = self._options
@@ -190,11 +213,11 @@ class Plan:
         """Choose each server's flavor, ports, groups and volume types, and decide whether it can be built."""
         options = self._options
         offer = self._offers.read(project)
-        free: Quota = Counter() if options.is_drill else self._offers.free_quota(project)
+        quota = ProjectQuota(self._cloud, project, offer.key_pairs)
         volumes = VolumeOffer(self._cloud, project)
         # If two servers had the same address, the server with the newer backup gets it.
         plans = sorted(plans, key=lambda plan: -plan.backup.created_us)
-        missing = self._plan_networks(project, plans, offer.topology, free) if options.create_networks else {}
+        missing = self._plan_networks(project, plans, offer.topology, quota) if options.create_networks else {}
         networks = [network for plan in plans if plan.description for network in plan.description.networks]
         addresses = [address for network in networks for address in network.addresses]
         matcher = Matcher(offer, options.names, self._admin_projects, addresses)
@@ -209,12 +232,12 @@ class Plan:
                 plan.match.missing += volumes.match(plan.volumes, options.names.volume_types)
                 self._refuse_beside_original(plan)
             elif plan.outcome.result != EXISTS:
-                self._decide_readiness(plan, free, volumes)
+                self._decide_readiness(plan, quota, volumes)
             elif options.floating_ips and plan.details and plan.details.topology().all(FloatingIp):
                 self._decide_floating_ips(plan)
 
     def _plan_networks(
-        self, project: str, plans: list[ServerPlan], target: Topology, free: Quota
+        self, project: str, plans: list[ServerPlan], target: Topology, quota: ProjectQuota
     ) -> dict[str, list[str]]:
         """Plan the networks and groups to create in the project. Return what will still be missing, by server ID."""
         parts = [(plan.series.server, plan.details, plan.details.used()) for plan in plans if plan.details]
@@ -232,7 +255,7 @@ class Plan:
             if self._is_prepared:  # the matcher names missing networks and groups
                 needed.missing += [new.title for new in needed.resources if not isinstance(new, Network | Group)]
             else:
-                exceeded += quota.reserve(free, quota.resource_needs(needed.resources))
+                exceeded += quota.reserve_resources(needed.resources)
             missing[server_id] = list(needed.missing)
             if details.ports or details.server_group:
                 missing[server_id] += exceeded
@@ -243,9 +266,11 @@ class Plan:
 
     # The result for each server.
 
-    def _decide_readiness(self, plan: ServerPlan, free: Quota, volumes: VolumeOffer) -> None:
-        """End the outcome of a server to build as READY or FAILED. If it lacks only quota, it is READY with a
-        reason.
+    def _decide_readiness(self, plan: ServerPlan, quota: ProjectQuota, volumes: VolumeOffer) -> None:
+        """End the outcome of a server to build as READY or FAILED.
+
+        A server that lacks only quota or a backend of Cinder is READY with a reason: a dry run fails it, and a real run
+        lets the services decide.
         """
         options = self._options
         outcome = plan.outcome
@@ -259,10 +284,13 @@ class Plan:
             match.missing = []
         missing_in_cinder = volumes.match(plan.volumes, options.names.volume_types)
         match.missing += missing_in_cinder
-        exceeded = quota.reserve(free, quota.server_needs(plan))
-        if plan.volumes and not (missing_in_cinder or options.is_drill):
-            exceeded += quota.reserve(volumes.free_quota, volumes.count_quota(plan.volumes))
-        obstacles = self._report_obstacles(plan, match.missing + exceeded)
+        match.missing += self._access.missing_access(plan, with_ports=not options.is_drill)
+        shortages = [] if options.is_drill else quota.reserve_server(plan)
+        if plan.volumes and not missing_in_cinder:
+            shortages += self._placement.place(plan.volumes)
+            if not options.is_drill:
+                shortages += reserve(volumes.free_quota, volumes.count_quota(plan.volumes))
+        obstacles = self._report_obstacles(plan, match.missing + shortages)
         is_refused = match.missing or (match.exposures and not options.allows_exposure)
         outcome.end(FAILED if is_refused else READY, obstacles)
 

@@ -39,6 +39,8 @@ class Restore:
         self._locks: dict[str, threading.Lock] = defaultdict(threading.Lock)
         self._duplicated: set[str] = set()
         """The IDs of the lost servers of which this run has deleted a duplicate."""
+        self._floating_addresses: dict[tuple[str, str, str], str] = {}
+        """The floating addresses that this run has assigned, by project and planned IDs of floating IP and port."""
 
     def prepare_jobs(self, plans: list[ServerPlan]) -> list[Job]:
         """Delete the temporary key pairs of a killed run, and return a job for each plan. Raises ServerError."""
@@ -132,7 +134,7 @@ class Restore:
                     return server
                 case BuildState.BUILD_FAILED | BuildState.BROKEN:
                     raise ServerError(self._builder.explain_error(server))
-        raise ServerError("Nova has not built it within --timeout; it goes on, and a repetition waits for it")
+        raise ServerError(self._builder.explain_timeout(server))
 
     def _finish(self, plan: ServerPlan, server: Server, creator: Creator) -> None:
         """Stop and lock a built server as it was, remove its marks, assign its floating IPs, and end its outcome."""
@@ -161,12 +163,17 @@ class Restore:
         with ignoring(409):  # another run's request was faster
             self._nova.stop_server(server.id)
         if self._await_idle(plan).status == "ACTIVE":
-            raise ServerError("it runs, but Nova could not stop it as it was before")
+            advice = self._nova.explain_failure(server, "stop")
+            raise ServerError(f"it runs, but Nova could not stop it as it was before: {advice}")
 
     def _assign_floating_ips(self, plan: ServerPlan, creator: Creator) -> None:
         for row, (_, floating) in zip(plan.outcome.floating_ips, plan.match.wiring.floating, strict=True):
+            key = plan.project, floating.id, floating.port_id
             try:
-                row["new"] = creator.assign_floating_ip(floating)
+                with self._locking(plan.project, [floating.id]):  # the servers behind a virtual IP share it
+                    if key not in self._floating_addresses:
+                        self._floating_addresses[key] = creator.assign_floating_ip(floating)
+                row["new"] = self._floating_addresses[key]
             except ServerError as error:
                 raise ServerError(f"it is restored, but has no floating IP for {row['old']}: {error}") from error
 

@@ -1,4 +1,4 @@
-"""Decides from which backup, and with which type, each volume of a server is restored. It changes nothing."""
+"""Chooses the backup, type and availability zone of each volume of a server. It changes nothing."""
 
 import math
 from collections import Counter
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from zonegw.servers.adapters.cinder import CINDER, Quota, quota_for
-from zonegw.servers.adapters.cinder_records import CinderVolume, VolumeType
+from zonegw.servers.adapters.cinder_records import CinderVolume, VolumeService, VolumeType
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.model.backups import Backup
@@ -18,12 +18,17 @@ _SIZE_QUOTA = "per_volume_gigabytes"
 
 @dataclass
 class VolumePlan:
-    """The plan to restore the volume `old` from `backup`. Without a `type_id`, Cinder takes its default type."""
+    """The plan to restore the volume `old` from `backup`. Without a `type`, Cinder takes its default type."""
 
     old: Volume
     backup: Backup
-    type_id: str | None = None
-    type_name: str = ""
+    type: VolumeType | None = None
+    zones: Sequence[str | None] = (None,)
+    """The availability zones to request, until Cinder accepts one. None is Cinder's default, which may not exist."""
+
+    @property
+    def type_name(self) -> str:
+        return self.type.name if self.type else ""
 
     @property
     def size_gib(self) -> int:
@@ -120,8 +125,7 @@ class VolumeOffer:
         elif plan.old.multiattach and not volume_type.allows_multiattach:
             yield f"a volume type with multiattach, which {name!r} lacks"
         else:
-            plan.type_id = volume_type.id
-            plan.type_name = volume_type.name
+            plan.type = volume_type
 
     def count_quota(self, plans: Iterable[VolumePlan]) -> Quota:
         """Return the quota for the planned volumes that neither exist nor were counted by an earlier call."""
@@ -132,3 +136,77 @@ class VolumeOffer:
                 needs += quota_for("volume", plan.size_gib, plan.type_name)
             self._counted.add(plan.old.id)
         return needs
+
+
+class VolumePlacement:
+    """Chooses availability zones in which Cinder can create the planned volumes.
+
+    `server_zone` is the value of --availability-zone. `remarks` collects what the operator should know of the choices.
+    """
+
+    def __init__(self, cloud: Cloud, server_zone: str | None) -> None:
+        self._cloud = cloud
+        self._server_zone = (server_zone or "").partition(":")[0]
+        self._zones_by_type: dict[str, set[str]] = {}
+        self._refusal: Refused | None = None
+        self.remarks: set[str] = set()
+
+    @cached_property
+    def _backends(self) -> list[VolumeService]:
+        return self._cloud.cinder.list_volume_services()
+
+    @cached_property
+    def _nova_zones(self) -> set[str]:
+        return set(self._cloud.nova.list_availability_zones())
+
+    def place(self, plans: Sequence[VolumePlan]) -> list[str]:
+        """Give one server's volumes their zones, if possible the same. Return a phrase for each missing backend."""
+        if self._server_zone:
+            for plan in plans:  # in case that no better choice is found
+                plan.zones = [self._server_zone, None]
+        try:
+            candidates = [self._usable_zones(plan.type) for plan in plans]
+        except Refused as error:
+            self._refusal = error
+            self.remarks.add(f"not checked: Cinder's backends and availability zones ({error})")
+            return []
+        common = set.intersection(*candidates)
+        missing = []
+        for plan, zones in zip(plans, candidates, strict=True):
+            if zones:
+                self._choose(plan, common or zones)
+            else:
+                volume_type = f"volume type {plan.type_name!r}" if plan.type else "the default volume type"
+                missing.append(f"a working backend of Cinder for {volume_type}, in an availability zone that it allows")
+        return missing
+
+    def _usable_zones(self, volume_type: VolumeType | None) -> set[str]:
+        """Return the zones that the type allows, and that have a working backend for it."""
+        if self._refusal:  # each further request could wait for a scheduler that is down
+            raise self._refusal
+        working = [backend for backend in self._backends if backend.is_working]
+        if volume_type is None:
+            return {backend.zone for backend in working}
+        if volume_type.id not in self._zones_by_type:
+            names = self._cloud.cinder.list_backends_for(volume_type.id)
+            zones = {backend.zone for backend in working if backend.host in names or backend.cluster in names}
+            self._zones_by_type[volume_type.id] = set(filter(volume_type.allows_zone, zones))
+        return self._zones_by_type[volume_type.id]
+
+    def _choose(self, plan: VolumePlan, zones: set[str]) -> None:
+        """Give the volume the server's zone, else Cinder's default if all zones would do, else a zone that works."""
+        if self._server_zone in zones:
+            plan.zones = [self._server_zone]
+            return
+        preferred = min(zones & self._nova_zones or zones)
+        if len(zones) > 1 and all(backend.zone in zones for backend in self._backends):
+            plan.zones = [None, preferred]
+            where = f"default availability zone, or else {preferred!r}"
+        else:
+            plan.zones = [preferred]
+            where = f"availability zone {preferred!r}"
+        if len(zones | self._nova_zones) > 1:
+            self.remarks.add(
+                f"volumes go to Cinder's {where}. Not checked: with cross_az_attach = false, Nova builds their servers "
+                "only in a zone of the same name; --availability-zone chooses a zone for both"
+            )

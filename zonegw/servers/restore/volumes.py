@@ -12,8 +12,9 @@ from enum import Enum, auto
 from msgspec.structs import replace
 
 from raftreg.model.server_description import DESCRIBED
+from raftreg.service.human_values import listed
 from zonegw.servers.adapters.cinder_records import CinderVolume, NewVolume
-from zonegw.servers.adapters.client import Token
+from zonegw.servers.adapters.client import Token, ignoring
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import BlockDevice
 from zonegw.servers.errors import Refused, ServerError
@@ -21,14 +22,25 @@ from zonegw.servers.jobs import poll
 from zonegw.servers.model.backups import is_nova_id
 from zonegw.servers.model.description import DRILL
 from zonegw.servers.model.volumes import DISK_ID, SOURCE, UNFINISHED, Volume
+from zonegw.servers.restore.downloads import DownloadLimit, describe_space
 from zonegw.servers.restore.volume_plan import VolumePlan
 
 # Nova reserves the volumes of a new server before it shows the server.
 _RESERVED_MAX_S = 30
+# The statuses with which Cinder refuses a key or value of image metadata.
+_INVALID_METADATA = 400, 413
 
 
 class UnreadableBackup(ServerError):
-    """Cinder has accepted a backup, but could not create a volume from it."""
+    """Cinder can't create a volume from a backup, although it can create the same volume without data."""
+
+
+class _DownloadOrBackendFailed(ServerError):
+    """Cinder could not create the volume of `plan`, and the cause may be the backup or a lack of capacity."""
+
+    def __init__(self, message: str, plan: VolumePlan) -> None:
+        super().__init__(message)
+        self.plan = plan
 
 
 class VolumeState(Enum):
@@ -92,12 +104,12 @@ def list_drill_volumes(cloud: Cloud) -> list[CinderVolume]:
 class VolumeCreator:
     """Creates and deletes the volumes of a restore or drill in one project. Methods raise ServerError."""
 
-    def __init__(self, cloud: Cloud, project: str, timeout_s: int, availability_zone: str | None) -> None:
+    def __init__(self, cloud: Cloud, project: str, timeout_s: int, downloads: DownloadLimit) -> None:
         self._cloud = cloud
         self._cinder = cloud.cinder
         self._project = project
         self._timeout_s = timeout_s
-        self._zone = availability_zone
+        self._downloads = downloads
 
     @property
     def _token(self) -> Token:
@@ -123,17 +135,31 @@ class VolumeCreator:
         for plan, reused_id in zip(plans, reused_ids, strict=True):
             marks = {DISK_ID: plan.old.disk_id, SOURCE: plan.old.id, UNFINISHED: plan.backup.id}
             ids.append(reused_id or self._create(plan, plan.old.name, plan.old.metadata | marks))
-        return self._make_attachable(plans, ids)
+        return self._make_attachable(plans, ids, notes)
 
     def create_for_drill(
-        self, plans: Sequence[VolumePlan], name: str, on_created: Callable[[str], object]
+        self, plans: Sequence[VolumePlan], name: str, notes: list[str], on_created: Callable[[str], object]
     ) -> list[BlockDevice]:
-        """Create new volumes with a drill's mark, and return their block devices. `on_created` gets each new ID."""
+        """Create new volumes with a drill's mark, and return their block devices. `on_created` gets each new ID.
+
+        Raises UnreadableBackup if a backup is the cause of a failure.
+        """
         ids = []
         for plan in plans:
             ids.append(self._create(plan, name, {UNFINISHED: DRILL}))
             on_created(ids[-1])
-        return [replace(device, delete_on_termination=False) for device in self._make_attachable(plans, ids)]
+        try:
+            devices = self._make_attachable(plans, ids, notes)
+        except _DownloadOrBackendFailed as error:
+            # Cinder reports a failed download as a lack of backends too. An empty volume tells the two apart.
+            empty_id = self._request(error.plan, NewVolume(error.plan.size_gib, {UNFINISHED: DRILL}, name=name))
+            on_created(empty_id)
+            if volume_state(self._await_creation(error.plan, empty_id)) is VolumeState.FAILED:
+                raise ServerError(f"{error}. An empty volume fails too, so the backends are the cause") from error
+            raise UnreadableBackup(
+                f"its backup {error.plan.backup.id} can't be read, while an empty volume works: {error}"
+            ) from error
+        return [replace(device, delete_on_termination=False) for device in devices]
 
     def finish(self, plans: Sequence[VolumePlan], attached_ids: Sequence[str]) -> None:
         """Unmark the server's volumes, and delete unused duplicates that a killed run's late request has created."""
@@ -159,8 +185,10 @@ class VolumeCreator:
                         if self._cinder.find_volume(volume_id) == volume:  # else another request was faster
                             raise
                 case VolumeState.HELD:
-                    raise ServerError(f"volume {volume_id} can't be deleted: it is {volume.status}")
-        raise ServerError(f"Cinder has not deleted volume {volume_id} within --timeout")
+                    raise ServerError(
+                        f"volume {volume_id} can't be deleted: it is {volume.status}; see `openstack volume show`"
+                    )
+        raise ServerError(f"Cinder has not deleted volume {volume_id} within --timeout: see the log of cinder-volume")
 
     def _list_restored(self, plans: Sequence[VolumePlan]) -> list[CinderVolume]:
         """Return this user's restored copies of the planned volumes, from any backup. Waits for running deletes."""
@@ -196,60 +224,107 @@ class VolumeCreator:
                 self._cinder.delete_attachment(reservation.id, self._token)
 
     def _create(self, plan: VolumePlan, name: str | None, metadata: dict[str, str]) -> str:
-        """Begin to create the volume from its backup, and return its ID."""
-        self._cloud.gateway.grant_access(plan.backup)
-        volume = NewVolume(
-            image_id=plan.backup.id,
-            size=plan.size_gib,
-            metadata=metadata,
-            name=name,
-            description=plan.old.description,
-            volume_type=plan.type_id,
-            availability_zone=self._availability_zone(),
-        )
-        return self._cinder.create_volume(volume, self._token)
+        """Begin to create the volume from its backup, once the download limit allows it, and return its ID."""
+        volume = NewVolume(plan.size_gib, metadata, plan.backup.id, name, plan.old.description)
+        with self._downloads.admitting(plan.size_gib):
+            self._cloud.gateway.grant_access(plan.backup)
+            return self._request(plan, volume)
 
-    def _availability_zone(self) -> str | None:
-        """Return the server's availability zone if Cinder has it too. Nova may refuse volumes of another zone."""
-        zone = (self._zone or "").partition(":")[0]
-        return zone if zone and zone in self._cinder.list_availability_zones() else None
+    def _request(self, plan: VolumePlan, volume: NewVolume) -> str:
+        """Request `volume` with the plan's type, in the first of its zones that Cinder accepts. Return its ID."""
+        volume = replace(volume, volume_type=plan.type.id if plan.type else None)
+        for zone in plan.zones[:-1]:
+            with ignoring(400):
+                return self._cinder.create_volume(replace(volume, availability_zone=zone), self._token)
+        return self._cinder.create_volume(replace(volume, availability_zone=plan.zones[-1]), self._token)
 
-    def _make_attachable(self, plans: Sequence[VolumePlan], ids: Sequence[str]) -> list[BlockDevice]:
+    def _make_attachable(self, plans: Sequence[VolumePlan], ids: Sequence[str], notes: list[str]) -> list[BlockDevice]:
         """Wait for the volumes' data, restore their settings, and return their block devices."""
-        volumes = list(map(self._await_download, plans, ids))
+        volumes = [self._await_download(plan, volume_id, notes) for plan, volume_id in zip(plans, ids, strict=True)]
         devices = []
         for plan, volume in zip(plans, volumes, strict=True):
             if _is_unused(volume):
-                self._restore_settings(plan.old, volume)
+                self._restore_settings(plan.old, volume, notes)
             devices.append(_block_device(plan.old, volume.id))
         return devices
 
-    def _await_download(self, plan: VolumePlan, volume_id: str) -> CinderVolume:
+    def _await_download(self, plan: VolumePlan, volume_id: str, notes: list[str]) -> CinderVolume:
+        """Return the volume once it has its data, and note any copy in Cinder's cache. A failed volume is deleted."""
+        volume = self._await_creation(plan, volume_id)
+        if volume_state(volume) is VolumeState.FAILED:
+            error = self._diagnose(plan, volume_id)
+            with suppress(ServerError):
+                self.delete(volume_id)
+            raise error
+        if copy_ids := [copy.id for copy in self._cinder.list_cached_copies(volume)]:
+            notes.append(
+                f"Cinder's image-volume cache keeps a copy of its {plan.old.title}: remove it with "
+                f"`openstack volume delete {' '.join(copy_ids)}`"
+            )
+        return volume
+
+    def _await_creation(self, plan: VolumePlan, volume_id: str) -> CinderVolume:
+        """Return the volume once its creation has succeeded or failed."""
         for _ in poll(self._timeout_s):
             volume = self._cinder.get_volume(volume_id)
-            state = volume_state(volume)
-            if state is VolumeState.FAILED:
-                reason = self._cinder.explain_failure(volume_id, self._token)
-                with suppress(ServerError):
-                    self.delete(volume_id)
-                raise UnreadableBackup(f"Cinder could not create its {plan.old.title}: {reason}")
-            if state is not VolumeState.DOWNLOADING:
+            if volume_state(volume) is not VolumeState.DOWNLOADING:
                 return volume
-        raise ServerError(f"Cinder has not created its {plan.old.title} within --timeout; it goes on")
+        raise ServerError(
+            f"Cinder has not created its {plan.old.title} within --timeout: repeat the command with a longer one, or "
+            f"{self._cinder.explain_failure(volume_id, self._token)}"
+        )
 
-    def _restore_settings(self, old: Volume, volume: CinderVolume) -> None:
+    def _diagnose(self, plan: VolumePlan, volume_id: str) -> ServerError:
+        """Build the error for a volume that Cinder could not create, with the remedy that Cinder's messages suggest."""
+        problem = (
+            f"Cinder could not create its {plan.old.title}: {self._cinder.explain_failure(volume_id, self._token)}"
+        )
+        space = describe_space(plan.size_gib)
+        messages = self._cinder.list_messages(volume_id, self._token)
+        if any(message.is_lack_of_conversion_space for message in messages):
+            return ServerError(
+                f"{problem}. It needs {space}: enlarge that directory, or lower --parallel-gib if other volumes have "
+                "filled it, and repeat the command"
+            )
+        if not messages:  # Cinder leaves none if it fails after the download, as when its second copy finds no space
+            return ServerError(f"{problem}. Check that its backend works, and that it has {space}")
+        return _DownloadOrBackendFailed(
+            f"{problem}. Check the capacity of Cinder's backends, and the gateway's log for a failed download. "
+            "A download that outlasts a token needs [service_user] in cinder.conf",
+            plan,
+        )
+
+    def _restore_settings(self, old: Volume, volume: CinderVolume, notes: list[str]) -> None:
         """Give a new volume its old flags, and replace the backup's properties with its old image metadata."""
         token = self._token
-        if old.image_metadata:
-            self._cinder.set_image_metadata(volume.id, old.image_metadata, token)
+        kept_keys = self._set_image_metadata(volume, old.image_metadata)
+        if lost_keys := old.image_metadata.keys() - kept_keys:
+            notes.append(f"its {old.title} lacks the image metadata {listed(sorted(lost_keys))}, which Cinder refuses")
         if not (old.bootable or old.is_root):
             self._cinder.clear_bootable(volume.id, token)
         if old.read_only:
             self._cinder.set_read_only(volume.id, token)
-        inherited = volume.image_properties.keys() - old.image_metadata.keys()
+        inherited = volume.image_properties.keys() - kept_keys
         # DESCRIBED goes last, because it makes a repeated run do all of this again.
         for key in sorted(inherited, key=lambda key: (key == DESCRIBED, key)):
             self._cinder.unset_image_metadata(volume.id, key, token)
+
+    def _set_image_metadata(self, volume: CinderVolume, metadata: dict[str, str]) -> set[str]:
+        """Set as much of the image metadata as Cinder accepts, and return the keys that now have their values.
+
+        A volume inherits any property from an image, but Cinder's API refuses some, such as a key with `@`.
+        """
+        if not metadata:
+            return set()
+        with ignoring(*_INVALID_METADATA):
+            self._cinder.set_image_metadata(volume.id, metadata, self._token)
+            return set(metadata)
+        kept_keys = {key for key, _ in metadata.items() & volume.image_properties.items()}
+        for key in sorted(metadata.keys() - kept_keys):
+            with ignoring(*_INVALID_METADATA):
+                self._cinder.set_image_metadata(volume.id, {key: metadata[key]}, self._token)
+                kept_keys.add(key)
+        return kept_keys
 
 
 def _block_device(old: Volume, volume_id: str) -> BlockDevice:

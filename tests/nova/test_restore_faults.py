@@ -238,10 +238,10 @@ def test_a_drill_fails_for_an_unreadable_backup_but_not_for_a_lack_of_backends_o
     home.back_up_to(other, "--volumes")
     nowhere = mapping(tmp_path, add_type(other, "nowhere", {"volume_backend_name": "missing"}))
     assert "missing: a working backend" in other.run(f"{RESTORE} db {nowhere} --dry-run", 1)["db"]["reason"]
-    nowhere = mapping(
+    full = mapping(
         tmp_path, add_type(other, "full", {"free_capacity_gb": ">= 1e9", "RESKEY:availability_zones": "az1"})
     )
-    assert "An empty volume fails too" in other.run(f"{DRILL} db {nowhere}", 1)["db"]["reason"]
+    assert "An empty volume fails too" in other.run(f"{DRILL} db {full}", 1)["db"]["reason"]
 
     other.operator.add_flavor("huge", 1 << 30)
     other.operator.ask(f"{other.nova.url}/os-quota-sets/{other.project}", {"quota_set": {"ram": -1}}, "PUT")

@@ -69,11 +69,6 @@ class Cinder:
     def list_pools(self) -> list[Pool]:
         return self._client.get("scheduler-stats/get_pools", query={"detail": "true"}).read(list[Pool], "pools")
 
-    def list_backends_for(self, type_id: str) -> set[str]:
-        """Return the hosts or clusters on which the scheduler would place a volume of the type, ignoring its size."""
-        response = self._client.get("scheduler-stats/get_pools", query={"volume_type": type_id})
-        return {pool.name.partition("#")[0] for pool in response.read(list[Pool], "pools")}
-
     # Volumes.
 
     def get_volume(self, volume_id: str) -> CinderVolume:

@@ -86,6 +86,16 @@ class VolumeType(Struct):
     def allows_multiattach(self) -> bool:
         return self.extra_specs.get("multiattach") == "<is> True"
 
+    def allows_pool(self, pool: "Pool") -> bool:
+        """Return whether the pool has the type's `volume_backend_name`, if the type names one in a single word.
+
+        Expressions and other extra specs are not evaluated. Cinder can filter its list of pools by type, but that
+        request fails in its default capacity filter.
+        """
+        specs = self.extra_specs
+        name = specs.get("volume_backend_name") or specs.get("capabilities:volume_backend_name", "")
+        return len(name.split()) != 1 or name == pool.capabilities.get("volume_backend_name")
+
     def allows_zone(self, availability_zone: str) -> bool:
         zones = self.extra_specs.get("RESKEY:availability_zones")
         return zones is None or availability_zone in map(str.strip, zones.split(","))

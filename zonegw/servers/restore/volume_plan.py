@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from zonegw.servers.adapters.cinder import CINDER, Quota, quota_for
-from zonegw.servers.adapters.cinder_records import CinderVolume, VolumeService, VolumeType
+from zonegw.servers.adapters.cinder_records import CinderVolume, Pool, VolumeService, VolumeType
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.model.backups import Backup
@@ -147,13 +147,16 @@ class VolumePlacement:
     def __init__(self, cloud: Cloud, server_zone: str | None) -> None:
         self._cloud = cloud
         self._server_zone = (server_zone or "").partition(":")[0]
-        self._zones_by_type: dict[str, set[str]] = {}
         self._refusal: Refused | None = None
         self.remarks: set[str] = set()
 
     @cached_property
     def _backends(self) -> list[VolumeService]:
         return self._cloud.cinder.list_volume_services()
+
+    @cached_property
+    def _pools(self) -> list[Pool]:
+        return self._cloud.cinder.list_pools()
 
     @cached_property
     def _nova_zones(self) -> set[str]:
@@ -187,11 +190,9 @@ class VolumePlacement:
         working = [backend for backend in self._backends if backend.is_working]
         if volume_type is None:
             return {backend.zone for backend in working}
-        if volume_type.id not in self._zones_by_type:
-            names = self._cloud.cinder.list_backends_for(volume_type.id)
-            zones = {backend.zone for backend in working if backend.host in names or backend.cluster in names}
-            self._zones_by_type[volume_type.id] = set(filter(volume_type.allows_zone, zones))
-        return self._zones_by_type[volume_type.id]
+        names = {pool.name.partition("#")[0] for pool in self._pools if volume_type.allows_pool(pool)}
+        zones = {backend.zone for backend in working if backend.host in names or backend.cluster in names}
+        return set(filter(volume_type.allows_zone, zones))
 
     def _choose(self, plan: VolumePlan, zones: set[str]) -> None:
         """Give the volume the server's zone, else Cinder's default if all zones would do, else a zone that works."""

@@ -113,7 +113,8 @@ def conversion_space(cloud, size_mib):
     """Limit the target's image_conversion_dir. The mount is private to Cinder's processes."""
     directory = cloud.base / OTHER / "cinder/conversion"
     directory.mkdir(exist_ok=True)
-    in_cinder = "nsenter", "--mount", f"--target={cloud.cinders[OTHER].identity.pid}"
+    pid = cloud.cinders[OTHER].identity.pid
+    in_cinder = "nsenter", f"--target={pid}", "--mount", f"--pid=/proc/{pid}/ns/pid_for_children"
     machine.run(*in_cinder, "mount", "-n", "-t", "tmpfs", "-o", f"size={size_mib}m", "small", directory)
     try:
         yield
@@ -203,6 +204,7 @@ def test_a_restore_that_loses_its_lease_or_gets_none_says_so_and_goes_on(users, 
         assert warnings[0] in caplog.text
 
 
+@pytest.mark.needs("wan")  # for nsenter
 def test_a_small_conversion_directory_is_named_and_suffices_for_one_volume_at_a_time(cloud, users, tmp_path):
     home, other = users
     server = home.build("app", block_device_mapping_v2=[disk(volumes.filled(home))])
@@ -229,31 +231,6 @@ def test_a_small_conversion_directory_is_named_and_suffices_for_one_volume_at_a_
         run(other, restore)
     assert_equal(home.records(), other.records())
     assert [volume["availability_zone"] for volume in volumes.listed(other)] == ["az1"] * 3
-
-
-def test_a_drill_fails_for_an_unreadable_backup_but_not_for_a_lack_of_backends_or_hosts(cloud, users, tmp_path):
-    home, other = users
-    server = home.build("db", block_device_mapping_v2=[disk(home.add_volume())])
-    small = home.build("web")
-    home.back_up_to(other, "--volumes")
-    nowhere = mapping(tmp_path, add_type(other, "nowhere", {"volume_backend_name": "missing"}))
-    assert "missing: a working backend" in other.run(f"{RESTORE} db {nowhere} --dry-run", 1)["db"]["reason"]
-    full = mapping(
-        tmp_path, add_type(other, "full", {"free_capacity_gb": ">= 1e9", "RESKEY:availability_zones": "az1"})
-    )
-    assert "An empty volume fails too" in other.run(f"{DRILL} db {full}", 1)["db"]["reason"]
-
-    other.operator.add_flavor("huge", 1 << 30)
-    other.operator.ask(f"{other.nova.url}/os-quota-sets/{other.project}", {"quota_set": {"ram": -1}}, "PUT")
-    (tmp_path / "huge.toml").write_text('[flavors]\ntiny = "huge"\n')
-    output = run(other, f"{DRILL} web --map {tmp_path / 'huge.toml'}", 1).stdout
-    assert re.search(rf"{small}\): it could not be tried: .*No valid host.*{REQUEST_ID}.*compute capacity", output)
-    assert [cloud.reported(server_id)["drill"] for server_id in (server, small)] == [None, None]
-
-    with cloud.store_away(HOME), cloud.store_away(OTHER):
-        assert "can't be read" in run(other, f"{DRILL} db", 1).stdout
-    assert cloud.reported(server)["drill"]["passed"] is False
-    assert volumes.listed(other) == []
 
 
 def test_a_volume_goes_to_its_type_s_zone_and_refused_metadata_and_a_cached_copy_are_named(users, tmp_path):
@@ -312,3 +289,28 @@ def test_the_plan_checks_nova_s_other_quotas_and_a_shared_floating_ip_counts_onc
     assert [row["floating_ips"][0]["new"] for row in rows] == [floating["floating_ip_address"]] * 2
     delete(other, rows[0]["new_server"])
     assert reasons_with(other, server_group_members=1) == one_too_many
+
+
+def test_a_drill_fails_for_an_unreadable_backup_but_not_for_a_lack_of_backends_or_hosts(cloud, users, tmp_path):
+    home, other = users
+    server = home.build("db", block_device_mapping_v2=[disk(home.add_volume())])
+    small = home.build("web")
+    home.back_up_to(other, "--volumes")
+    nowhere = mapping(tmp_path, add_type(other, "nowhere", {"volume_backend_name": "missing"}))
+    assert "missing: a working backend" in other.run(f"{RESTORE} db {nowhere} --dry-run", 1)["db"]["reason"]
+    full = mapping(
+        tmp_path, add_type(other, "full", {"free_capacity_gb": ">= 1e9", "RESKEY:availability_zones": "az1"})
+    )
+    assert "An empty volume fails too" in other.run(f"{DRILL} db {full}", 1)["db"]["reason"]
+
+    other.operator.add_flavor("huge", 1 << 30)
+    other.operator.ask(f"{other.nova.url}/os-quota-sets/{other.project}", {"quota_set": {"ram": -1}}, "PUT")
+    (tmp_path / "huge.toml").write_text('[flavors]\ntiny = "huge"\n')
+    output = run(other, f"{DRILL} web --map {tmp_path / 'huge.toml'}", 1).stdout
+    assert re.search(rf"{small}\): it could not be tried: .*No valid host.*{REQUEST_ID}.*compute capacity", output)
+    assert [cloud.reported(server_id)["drill"] for server_id in (server, small)] == [None, None]
+
+    with cloud.store_away(HOME), cloud.store_away(OTHER):
+        assert "can't be read" in run(other, f"{DRILL} db", 1).stdout
+    assert cloud.reported(server)["drill"]["passed"] is False
+    assert volumes.listed(other) == []

@@ -115,7 +115,7 @@ class Nova:
             advice += f" for {request_id}"
             action = self._client.get(f"{path}/{request_id}", version=self._latest).read(Action, "instanceAction")
             reason = next(event.details for event in action.events if event.details)
-            return f"{reason}; {advice}"
+            return f"{reason.rstrip('. ')}; {advice}"
         return advice
 
     # Backing up servers.

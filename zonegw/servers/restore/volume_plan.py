@@ -14,17 +14,17 @@ from zonegw.servers.model.backups import Backup
 from zonegw.servers.model.volumes import GIB, SOURCE, UNFINISHED, Volume, correct_buses
 
 _SIZE_QUOTA = "per_volume_gigabytes"
+_STOCK_DEFAULT_ZONE = "nova"
 
 
 @dataclass
 class VolumePlan:
-    """The plan to restore the volume `old` from `backup`. Without a `type`, Cinder takes its default type."""
+    """The plan to restore the volume `old` from `backup`. A missing type or zone means Cinder's default."""
 
     old: Volume
     backup: Backup
     type: VolumeType | None = None
-    zones: Sequence[str | None] = (None,)
-    """The availability zones to request, until Cinder accepts one. None is Cinder's default, which may not exist."""
+    availability_zone: str | None = None
 
     @property
     def type_name(self) -> str:
@@ -147,7 +147,7 @@ class VolumePlacement:
     def __init__(self, cloud: Cloud, server_zone: str | None) -> None:
         self._cloud = cloud
         self._server_zone = (server_zone or "").partition(":")[0]
-        self._refusal: Refused | None = None
+        self._failure: str | None = None
         self.remarks: set[str] = set()
 
     @cached_property
@@ -164,15 +164,15 @@ class VolumePlacement:
 
     def place(self, plans: Sequence[VolumePlan]) -> list[str]:
         """Give one server's volumes their zones, if possible the same. Return a phrase for each missing backend."""
-        if self._server_zone:
-            for plan in plans:  # in case that no better choice is found
-                plan.zones = [self._server_zone, None]
+        for plan in plans:  # this stands if the backends offer no choice
+            plan.availability_zone = self._server_zone or None
+        if self._failure:  # each further request could wait for a scheduler that is down
+            return [self._failure]
         try:
             candidates = [self._usable_zones(plan.type) for plan in plans]
         except Refused as error:
-            self._refusal = error
-            self.remarks.add(f"not checked: Cinder's backends and availability zones ({error})")
-            return []
+            self._failure = f"a list of Cinder's backends ({error})"
+            return [self._failure]
         common = set.intersection(*candidates)
         missing = []
         for plan, zones in zip(plans, candidates, strict=True):
@@ -185,8 +185,6 @@ class VolumePlacement:
 
     def _usable_zones(self, volume_type: VolumeType | None) -> set[str]:
         """Return the zones that the type allows, and that have a working backend for it."""
-        if self._refusal:  # each further request could wait for a scheduler that is down
-            raise self._refusal
         working = [backend for backend in self._backends if backend.is_working]
         if volume_type is None:
             return {backend.zone for backend in working}
@@ -195,17 +193,17 @@ class VolumePlacement:
         return set(filter(volume_type.allows_zone, zones))
 
     def _choose(self, plan: VolumePlan, zones: set[str]) -> None:
-        """Give the volume the server's zone, else Cinder's default if all zones would do, else a zone that works."""
+        """Give the volume the server's zone, else Cinder's default if that is safe, else a zone that works."""
         if self._server_zone in zones:
-            plan.zones = [self._server_zone]
+            plan.availability_zone = self._server_zone
             return
-        preferred = min(zones & self._nova_zones or zones)
-        if len(zones) > 1 and all(backend.zone in zones for backend in self._backends):
-            plan.zones = [None, preferred]
-            where = f"default availability zone, or else {preferred!r}"
+        # No API shows the default zone. Unless it was configured, Cinder accepts it even if it has no backend.
+        if _STOCK_DEFAULT_ZONE in zones and all(backend.zone in zones for backend in self._backends):
+            plan.availability_zone = None
+            where = "default availability zone"
         else:
-            plan.zones = [preferred]
-            where = f"availability zone {preferred!r}"
+            plan.availability_zone = min(zones & self._nova_zones or zones)
+            where = f"availability zone {plan.availability_zone!r}"
         if len(zones | self._nova_zones) > 1:
             self.remarks.add(
                 f"volumes go to Cinder's {where}. Not checked: with cross_az_attach = false, Nova builds their servers "

@@ -231,12 +231,10 @@ class VolumeCreator:
             return self._request(plan, volume)
 
     def _request(self, plan: VolumePlan, volume: NewVolume) -> str:
-        """Request `volume` with the plan's type, in the first of its zones that Cinder accepts. Return its ID."""
-        volume = replace(volume, volume_type=plan.type.id if plan.type else None)
-        for zone in plan.zones[:-1]:
-            with ignoring(400):
-                return self._cinder.create_volume(replace(volume, availability_zone=zone), self._token)
-        return self._cinder.create_volume(replace(volume, availability_zone=plan.zones[-1]), self._token)
+        """Request `volume` with the plan's type and availability zone, and return its ID."""
+        type_id = plan.type.id if plan.type else None
+        volume = replace(volume, volume_type=type_id, availability_zone=plan.availability_zone)
+        return self._cinder.create_volume(volume, self._token)
 
     def _make_attachable(self, plans: Sequence[VolumePlan], ids: Sequence[str], notes: list[str]) -> list[BlockDevice]:
         """Wait for the volumes' data, restore their settings, and return their block devices."""
@@ -289,7 +287,7 @@ class VolumeCreator:
         if not messages:  # Cinder leaves none if it fails after the download, as when its second copy finds no space
             return ServerError(f"{problem}. Check that its backend works, and that it has {space}")
         return _DownloadOrBackendFailed(
-            f"{problem}. Check the capacity of Cinder's backends, and the gateway's log for a failed download. "
+            f"{problem}. Check cinder-scheduler's log for a lack of capacity, and the gateway's for a failed download. "
             "A download that outlasts a token needs [service_user] in cinder.conf",
             plan,
         )

@@ -90,10 +90,15 @@ class Cinder:
         """Begin to create a volume from the snapshot, and return its ID."""
         return self._create("volume", {"snapshot_id": snapshot_id, "size": size_gib, "name": name})
 
-    def upload_volume(self, volume_id: str, image_name: str) -> str:
-        """Begin to upload the volume as a private raw image, and return the image's ID."""
+    def upload_volume(self, volume_id: str, image_name: str, disk_format: str) -> str:
+        """Begin to upload the volume as a private image, and return the image's ID."""
         action = "os-volume_upload_image"
-        image = {"image_name": image_name, "disk_format": "raw", "container_format": "bare", "visibility": "private"}
+        image = {
+            "image_name": image_name,
+            "disk_format": disk_format,
+            "container_format": "bare",
+            "visibility": "private",
+        }
         response = self._client.request("POST", f"volumes/{volume_id}/action", {action: image})
         self._request_ids[volume_id] = response.headers.get("X-OpenStack-Request-ID")
         return response.read(str, action, "image_id")

@@ -66,6 +66,13 @@ class Finding(msgspec.Struct, kw_only=True):
     selection: str = ""
 
 
+class RefusedSize(msgspec.Struct):
+    """The bytes that a refused upload sent, and the size in bytes of the disk that they describe, if that is known."""
+
+    size: int
+    virtual_size: int | None = None
+
+
 class _Overview(msgspec.Struct):
     zone: str
     status: object = None
@@ -126,6 +133,10 @@ class Gateway:
         with ignoring(404):
             return list(self._list(list[Backup], "backups", zone=zone))
         raise ServerError("this zone's gateway is of an earlier release: upgrade it")
+
+    def find_refused_size(self, image_id: str) -> RefusedSize | None:
+        """Return the size of the image's upload if the gateway refused that size. Release 0.4.0 never reports it."""
+        return self._client.find(RefusedSize, f"zonegw/v1/backups/{image_id}/refused-size")
 
     def list_findings(self) -> list[Finding]:
         return list(self._list(list[Finding], "findings"))

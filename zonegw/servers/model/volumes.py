@@ -17,7 +17,7 @@ UNFINISHED = "zonegw_restoring"
 """The metadata key that marks the volumes of an unfinished restore, or of a drill."""
 
 _OF_BACKUP = re.compile(
-    r"server_(\d+|more_\d+|name|described|image|deleted|disk|disk_id|disk_bytes|point|partial|quiesced|shares)"
+    r"server_(\d+|more_\d+|name|described|image|deleted|disk|disk_id|disk_bytes|disk_device|point|partial|quiesced|shares)"
     r"|instance_uuid|image_type|backup_type|os_glance.*"
 )
 

@@ -23,7 +23,16 @@ def test_a_volume_above_the_limit_goes_alone():
     [("me", MARK, 3600, True), ("me", MARK, 0, False), ("tenant", MARK, 3600, False), ("me", {}, 3600, False)],
 )
 def test_only_this_user_s_restores_delay_a_volume_and_only_until_the_timeout(user, metadata, timeout_s, waits):
-    lists = [[CinderVolume("earlier", "downloading", 100, user_id=user, metadata=metadata)], []]
-    cloud = SimpleNamespace(user="me", cinder=SimpleNamespace(list_incomplete_volumes=lambda: lists.pop(0)))
+    lists = [
+        [
+            CinderVolume(
+                "earlier", "downloading", 100, user_id=user, metadata=metadata, created_at="1970-01-01T00:00:00"
+            )
+        ],
+        [],
+    ]
+    cloud = SimpleNamespace(
+        user="me", cinder=SimpleNamespace(now_s=lambda: 1, list_incomplete_volumes=lambda: lists.pop(0))
+    )
     with DownloadLimit(cloud, 100, timeout_s).admitting(1):
         assert (lists == []) == waits

@@ -6,11 +6,11 @@ free space first, but reserves none, so concurrent downloads can fill that disk.
 
 import math
 import threading
-import time
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 
 from raftreg.service.human_values import listed
+from zonegw.servers.adapters.client import seconds_of
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.jobs import poll
 from zonegw.servers.log import log
@@ -36,7 +36,7 @@ class DownloadLimit:
     """Delays new volumes while this user's restores and drills have too many GiB in flight.
 
     The count comes from Cinder, so it includes the volumes of other runs, and no job has to release anything. A
-    download stops counting `timeout_s` after this run first saw it, since it may be stuck for good.
+    download stops counting `timeout_s` after its volume was created, since it may be stuck for good.
     """
 
     def __init__(self, cloud: Cloud, limit_gib: int, timeout_s: int) -> None:
@@ -44,28 +44,27 @@ class DownloadLimit:
         self._limit_gib = limit_gib
         self._timeout_s = timeout_s
         self._lock = threading.Lock()
-        self._first_seen_s: dict[str, float] = {}
         self._overdue: set[str] = set()
 
     @contextmanager
     def admitting(self, size_gib: int) -> Iterator[None]:
         """Wait until a volume of this size fits, and hold back other jobs while the block requests it.
 
-        Raises ServerError.
+        Smaller volumes that fit may overtake it, since it may wait for a stuck download. Raises ServerError.
         """
-        with self._lock:
-            for waited_s in poll(math.inf):
+        for waited_s in poll(math.inf):
+            with self._lock:
                 in_flight = self._read_in_flight()
                 if may_start(size_gib, sum(in_flight.values()), self._limit_gib):
-                    break
-                if not waited_s:
-                    log.info(
-                        "a volume of %d GiB waits for the download of %s, to stay within --parallel-gib %d",
-                        size_gib,
-                        listed(sorted(in_flight)),
-                        self._limit_gib,
-                    )
-            yield
+                    yield
+                    return
+            if not waited_s:
+                log.info(
+                    "a volume of %d GiB waits for the download of %s, to stay within --parallel-gib %d",
+                    size_gib,
+                    listed(sorted(in_flight)),
+                    self._limit_gib,
+                )
 
     def _read_in_flight(self) -> dict[str, int]:
         """Return the sizes of the downloads that count, by volume ID."""
@@ -73,8 +72,7 @@ class DownloadLimit:
         for volume in self._cloud.cinder.list_incomplete_volumes():
             if volume.user_id != self._cloud.user or UNFINISHED not in volume.metadata:
                 continue
-            now_s = time.monotonic()
-            if now_s - self._first_seen_s.setdefault(volume.id, now_s) < self._timeout_s:
+            if self._cloud.cinder.now_s() - seconds_of(volume.created_at) < self._timeout_s:
                 sizes[volume.id] = volume.size
             elif volume.id not in self._overdue:
                 self._overdue.add(volume.id)

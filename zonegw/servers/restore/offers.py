@@ -22,7 +22,7 @@ class Offers:
         return Offer(
             flavors=[flavor for flavor, projects in self._flavors if flavor.is_public or project in projects],
             topology=self._inventory.read_topology(project),
-            hosts=self._working_hosts,
+            hosts=self.working_hosts,
             key_pairs=self._key_pairs,
             nova_supports=self._cloud.nova.supports,
             shows_allocation=self._shows_allocation,
@@ -38,7 +38,7 @@ class Offers:
         return self._cloud.neutron.has_extension("ip_allocation")
 
     @cached_property
-    def _working_hosts(self) -> int:
+    def working_hosts(self) -> int:
         services = self._cloud.nova.list_compute_services()
         return sum(service.status == "enabled" and service.state == "up" for service in services)
 

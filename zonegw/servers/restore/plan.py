@@ -286,6 +286,8 @@ class Plan:
         match.missing += missing_in_cinder
         match.missing += self._access.missing_access(plan, with_ports=not options.is_drill)
         shortages = [] if options.is_drill else quota.reserve_server(plan)
+        if not self._offers.working_hosts:
+            shortages.append("a compute host that is up and enabled")
         if plan.volumes and not missing_in_cinder:
             shortages += self._placement.place(plan.volumes)
             if not options.is_drill:

@@ -55,7 +55,7 @@ class Plan:
         self.outcomes: list[Outcome] = []
         """The outcomes of all selected servers."""
         self.ready: list[ServerPlan] = []
-        """The servers to build. They include servers that lack only quota or a backend of Cinder."""
+        """The servers to build. They include servers that lack only quota, a host or a backend."""
         self.existing: list[ServerPlan] = []
         """The servers that are restored already, and are to get their floating IPs."""
         self.lacking: dict[str, tuple[Topology, ResourcePlan]] = {}
@@ -269,7 +269,7 @@ class Plan:
     def _decide_readiness(self, plan: ServerPlan, quota: ProjectQuota, volumes: VolumeOffer) -> None:
         """End the outcome of a server to build as READY or FAILED.
 
-        A server that lacks only quota or a backend of Cinder is READY with a reason: a dry run fails it, and a real run
+        A server that lacks only quota, a host or a backend is READY with a reason: a dry run fails it, and a real run
         lets the services decide.
         """
         options = self._options

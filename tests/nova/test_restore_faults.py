@@ -204,7 +204,7 @@ def test_a_restore_that_loses_its_lease_or_gets_none_says_so_and_goes_on(users, 
         assert warnings[0] in caplog.text
 
 
-@pytest.mark.needs("wan")  # for nsenter
+@pytest.mark.needs("nsenter", "umount")
 def test_a_small_conversion_directory_is_named_and_suffices_for_one_volume_at_a_time(cloud, users, tmp_path):
     home, other = users
     server = home.build("app", block_device_mapping_v2=[disk(volumes.filled(home))])

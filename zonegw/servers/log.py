@@ -2,6 +2,7 @@
 
 import logging
 import sys
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -10,6 +11,8 @@ from raftreg.service.log_output import TextLines
 
 log = logging.getLogger("zonegw.servers")
 _subject: ContextVar[dict[str, str]] = ContextVar("subject")
+_unanswered: dict[int, tuple[str, dict[str, str]]] = {}
+"""The change that each thread has requested without a response so far, with the thread's log fields."""
 
 
 @contextmanager
@@ -20,6 +23,16 @@ def working_on(**fields: str) -> Iterator[None]:
         yield
     finally:
         _subject.reset(previous)
+
+
+@contextmanager
+def awaiting_response(request: str) -> Iterator[None]:
+    """Remember a change during the block, so that it is logged even if the command is interrupted meanwhile."""
+    _unanswered[threading.get_ident()] = request, _subject.get({})
+    try:
+        yield
+    finally:
+        del _unanswered[threading.get_ident()]
 
 
 @contextmanager
@@ -35,6 +48,8 @@ def logging_to_stderr(command: str, *, debug: bool) -> Iterator[None]:
     try:
         yield
     except BaseException:
+        for request, fields in _unanswered.copy().values():
+            log.warning("%s: no response yet, so its effect is unknown", request, extra={"fields": fields})
         log.debug("the command has ended with an error", exc_info=True)
         raise
     finally:

@@ -45,7 +45,10 @@ def run_with_progress(
                     # One write, so that the log of another thread can't split the line.
                     sys.stderr.write(f"{number} of {len(jobs)}: {_title(outcome)}: {outcome.result}\n")
         except KeyboardInterrupt:
-            raise RuntimeError("interrupted: Nova continues the started work; repeat the command to finish") from None
+            raise RuntimeError(
+                "interrupted: Nova and Cinder continue the started work; repeat the command to finish it, and to "
+                "remove its temporary objects"
+            ) from None
     return [job.outcome for job in jobs]
 
 

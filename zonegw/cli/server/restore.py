@@ -180,9 +180,11 @@ def _plan_and_restore(
         jobs = Restore(builder).prepare_jobs(plan.ready + plan.existing)
         run_with_progress("servers", jobs, arguments.parallel, arguments.parallel)
     remarks = [*plan.remarks, *remarks, *lease_warnings, *_advice(options, outcomes)]
-    incomplete = 0 if arguments.drill else sum(outcome.result != FAILED for outcome in plan.incomplete)
+    incomplete = [] if arguments.drill else [outcome.name for outcome in plan.incomplete if outcome.result != FAILED]
     if incomplete:
-        remarks.append(f"no backup holds the volumes or the vTPM state of {human_values.counted(incomplete, 'server')}")
+        remarks.append(
+            f"a volume or the vTPM state is missing in the recovery point of {human_values.listed(incomplete)}"
+        )
     status = print_report(arguments, cloud, outcomes, outcomes, remarks, creations)
     if status == 0 and incomplete:
         status = EXIT_SKIPPED
@@ -235,5 +237,7 @@ def _advice(options: RestoreOptions, outcomes: Sequence[Outcome]) -> Iterator[st
     creatable = re.compile("[:;] (network|a subnet|security group|server group) '?")
     if not options.create_networks and any(creatable.search(row.reason.partition("more exposed")[0]) for row in failed):
         yield "--create-networks creates a project's missing networks and groups, if its backups hold them"
+    if any(re.search("[:;] (flavor|volume type) '", outcome.reason) for outcome in failed):
+        yield "create a missing flavor or volume type, or name a replacement with --map"
     if not options.accept_exposure and any(outcome.exposures for outcome in failed):
         yield "for a server that would be more exposed, remove the difference, or name it with --accept-exposure"

@@ -9,7 +9,7 @@ import logging
 import re
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
@@ -22,7 +22,7 @@ from keystoneauth1.session import Session
 
 from zonegw.errors import ConfigError
 from zonegw.servers.errors import Refused
-from zonegw.servers.log import log
+from zonegw.servers.log import awaiting_response, log
 
 T = TypeVar("T")
 Fields = Mapping[str, object]
@@ -151,9 +151,11 @@ class Client:
         request = f"{method} /{path}"
         if path.endswith("/action") and isinstance(body, dict):
             request += f" {next(iter(body))}"
-        level = logging.INFO if options.get("is_change", method != "GET") else logging.DEBUG
+        is_change = options.get("is_change", method != "GET")
+        level = logging.INFO if is_change else logging.DEBUG
         try:
-            response = self._send(method, path, body, options)
+            with awaiting_response(f"{name}: {request}") if is_change else nullcontext():
+                response = self._send(method, path, body, options)
         except ClientException as error:
             log.log(level, "%s: %s: no response, so its effect is unknown", name, request)
             raise Refused(

@@ -60,14 +60,14 @@ class AttachedVolumes:
 
     def nfs_warnings(self, volumes: Sequence[Volume]) -> Iterator[str]:
         """Yield a note on each volume on NFS that should be saved. No API shows whether its snapshots work."""
+        needs = "`nfs_snapshot_support = true` in cinder.conf"
+        if any(volume.is_root and "os_require_quiesce" in volume.image_metadata for volume in volumes):
+            needs += ", and a guest without os_require_quiesce"
         for volume in volumes:
             if volume.omitted in (None, "failed"):
                 with suppress(Refused):
                     if self._backends.is_on_nfs(self._cloud.cinder.get_volume(volume.id)):
-                        yield (
-                            f"its {volume.title} is on NFS: Cinder's generic NFS driver takes snapshots only with "
-                            "`nfs_snapshot_support = true`, and can't for a boot volume's guest with os_require_quiesce"
-                        )
+                        yield f"its {volume.title} is on NFS: snapshots by Cinder's generic NFS driver need {needs}"
 
     def check_unchanged(self, server_id: str, volumes: Sequence[Volume]) -> None:
         """Raise Interference unless the server still has these volumes, and the saved ones have their sizes."""

@@ -16,7 +16,7 @@ from zonegw.servers.backup.backends import BUSY
 from zonegw.servers.backup.deleted_servers import GONE, SETTLED, UNKNOWN, DeletedServers
 from zonegw.servers.backup.findings import Findings, initial_finding, lacks_of
 from zonegw.servers.backup.next_step import BACKUP_TASKS
-from zonegw.servers.backup.options import BackupOptions
+from zonegw.servers.backup.options import NO_BACKUP, BackupOptions
 from zonegw.servers.backup.rotation import is_in_future, to_delete
 from zonegw.servers.backup.server_backup import DONE, RECENT, ServerBackups
 from zonegw.servers.backup.volume_backup import REMOVAL_MAX_S, why_unsupported
@@ -82,7 +82,7 @@ class BackupRun:
 
     def record(self, outcome: Outcome) -> None:
         """Take the outcome of a backup as its server's finding."""
-        if any(volume["omitted"] == "failed" for volume in outcome.volumes):
+        if _has_failed_volume(outcome):
             self.findings.date_from_now(outcome.server)
         if result := _RESULTS.get(outcome.result):
             self.findings.add(self._servers[outcome.server], result, outcome.reason, outcome.lacks)
@@ -145,7 +145,11 @@ class BackupRun:
         if self._options.is_dry:
             remarks += self._advice()
         if count := sum(len(to_delete(outcome.retention)) for outcome in self.outcomes if outcome.result != FAILED):
-            remarks.append(f"backups {'to delete' if self._options.is_dry else 'deleted'}: {count}")
+            remarks.append(f"backup images {'to delete' if self._options.is_dry else 'deleted'}: {count}")
+        if any(map(_has_failed_volume, self.outcomes)):
+            remarks.append(
+                f"to do without a failing data volume: openstack volume set --property {NO_BACKUP}=true VOLUME"
+            )
         remarks += sorted(self.problems)
         if self.findings.remark:
             remarks.append(self.findings.remark)
@@ -158,6 +162,10 @@ class BackupRun:
                 f"project {name} may hold servers of Octavia, Trove or Manila, which don't work when restored without "
                 "their service: skip it with --exclude-project"
             )
+        for job in self.jobs:
+            previous = self.findings.previous.get(job.outcome.server)
+            if previous and previous.result == "failed" and job.outcome.result != FAILED:
+                yield f"the last run failed for {previous.name} ({previous.server}): {previous.reason}"
         if any(outcome.volumes for outcome in self.outcomes):
             yield _TEMPORARY_SPACE
 
@@ -269,3 +277,7 @@ class BackupRun:
         if time.monotonic() > self._deadline_s + _OVERTIME_MAX_S:
             raise ServerError("the run reached its --deadline before it could check whether the server is deleted")
         work(series, outcome)
+
+
+def _has_failed_volume(outcome: Outcome) -> bool:
+    return any(volume["omitted"] == "failed" for volume in outcome.volumes)

@@ -7,6 +7,7 @@ from enum import Enum, auto
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.jobs import FAILED
 from zonegw.servers.model.description import RESTORED_FROM, UNFINISHED
+from zonegw.servers.model.volumes import failed_among
 from zonegw.servers.restore.options import RestoreOptions
 from zonegw.servers.restore.point_selection import format_time
 from zonegw.servers.restore.server_plan import EXISTS, ExistingServer, ServerPlan
@@ -59,6 +60,8 @@ def end_if_existing(plan: ServerPlan, servers: Sequence[ExistingServer], options
     outcome.age_s = None
     outcome.notes.clear()
     outcome.volumes.clear()
+    for volume in failed_among(plan.old_volumes):
+        outcome.notes.append(f"its recovery point lacks its {volume.title}, which could not be saved")
     return True
 
 

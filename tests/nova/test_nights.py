@@ -78,7 +78,7 @@ def test_a_dry_run_changes_nothing_and_a_night_in_a_partition_reports_every_serv
         cloud.heal()
     wait_states(cloud, states)
     assert bob.ask(f"{cloud.cluster.zones[HOME].url}/v2/images/{first}")["server_image"] == bob.image(IMAGE)["id"]
-    assert "vTPM state of 1 server" in Operator(cloud, OTHER).zonegw_server(f"{PLAN} --any-copy sealed", 5)
+    assert "recovery point of sealed" in Operator(cloud, OTHER).zonegw_server(f"{PLAN} --any-copy sealed", 5)
 
     print(printed := home.zonegw_server(f"{night} --min-age 0 --dry-run web"))
     assert f"{first}: no keep option covers it" in printed

@@ -9,6 +9,7 @@ from zonegw.access.policy import Policy
 from zonegw.api.context import identity, json_response
 from zonegw.data.backups import Backups
 from zonegw.data.refused_sizes import RefusedSizes
+from zonegw.errors import NotFound
 
 REFUSED_SIZE_PATH = "/zonegw/v1/backups/{image}/refused-size"
 
@@ -40,7 +41,8 @@ class BackupsApi:
         return web.Response(status=204)
 
     async def refused_size(self, request: web.Request) -> web.Response:
-        self.policy.require("operate_zone", identity(request))
+        if not self.policy.allows("operate_zone", identity(request)):  # like every route of an invisible image
+            raise NotFound("only the zone's operators can see the sizes of refused uploads")
         return json_response(msgspec.to_builtins(self.refused_sizes.get(request.match_info["image"])))
 
     async def zone(self, request: web.Request) -> web.Response:

@@ -391,7 +391,7 @@ async def exercise_drills(described_api: DescribedApi) -> None:
     refused_size = f"/zonegw/v1/backups/{volume['id']}/refused-size"
     await described_api("GET", refused_size, 404, user="root")
     await described_api("PUT", f"{volume['self']}/file", 400, data=b"disk", headers={"Content-Type": OCTETS})
-    await described_api("GET", refused_size, 403)
+    await described_api("GET", refused_size, 404)
     await described_api("GET", refused_size, 200, user="root")
 
 

@@ -117,13 +117,6 @@ def set_disabled(user, is_disabled):
     user.cloud.edit_nova(user.zone, update)
 
 
-def start_cinder(user):
-    cinder = user.cloud.cinders[user.zone]
-    cinder.start()
-    cinder.wait_listening(cinder.address, machine.WAIT_MAX_S)
-    until("Cinder", lambda: user.operator.cinder("scheduler-stats/get_pools")["pools"])
-
-
 @contextlib.contextmanager
 def stalled_volume_service(user):
     pids = process_trees.family([user.cloud.cinders[user.zone].identity.pid])
@@ -236,7 +229,7 @@ def test_a_restart_of_cinder_during_an_upload_heals(cloud, users, is_run_killed)
         if is_run_killed:
             run.kill()
             run.wait()
-        start_cinder(user)
+        volumes.start_cinder(user)
         output = output_of(user, NIGHT) if is_run_killed else finish(run)
     assert "sends no data" in output
     assert (disks_of(user), len(volumes.backups(user))) == (["1/2", "2/2"], 2)
@@ -291,7 +284,7 @@ def test_the_default_output_gives_server_request_and_remedy_for_three_failures(c
     try:
         failure = failure_of(server, output_of(user, NIGHT, 1))
     finally:
-        start_cinder(user)
+        volumes.start_cinder(user)
     assert re.search("no response from Cinder to GET /volumes/.*check that it runs.*its other disks are saved", failure)
 
     (cloud.novas[user.zone].instances / server / "disk").unlink()

@@ -1,7 +1,9 @@
 """Backups and restores of volumes that are killed, refused, or disturbed by tenants and by each other."""
 
 import contextlib
+import json
 import os
+import re
 import signal
 import socket
 import socketserver
@@ -194,15 +196,24 @@ def test_a_volume_that_cinder_would_not_restore_fails_the_backup_and_replaces_no
     volumes.wait_safe(home)
     before = volumes.everything(home.operator), [image["id"] for image in volumes.backups(home)]
     volumes.begin_with(home, nested, disk_images.qcow2()[:512])
-    assert nested in home.run("backup --volumes --min-age 0 --keep 1", 1)["db"]["reason"]
+    line = f"backup --volumes --min-age 0 --keep 1 --project {home.project} --json"
+    report = json.loads(home.operator.zonegw_server(line, 1))
+    assert nested in report["servers"][0]["reason"]
+    # After a failed upload, only Python's garbage collector closes Cinder's handle of the clone.
+    left = volumes.everything(home.operator) - before[0]
+    assert left == set(re.findall(r"temporary \w+ (\S+) .*restart cinder-volume", "\n".join(report["remarks"])))
+    if left:
+        cloud.cinders[HOME].kill()
+        volumes.start_cinder(home)
     assert any("begins with a qcow2 header" in log.read_text() for log in cloud.logs.glob(f"{HOME}-1*.log"))
     root_alone, *complete = volumes.backups(home)
     assert (root_alone["server_disk"], root_alone["status"]) == ("1/1", "active")
-    assert (volumes.everything(home.operator), [image["id"] for image in complete]) == before
+    assert [image["id"] for image in complete] == before[1]
     until("the finding", lambda: cloud.reported(server)["state"] == "backup_failed")
     home.cinder(f"volumes/{nested}/metadata", {"metadata": {"zonegw-no-backup": "true"}})
     home.run("backup --volumes --min-age 0")
     volumes.wait_safe(home)
+    assert volumes.everything(home.operator) == before[0]
 
 
 class Balancer(socketserver.BaseRequestHandler):

@@ -105,3 +105,10 @@ def set_quota(user, **limits):
 def wait_safe(user):
     servers = [server["id"] for server in user.servers()]
     until("safe servers", lambda: {user.cloud.reported(server).get("state") for server in servers} == {"safe"})
+
+
+def start_cinder(user):
+    cinder = user.cloud.cinders[user.zone]
+    cinder.start()
+    cinder.wait_listening(cinder.address, machine.WAIT_MAX_S)
+    until("Cinder", lambda: user.operator.cinder("scheduler-stats/get_pools")["pools"])

@@ -109,7 +109,8 @@ class BackupRun:
         for temporary in left:
             self.problems.add(
                 f"the {temporary.title} is left from server {temporary.server}; the next run tries again to delete "
-                "it. If it stays, search the log of cinder-volume for its ID"
+                "it. If it stays, search the log of cinder-volume for its ID. If a volume is busy there after a "
+                "failed upload, restart cinder-volume"
             )
 
     def wait_for_retries(self) -> list[Job]:

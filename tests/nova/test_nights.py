@@ -147,7 +147,7 @@ def test_a_host_that_hangs_dies_or_is_bare_metal_costs_no_waiting(cloud, home, a
     cloud.edit_nova(HOME, service.format(0, "UTC_TIMESTAMP()"))
     assert set(run.result()) == {f"its host {HOME}-host is down"}
     assert "is given up" in reasons("--timeout 1s")[1]
-    assert reasons("--deadline 2s")[1] == "the run reached its --deadline before this server"
+    assert reasons("--deadline 2s")[1] == "the run reached its --deadline before this server was saved"
     alice.ask(f"{alice.nova.url}/servers/{hangs}/metadata/hang", method="DELETE")
     settled(alice, hangs)
 

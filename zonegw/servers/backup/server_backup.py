@@ -272,7 +272,7 @@ class _Attempt:
         return self._options.policy or self._backups.default_policy()
 
     def _end(self, step: Step, server: Server, *, has_waited: bool) -> None:
-        """Take a step that ends the outcome, or raises ServerError."""
+        """End the server's backup: rotate, predict or skip it. For a step that is a failure, raise ServerError."""
         match step:
             case Step.ROTATE:
                 self._rotate(server, DONE if has_waited or self._new_point else RECENT)
@@ -300,7 +300,7 @@ class _Attempt:
         raise ServerError("; ".join(reasons))
 
     def _report_data_volumes(self, server: Server, point: NewPoint) -> None:
-        """Name the images that a failed point has, and delete those of earlier failed points that they replace."""
+        """Report the volume images that were saved without a root disk, and delete the older ones they replace."""
         backups = self._read_backups(server)
         saved = [image for image in backups.images.values() if image.id in point.images and image.status == "active"]
         images = {image.properties.get(DISK_ID): image.id for image in saved}

@@ -70,7 +70,7 @@ class VolumeUpload:
         return clone.id
 
     def _device_key(self, clone: CinderVolume) -> str:
-        """Return a key for the volume's device, which changes with the volume's size, type or backend."""
+        """Return the key by which later backups find the measured size. A resize, retype or migration changes it."""
         volume = self._volume
         backend = clone.host.rpartition("@")[2]  # any host of a Cinder cluster may create the clone
         return sha256(f"{volume.id} {volume.size} {volume.type} {backend}".encode()).hexdigest()[:32]

@@ -216,10 +216,16 @@ def _list(arguments: argparse.Namespace) -> int:
         f"These are the first {len(servers)}: raise --limit for more." if page["next"] else None,
         *(zones if 1 < len(zones) <= _ZONES_SHOWN_MAX else ()),
         summary(sums, is_of_several=len(zones) > 1),
+        _describe_doubled(servers),
         *unregistered.notes(lost or {}),
         risk,
     )
     return DONE if risk is None else AT_RISK
+
+
+def _describe_doubled(servers: list[ServerReport]) -> str | None:
+    count = sum(any(relative["runs_twice"] for relative in server.get("relatives", ())) for server in servers)
+    return f"Listed servers that may run twice after a restore: {count}." if count else None
 
 
 def _risk(sums: ServerSums, max_age_s: int | None, accepted: Collection[ServerState]) -> str | None:

@@ -30,6 +30,8 @@ PIECES_MAX = 16
 
 An image may be limited to 128 properties.
 """
+ANCESTORS_MAX = 9
+"""The most ancestors of a restored server that count. Each takes one of its 50 tags in Nova."""
 APART_MAX_S = 3600
 """The most by which a server's description may be older than its backup image. An older description counts as inherited
 from another image.
@@ -38,6 +40,7 @@ Nova may be slow, and the two times come from the clocks of different machines.
 """
 
 _TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ", re.ASCII)
+_SERVER_ID = re.compile("[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _TOKENS = re.compile(r'"(?:[^"\\]|\\.)*"?:?|[{}]')
 _TEXT_CHARS_MAX = PIECES_MAX * 255
 
@@ -101,23 +104,38 @@ def text_of(properties: Mapping[str, str], created_s: float) -> str:
     return "".join(pieces) if is_current(properties, created_s) else ""
 
 
+def _fields(text: str) -> dict[str, int]:
+    """Return the names of a description's top-level fields, each with the position of its value in `text`."""
+    # This runs in apply, and what a JSON parser refuses differs between versions of Python.
+    positions = {}
+    depth = 0
+    for token in _TOKENS.finditer(text[:_TEXT_CHARS_MAX]):
+        if token[0] == "{":
+            depth += 1
+        elif token[0] == "}":
+            depth -= 1
+        if depth == 0:
+            break
+        if depth == 1 and token[0].endswith('":'):
+            positions[token[0][1:-2]] = token.end()
+    return positions
+
+
 def lacks(properties: Mapping[str, str], created_s: float) -> set[str]:
     """Return the parts of the server, out of `volumes` and `vtpm`, that its backup lacks according to its
     properties.
     """
-    # This runs in apply, and what a JSON parser refuses differs between versions of Python.
     lacking = {"vtpm"} if properties.get("hw_tpm_version") else set()
-    depth = 0
-    for token in _TOKENS.findall(text_of(properties, created_s)[:_TEXT_CHARS_MAX]):
-        if token == "{":
-            depth += 1
-        elif token == "}":
-            depth -= 1
-        if depth == 0:
-            break
-        if depth == 1 and token in ('"volumes":', '"vtpm":'):
-            lacking.add(token[1:-2])
-    return lacking
+    return lacking | ({"volumes", "vtpm"} & _fields(text_of(properties, created_s)).keys())
+
+
+def ancestors_in(properties: Mapping[str, str], created_s: float) -> list[str]:
+    """Return the IDs of the servers from which a backup's server was restored. They count only within its project."""
+    text = text_of(properties, created_s)
+    start = _fields(text).get("ancestors") if '"ancestors":' in text else None
+    if start is None:
+        return []
+    return _SERVER_ID.findall(text[start:].partition("]")[0])[:ANCESTORS_MAX]
 
 
 def name_of(properties: Mapping[str, object], created_s: float) -> str | None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftreg.model import recovery_points
+from raftreg.model import feature_levels, recovery_points
 from raftreg.state import first_release
 from raftreg.state.context import Context, Refused
 from raftreg.state.copies import replication
@@ -67,7 +67,7 @@ def raise_level(ctx: Context, command: RaiseLevel) -> LevelRaised:
         head.rules = tables.Rules.LATER
     if wanted == backups.LEVEL and replication.rules_of(ctx.view):
         replication.begin_pass(ctx)
-    if wanted == recovery_points.LEVEL:
+    if wanted in (recovery_points.LEVEL, feature_levels.LINEAGE):
         changes.reevaluate_all(ctx)
     revision = ctx.next_revision()
     ctx.record("level", command, {"level": wanted})

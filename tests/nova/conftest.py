@@ -5,6 +5,8 @@ import pytest
 from ops.cloud import opening
 from ops.cloud.cloud import HOME, Plan
 from ops.cloud.user import User
+from tests.nova.operators import empty
+from tests.nova.projects import tenants
 
 NEEDS = pytest.mark.needs("ceph", "haproxy", "mount", "nova", "openstack", "qemu-io", "rabbitmq", "toxiproxy")
 # Beside other tests, a cloud gets a fifth of the machine.
@@ -28,3 +30,12 @@ def alice(cloud):
     """A tenant in the zone with the group of gateways. What a test has cut is healed after it."""
     yield User(cloud, HOME)
     cloud.heal()
+
+
+@pytest.fixture
+def users(cloud):
+    """The member of a new project in each zone."""
+    members = tenants(cloud)
+    yield members
+    for member in members:
+        empty(member.operator)

@@ -95,6 +95,16 @@ def act(user, server_id, action):
     return user.ask(f"{user.nova.url}/servers/{server_id}/action", action)
 
 
+def stop(user, server_id):
+    act(user, server_id, {"os-stop": None})
+    settled(user, server_id, "SHUTOFF")
+
+
+def start(user, server_id):
+    act(user, server_id, {"os-start": None})
+    settled(user, server_id)
+
+
 def delete(user, server_id):
     user.ask(f"{user.nova.url}/servers/{server_id}", method="DELETE")
     until("the delete", lambda: server_id not in str(user.ask(f"{user.nova.url}/servers{ALL * (user.name == ADMIN)}")))

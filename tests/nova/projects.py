@@ -128,6 +128,10 @@ class Tenant(User):
         """The operator's `zonegw server LINE` for this project; returns each server's line by name."""
         return self.operator.outcomes(f"{line} --project {self.project}", status)
 
+    def document(self, line, status=0):
+        """The whole output of the operator's `zonegw server LINE --json` for this project."""
+        return json.loads(self.operator.zonegw_server(f"{line} --project {self.project} --json", status))
+
     def back_up_to(self, other, options=""):
         """Returns the backups' IDs by the servers' names."""
         rows = self.run(f"backup --per-host 4 {options}")

@@ -20,8 +20,8 @@ from ops.cloud.user import until
 from ops.dev.keystone import PASSWORD
 from tests.nova import volumes
 from tests.nova.conftest import MARKS
-from tests.nova.operators import act, empty
-from tests.nova.projects import assert_equal, tenants
+from tests.nova.operators import act
+from tests.nova.projects import assert_equal
 from tests.nova.volumes import disk
 
 pytestmark = [*MARKS, pytest.mark.release]
@@ -38,14 +38,6 @@ print(libvirt_qemu.qemuAgentCommand(guest, '{"execute": "guest-fsfreeze-status"}
 @pytest.fixture(scope="module")
 def plan():
     return Plan(volumes=True)
-
-
-@pytest.fixture
-def users(cloud):
-    users = tenants(cloud)
-    yield users
-    for user in users:
-        empty(user.operator)
 
 
 @pytest.fixture(scope="module")

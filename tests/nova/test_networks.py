@@ -95,7 +95,7 @@ def test_the_plan_names_all_that_is_missing_and_a_restore_back_recognises_the_or
     assert reason.endswith("or keep it instead"), reason
     (tmp_path / "map.toml").write_text('[networks]\napp = "ap"')
     reason = home.run(f"{back} --dry-run --map {tmp_path}/map.toml", 1)["web"]["reason"]
-    assert "before you delete it, see to this: missing: network 'ap' (the map's choice" in reason, reason
+    assert "a restore in its place would fail: missing: network 'ap' (the map's choice" in reason, reason
     assert home.counts() == counts
     delete(home.operator, original)
     assert home.run(back)["web"]["notes"] == []

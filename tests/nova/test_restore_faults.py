@@ -19,8 +19,8 @@ from ops.cloud.opening import IMAGE
 from ops.cloud.user import until
 from tests.nova import volumes
 from tests.nova.conftest import MARKS
-from tests.nova.operators import Operator, delete, edit, empty, watched
-from tests.nova.projects import assert_equal, differences, tenants
+from tests.nova.operators import Operator, delete, edit, watched
+from tests.nova.projects import assert_equal, differences
 from tests.nova.test_volume_faults import halted
 from tests.nova.volumes import disk
 from zonegw.servers.adapters import keystone
@@ -67,15 +67,6 @@ def _two_backends(cloud):
             return zones == {"az1", "az2"} and len(operator.cinder("scheduler-stats/get_pools")["pools"]) == 2
 
     until("both backends", has_both)
-
-
-@pytest.fixture
-def users(cloud):
-    """The member of a new project in each zone."""
-    members = tenants(cloud)
-    yield members
-    for member in members:
-        empty(member.operator)
 
 
 @pytest.fixture

@@ -82,7 +82,7 @@ def test_a_restored_server_of_another_time_or_in_error_is_not_there_already(home
     earlier = f"{restore} --at {first['created_at']}"
     restored = other.outcomes(restore)["web"]
     assert restored["backup"] == second
-    assert "to go back, delete it first" in other.zonegw_server(earlier, 1)
+    assert "rollback` goes back in place" in other.zonegw_server(earlier, 1)
     act(other, restored["new_server"], {"os-resetState": {"state": "error"}})
     assert "is in ERROR" in other.zonegw_server(restore, 1)
     delete(other, restored["new_server"])

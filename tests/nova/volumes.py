@@ -1,5 +1,6 @@
 """Volumes with data, and their records in Nova, Cinder and Ceph, read without code of the product."""
 
+import hashlib
 import os
 import re
 
@@ -34,10 +35,10 @@ def _in_ceph(user, volume, order, *options, places=PLACES):
     return machine.run("qemu-io", "-f", "raw", *options, *orders, name)
 
 
-def write(user, volume):
+def write(user, volume, places=PLACES):
     """Write new data in place of a guest, and return them as `data` does."""
     (file := user.cloud.base / f"data-{volume}").write_bytes(os.urandom(512))
-    _in_ceph(user, volume, f"write -s {file}")
+    _in_ceph(user, volume, f"write -s {file}", places=places)
     return data(user, volume)
 
 
@@ -57,9 +58,30 @@ def filled(user, image=None, **fields):
     return volume
 
 
-def attach(user, server, volume):
-    user.ask(f"{user.nova.url}/servers/{server}/os-volume_attachments", {"volumeAttachment": {"volumeId": volume}})
+def attach(user, server, volume, **fields):
+    user.ask(
+        f"{user.nova.url}/servers/{server}/os-volume_attachments", {"volumeAttachment": {"volumeId": volume} | fields}
+    )
     until("the attachment", lambda: server in str(shown(user, volume)["attachments"]))
+
+
+def detach(user, server, volume):
+    """The guest can't release a device, so its server must be stopped."""
+    user.ask(f"{user.nova.url}/servers/{server}/os-volume_attachments/{volume}", method="DELETE")
+    until("the detach", lambda: volume not in str(user.ask(f"{user.nova.url}/servers/{server}/os-volume_attachments")))
+
+
+def digest(user, volume, size_gib=1):
+    """A hash of all bytes in the first GiB, except for the sector in which a guest counts its records."""
+    file = user.cloud.base / f"export-{volume}"
+    name = f"rbd:volumes/volume-{volume}:conf={user.cloud.cephs[user.zone].conf}"
+    machine.run("qemu-img", "convert", "-f", "raw", "-O", "raw", name, file)
+    with file.open("r+b") as stream:
+        stream.truncate(size_gib << 30)
+        os.pwrite(stream.fileno(), bytes(512), 512)
+        result = hashlib.file_digest(stream, "sha256").hexdigest()
+    file.unlink()
+    return result
 
 
 def records(user, server):

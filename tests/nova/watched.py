@@ -6,6 +6,7 @@ Each such request has three points: before it, while the service works on it, an
 With POINT:FILE, only the requests count that no earlier run has noted in FILE, so repetitions reach each in turn.
 A backup begins anew each time: with a FILE that ends with .shapes, requests are equal if they differ only in values,
 follow equally many uploads, and have the same number among their like.
+With a FILE that ends with .steps, requests are equal if they differ only in the IDs in their paths, or in values.
 The process stops itself before a request with each line of STOP_AT in turn.
 """
 
@@ -54,6 +55,12 @@ def _shape(line, noted):
     return f"{_shapes[shape]} {shape}"
 
 
+def _step(line):
+    if "/tags " in line:
+        return line
+    return re.sub(r'[0-9a-f-]{36}|(?<=": ).*', "", line)
+
+
 def send(self, request, **options):
     line = f"{request.method} {request.url} {request.body}\n"
     if _stops and _stops[0] in line:
@@ -63,6 +70,8 @@ def send(self, request, **options):
         with Path(_file).open("a+") as file:
             file.seek(0)
             noted = list(file)
+            if _file.endswith(".steps"):
+                line = _step(line)
             _is_known[0] = (line := _shape(line, noted) if _file.endswith(".shapes") else line) in noted
             file.write(line)
     return _send(self, request, **options)

@@ -34,7 +34,9 @@ class BackupsApi:
 
     async def page(self, request: web.Request) -> web.Response:
         query = request.query
-        return json_response(self.backups.page(identity(request), query.get("zone"), query.get("after")))
+        elsewhere = query.get("elsewhere") == "true"
+        page = self.backups.page(identity(request), query.get("zone"), query.get("after"), elsewhere=elsewhere)
+        return json_response(page)
 
     async def lend(self, request: web.Request) -> web.Response:
         await self.backups.grant_temporary_access(identity(request), request.match_info["image"])

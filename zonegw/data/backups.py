@@ -1,7 +1,7 @@
 """Lists the servers' backups for `zonegw server`, including retained copies. It works without the registry."""
 
 import heapq
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from itertools import groupby, islice
 from typing import Any, cast
 
@@ -9,7 +9,7 @@ import msgspec
 
 from raftreg.model import recovery_points
 from raftreg.model.recovery_points import Places
-from raftreg.model.server_description import DELETED
+from raftreg.model.server_description import DELETED, ancestors_in
 from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
 from zonegw.blobs import places
@@ -41,7 +41,7 @@ def row_of(image: Image, readable: Mapping[str, str], shared: Mapping[str, Place
     properties = {
         name: value
         for name, value in readable.items()
-        if name.startswith("server_") or name in ("instance_uuid", "hw_disk_bus")
+        if name.startswith("server_") or name in ("instance_uuid", "backup_type", "hw_disk_bus")
     }
     if (note := recovery_points.deletion_note(image)) or DELETED in properties:
         properties[DELETED] = note
@@ -76,10 +76,11 @@ class Backups:
         self._trash = kept
         self._reaches = reaches
 
-    def page(self, who: Identity, zone: str | None, after: str | None) -> dict[str, Any]:
+    def page(self, who: Identity, zone: str | None, after: str | None, *, elsewhere: bool = False) -> dict[str, Any]:
         """Return one page of the backups that were made in `zone`, by default this zone.
 
         A page covers a fixed number of images after the UUID `after`, so it can be empty even if more pages follow.
+        With `elsewhere`, it also names the servers of other zones' backups, so that a client can find relatives.
         """
         images = self._images
         read = self._images.store.committed()
@@ -92,23 +93,42 @@ class Backups:
         keys = heapq.merge(*((key for key, _ in read.scan(table, start)) for table in tables))
         uuids = [uuid_text(key) for key, _ in islice(groupby(keys), _PAGE_IMAGES)]
         shared = places.shared(read)
+        backups = []
+        other_servers = []
+        for image, trashed in self._read(read, uuids):
+            if is_made_in(image, zone or images.zone):
+                if images.may_list(who, image):
+                    backups.append(self._row(read, who, image, trashed, shared))
+            elif elsewhere and (server := self._server_of(who, image)):
+                other_servers.append(server)
+        page = {"backups": backups, "next": uuids[-1] if len(uuids) == _PAGE_IMAGES else None}
+        return page | {"elsewhere": other_servers} if elsewhere else page
+
+    def _read(self, read: Txn, uuids: list[str]) -> Iterator[tuple[Image, TrashRow | None]]:
+        """Yield each existing image, and each retained copy with its row in the trash."""
+        for uuid in uuids:
+            if image := self._images.catalogue.get(read, uuid):
+                yield image, None
+            elif trashed := self._trash.get(read, uuid):
+                yield trashed["image"] | {"locations": trashed["locations"]}, trashed
+
+    def _server_of(self, who: Identity, image: Image) -> dict[str, Any] | None:
+        """Return the server, with its zone and ancestors, if the image is a root disk's backup that `who` may list."""
+        server = recovery_points.server_of(image) if recovery_points.names_server(image) else None
+        if server is None or recovery_points.disk_of(image)[0] != 1 or not self._images.may_list(who, image):
+            return None
         return {
-            "backups": [row for uuid in uuids if (row := self._row(read, who, uuid, zone or images.zone, shared))],
-            "next": uuids[-1] if len(uuids) == _PAGE_IMAGES else None,
+            "server": server[0],
+            "project": self._images.projects.outward(server[1]),
+            "zone": recovery_points.zone_of(image),
+            "ancestors": ancestors_in(self._images.readable(who, image)["properties"], image["created_at"] / 1e6),
         }
 
     def _row(
-        self, read: Txn, who: Identity, uuid: str, zone: str, shared: Mapping[str, Places]
-    ) -> dict[str, Any] | None:
-        trashed: TrashRow | None = None
-        if (image := self._images.catalogue.get(read, uuid)) is None:
-            if (trashed := self._trash.get(read, uuid)) is None:
-                return None
-            image = trashed["image"] | {"locations": trashed["locations"]}
-        if not (is_made_in(image, zone) and self._images.may_list(who, image)):
-            return None
+        self, read: Txn, who: Identity, image: Image, trashed: TrashRow | None, shared: Mapping[str, Places]
+    ) -> dict[str, Any]:
         if trashed is None:
-            registered = self._images.catalogue.registered(read, uuid)
+            registered = self._images.catalogue.registered(read, image["uuid"])
             if not registered or not registered["size"]:
                 image = _as_claimed(image)
         intact = [location for location in image["locations"] if not owners.is_damaged(read, location["key"])]

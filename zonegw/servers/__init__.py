@@ -1,5 +1,6 @@
 """`zonegw server`: backs up a zone's servers, and restores them in another zone. No gateway imports this package.
 
+rollback    takes one server back to an earlier recovery point, in place
 backup      the nightly run
 restore     the plan, the restore and the drill
 adapters    one typed client for each OpenStack service, and one for the gateway

@@ -47,6 +47,10 @@ class Outcome:
         self.reason = reason
 
 
+class VolumeOutcome(Outcome):
+    """The line of a volume that is handled without a server. `server` is the volume's ID."""
+
+
 @dataclass(frozen=True)
 class Job:
     """The work on one server. `run` ends the outcome, or raises ServerError. Jobs of one `host` share a bound."""

@@ -62,6 +62,21 @@ class ServerBackup(TypedDict):
     disk: NotRequired[str]
 
 
+Relation = Literal["ancestor", "descendant", "sibling"]
+
+
+class ServerRelative(TypedDict):
+    """Another server of the project that a restore links to a server. A `sibling` has a common ancestor with it.
+
+    `runs_twice` means that neither server is known to be deleted or missing, and that both zones are reachable.
+    """
+
+    server: str
+    zone: str | None
+    relation: Relation
+    runs_twice: bool
+
+
 class ServerDrill(TypedDict):
     """A trial restore in `zone`, from the image `backup`, which may be deleted since."""
 
@@ -104,6 +119,7 @@ class ServerReport(TypedDict):
     scrubs: list[StoreScrub] | None
     disks: NotRequired[list[str]]
     quiesced: NotRequired[bool | None]
+    relatives: NotRequired[list[ServerRelative]]
     backups: NotRequired[list[ServerBackup]]
 
 

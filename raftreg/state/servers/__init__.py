@@ -18,6 +18,7 @@ user *gives up* a server by deleting all its backups on purpose, which releases 
 | `u`, key | the order of its newest backup, if that was deleted without giving up the server |
 | `e`, key | the order of the last recovery point with several disks whose delete began on purpose |
 | `x`, key, key | nothing: the first server's shared volumes are in the second's backups; `y` is the reverse |
+| `n`, key, key | nothing: the first server was restored from the second (`lineage`); `o` is the reverse |
 | `k`, zone, 0, number | a retained copy (`retained_copies`) |
 | `d`, zone | the zone's health report on its copies |
 | `v`, zone | when its scrub has last verified each data store |

@@ -35,7 +35,7 @@ from raftreg.state.schema import (
     SetPlaces,
     ZoneFinding,
 )
-from raftreg.state.servers import retained_copies, reuploads, rows, shared_volumes, standing, verdicts
+from raftreg.state.servers import lineage, retained_copies, reuploads, rows, shared_volumes, standing, verdicts
 from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, WORK, Drill, Row
 from raftreg.state.servers.verdicts import Group, are_siblings, protected_holders
 from raftreg.state.zones.registration import require_zone
@@ -266,6 +266,8 @@ def _save_alone(ctx: Context, row: Row) -> None:
         _count(ctx, row, verdict.group)
     if ctx.head.level >= recovery_points.LEVEL:
         shared_volumes.set_holders(ctx, row.key, {*verdict.shares} if verdict else set())
+    if ctx.head.level >= feature_levels.LINEAGE:
+        lineage.ANCESTORS.set_targets(ctx, row.key, lineage.claimed_ancestors(verdict) if verdict else set())
     if verdict is None:
         for prefix in (ROWS, rows.FINDINGS, rows.MARKS, rows.ENDED):
             ctx.delete(prefix + row.key)
@@ -559,6 +561,10 @@ def check_rows(view: View) -> None:
             assert shared_volumes.holders(view, row.key) == {*verdict.shares}, (
                 "a server's shared volumes are not indexed"
             )
+        if not has_work(view) and queries.level(view) >= feature_levels.LINEAGE:
+            assert lineage.ANCESTORS.targets(view, row.key) == lineage.claimed_ancestors(verdict), (
+                "a server's ancestors are not indexed"
+            )
         last |= {
             retained_copies.prefix(zone) + number.to_bytes(8, "big") for zone in row.last for number in row.last[zone]
         }
@@ -573,3 +579,4 @@ def check_rows(view: View) -> None:
     ended = {key.removeprefix(rows.ENDED) for key, _ in view.scan(rows.ENDED, prefix_end(rows.ENDED))}
     assert ended <= servers, "a removed server has left a row"
     shared_volumes.check_rows(view, servers)
+    lineage.ANCESTORS.check_rows(view, servers)

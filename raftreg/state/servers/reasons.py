@@ -10,10 +10,11 @@ from functools import partial
 from raftreg.model import recovery_points
 from raftreg.model.recovery_points import holders
 from raftreg.model.server_description import is_partial
+from raftreg.model.server_disks import DISK_ID
 from raftreg.state.copies import places
 from raftreg.state.encoding.tables import View
 from raftreg.state.queries import get_image, level
-from raftreg.state.schema import Image, ZoneFinding
+from raftreg.state.schema import Image, ServerRelative, ZoneFinding
 from raftreg.state.servers.rows import Row
 from raftreg.state.servers.verdicts import EXEMPT, Verdict
 
@@ -23,6 +24,11 @@ _LACKS = {
     "vtpm": "no backup holds its vTPM state, so a disk that is sealed to the TPM would stay locked",
     "ephemeral": "no backup holds its ephemeral disk",
 }
+_RELATIONS = {
+    "ancestor": "it was restored from {}",
+    "descendant": "it was restored as {}",
+    "sibling": "{} was restored from the same server",
+}
 _RESULTS = {
     "pending": "the backup run of {} has not finished its backup",
     "backed_up": "the run of {} found a backup that is deleted, forgotten, still queued, or in `zonegw parked list`",
@@ -31,7 +37,9 @@ _RESULTS = {
     "excluded": "the backup run of {} excluded it",
     "not_chosen": "the options of the backup run of {} did not choose it",
     "deleted": "it was deleted, but a restore would start it from its last copy; `raftreg server forget` ends that",
-    "unknown": "Nova did not know it at {}; if it no longer exists, delete its backups or run `raftreg server forget`",
+    "unknown": (
+        "Nova did not know it at {}, so its backups may be its only data; `raftreg server forget` removes this line"
+    ),
 }
 
 
@@ -128,6 +136,26 @@ def notes(view: View, verdict: Verdict) -> Iterator[str]:
         # A prefetched copy counts too: its zone keeps it once the original is unreachable.
         if not any(copy["status"] == "active" and copy["zone"] not in (None, verdict.group.zone) for copy in copies):
             yield f"no other zone has its base image {base}: after a restore, `server rescue` needs --image"
+
+
+def describe_relative(relative: ServerRelative) -> str:
+    link = _RELATIONS[relative["relation"]].format(f"server {relative['server']} in {relative['zone']}")
+    if relative["runs_twice"]:
+        return f"it runs twice, unless one was stopped or deleted since its last backup run: {link}"
+    return link
+
+
+def notes_on_other_volumes(images: list[Image], point: list[str]) -> Iterator[str]:
+    """Yield a note on each volume that a server's `images`, newest first, hold only outside its recovery `point`."""
+    seen = {image["properties"].get(DISK_ID) for image in images if image["uuid"] in point}
+    for image in images:
+        volume = image["properties"].get(DISK_ID, "")
+        if _is_uuid(volume) and volume not in seen:
+            seen.add(volume)
+            yield (
+                f"volume {volume} is not in its recovery point; its last backup with this server is {image['uuid']} "
+                f"of {format_time(image['created_at'])}, in {', '.join(holders(image)) or 'no zone'}"
+            )
 
 
 def format_time(time_us: int) -> str:

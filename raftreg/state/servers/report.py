@@ -23,13 +23,14 @@ from raftreg.state.schema import (
     Image,
     ServerBackup,
     ServerDrill,
+    ServerRelative,
     ServerReport,
     ServerState,
     ServerSums,
     StoreScrub,
     ZoneServers,
 )
-from raftreg.state.servers import changes, reasons, rows, verdicts
+from raftreg.state.servers import changes, lineage, reasons, rows, verdicts
 from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, TIME_BYTES, Row
 from raftreg.state.servers.verdicts import EXEMPT, Group, Verdict
 
@@ -224,12 +225,18 @@ class Report:
         reports = []
         for key, _ in islice(self._view.scan(prefix, prefix + _BEYOND), _NAMESAKES_MAX):
             row = rows.read(self._view, key.removeprefix(ROWS))
-            reports.append(self._describe(row) | {"backups": self._backups(row)})
+            report = self._describe(row)
+            report["backups"] = self._backups(row)
+            report["notes"] += reasons.notes_on_other_volumes(self._images(row), report["disks"])
+            reports.append(report)
         return [report for report in reports if self._selection.project in (None, report["project"])]
 
+    def _images(self, row: Row) -> list[Image]:
+        """Return the server's backups and last copies, newest first."""
+        return sorted((*row.images(self._view), *row.last_copies(self._view)), key=order)[::-1]
+
     def _backups(self, row: Row) -> list[ServerBackup]:
-        images = sorted((*row.images(self._view), *row.last_copies(self._view)), key=order)
-        return [_backup(row, image) for image in reversed(images)]
+        return [_backup(row, image) for image in self._images(row)]
 
     def _describe(self, row: Row) -> ServerReport:
         verdict = verdicts.evaluate(self._view, self._level, row)
@@ -248,7 +255,7 @@ class Report:
         group = verdict.group
         point = verdict.point
         newest = next((image for image in verdict.latest if not row.is_last(image)), verdict.newest)
-        return {
+        report: ServerReport = {
             "server": server,
             "name": self._name(row, verdict),
             "project": project,
@@ -265,6 +272,29 @@ class Report:
             "drill": None if row.drill is None else _drill(row.drill),
             "scrubs": self._scrubs(verdict) if self._level >= rows.VERIFIED_LEVEL else None,
         }
+        if relatives := list(self._relatives(row, verdict)):
+            report["relatives"] = relatives
+            report["notes"] += map(reasons.describe_relative, relatives)
+        return report
+
+    def _relatives(self, row: Row, verdict: Verdict) -> Iterator[ServerRelative]:
+        for key, relation in lineage.relatives(self._view, row.key).items():
+            other_row = rows.read(self._view, key)
+            if other_row.is_listed:
+                other = verdicts.evaluate(self._view, self._level, other_row)
+                yield {
+                    "server": other.server[0],
+                    "zone": other.group.zone,
+                    "relation": relation,
+                    "runs_twice": self._may_run(verdict) and self._may_run(other),
+                }
+
+    def _may_run(self, verdict: Verdict) -> bool:
+        problem = self._zone_problem(verdict.group.zone)
+        if problem and problem[0] in ("zone_away", "zone_retired"):
+            return False
+        is_missing = verdict.finding is not None and verdict.finding["result"] in ("deleted", "unknown")
+        return not is_missing and verdict.group.state != "deleted"
 
     def _scrubs(self, verdict: Verdict) -> list[StoreScrub]:
         active = [copy for image in verdict.point for copy in image["locations"] if copy["status"] == "active"]

@@ -13,15 +13,18 @@ from raftreg.model.server_description import described
 from raftreg.state import queries
 from raftreg.state.copies import places
 from raftreg.state.servers import retained_copies, rows
+from raftreg.state.servers.report import Report
 from tests.harness.state_life import RAISES, Life, a_state, create, delete, location, update
 from tests.raftreg.state.test_findings import finding
 from tests.raftreg.state.test_rules import ZONES, copy, joining, retire, rule, settle
 from tests.raftreg.state.test_servers import ADMIN, BACKUPS, HOUR_US, NO_DOUBTS, TENANT, lease, listed
+from tests.zonegw.servers.fleet import Fleet, Guest
 from zonegw.data.backups import is_made_in, row_of
-from zonegw.servers.jobs import Outcome
-from zonegw.servers.model.backups import Backup, by_server
+from zonegw.servers.jobs import Outcome, VolumeOutcome
+from zonegw.servers.model.backups import BEFORE_ROLLBACK, Backup, by_server
 from zonegw.servers.restore.options import RestoreOptions
 from zonegw.servers.restore.point_selection import choose_point
+from zonegw.servers.restore.unattached_volumes import plan_remaining
 
 SERVERS = [f"{digit * 8}-0000-4000-8000-000000000000" for digit in "12"]
 TARGETS = ("ams", "lon")
@@ -159,3 +162,101 @@ def test_report_and_planner_agree_after_each_step_of_generated_histories(tmp_pat
             retire(history.life, "fra", "ber")
             met.update(history.check())
     assert met.keys() >= {"safe", "behind", "deleted", "excluded", "volumes", "no_backup", "backup_failed", "zone_away"}
+
+
+class MovingFleet(Fleet):
+    """Volumes move and are detached, also during a night, and servers are rolled back, restored and failed back."""
+
+    def __init__(self, life, seed):
+        super().__init__(life, seed, keep=1 + seed % 2, copied=0.8)
+        self.guests = [Guest(self.new_id(), [self.new_volume()]) for _ in range(2)]
+        self.detached = [self.new_volume()]
+        self.night(self.guests)
+
+    def move(self):
+        source, target = self.random.sample([self.detached, *(guest.volumes for guest in self.guests)], 2)
+        if source:
+            target.append(source.pop())
+
+    def step(self):
+        position = self.random.randrange(len(self.guests))
+        guest = self.guests[position]
+        match self.random.choice(
+            ("night", "night", "night", "moves at night", "move", "move", "rollback", "restore", "failback")
+        ):
+            case "night":
+                self.night(self.guests)
+            case "moves at night":
+                self.night(self.guests, self.move)
+            case "move":
+                self.move()
+            case "rollback":
+                self.save(guest, BEFORE_ROLLBACK)
+                if self.detached:  # it returns as a new volume
+                    guest.volumes.append(self.new_volume(self.detached.pop()))
+            case "restore":
+                self.guests[position] = self.restored(guest, "fra")
+                self.save(self.guests[position])
+                self.note_deletion(guest)
+            case "failback":
+                self.save(abroad := self.restored(guest, "ams"))
+                self.guests[position] = self.restored(abroad, "fra")
+                self.note_deletion(abroad)
+        settle(self.life)
+
+    def check(self):
+        """Returns the ways in which volumes and servers were accounted for."""
+        options = RestoreOptions("fra")
+        points = self.planned()
+        ways = [(volume.old.disk_id, "attached") for plan in points.plans for volume in plan.volumes]
+        for history in points.remaining_volumes():
+            outcome = VolumeOutcome("", "", "")
+            is_restored = plan_remaining(history, options, "ams".__eq__, outcome)
+            ways.append((history.volume.disk_id, "unattached" if is_restored else outcome.result))
+        restored_ids = [volume.old.id for plan in points.plans for volume in plan.volumes]
+        assert len(restored_ids) == len({*restored_ids})
+
+        report = Report(self.life.view, self.life.now_us)
+        lines = {row["server"]: report.with_id(row["server"])[0] for row in listed(self.life)}
+        copied = {image["uuid"] for image in self.images() if len(image["locations"]) > 1}
+        for disk, images in self.saved.items():
+            own_ways = {way for key, way in ways if key == disk}
+            assert {*images[-self.policy.last :]} <= self.numbers.keys(), "retention has lost a volume's backup"
+            assert own_ways & {"attached", "unattached"} if images[-1] in copied else own_ways - {"left out"}
+            assert any(disk in str(line["notes"]) or self.has_disk(line, disk) for line in lines.values())
+        for guest in self.guests:
+            family = {guest.id, *guest.ancestors}
+            plans = [plan for plan in points.plans if plan.series.server in family]
+            newest = max(
+                (lines[key]["copy"]["created_at"] for key in family & lines.keys() if lines[key]["restorable"]),
+                default=0,
+            )
+            assert len(plans) == 1 if newest else len(plans) <= 1
+            for plan in plans:
+                assert plan.backup.created_us >= newest
+                if lines.get(guest.id, {}).get("state") == "safe":
+                    assert plan.backup.id == lines[guest.id]["copy"]["uuid"]
+                ways.append((None, "own" if plan.backup.server == plan.series.server else "related"))
+        return [way for _, way in ways]
+
+    def has_disk(self, line, disk):
+        series = self.series("fra", "ams")
+        return any(
+            backup.id in line["disks"] and backup.properties["server_disk_id"] == disk
+            for own in series
+            for backup in own.backups
+        )
+
+
+@pytest.mark.slow
+def test_no_volume_is_unaccounted_for_after_moves_detaches_rollbacks_and_failbacks(tmp_path):
+    met = Counter()
+    for seed in range(SEEDS):
+        print("seed", seed)
+        (tmp_path / str(seed)).mkdir()
+        with a_state(tmp_path / str(seed)) as view:
+            fleet = MovingFleet(Life(view), seed)
+            for _ in range(14):
+                fleet.step()
+                met.update(fleet.check())
+    assert met.keys() == {"attached", "unattached", "skipped", "own", "related"}

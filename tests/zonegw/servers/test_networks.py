@@ -16,7 +16,7 @@ from zonegw.servers.adapters.neutron_records import Backend
 from zonegw.servers.backup.server_settings import details_of
 from zonegw.servers.model.backups import by_server
 from zonegw.servers.model.description import Description, Flavor, properties_of
-from zonegw.servers.model.details import FORMAT, PARTIAL_FORMAT, KeyPair, details_in, pieces_of
+from zonegw.servers.model.details import FORMAT, UNATTACHED_FORMAT, KeyPair, details_in, pieces_of
 from zonegw.servers.model.topology import (
     FloatingIp,
     Group,
@@ -78,7 +78,7 @@ def test_details_hold_the_whole_project_and_count_only_in_their_format_and_compl
     pieces = pieces_of(DETAILS)
     assert read(pieces) == DETAILS
     assert {row.id for row in DETAILS.resources} - {row.id for row in DETAILS.used()} == {"unused"}
-    assert read(pieces, PARTIAL_FORMAT + 1) is read({"server_more_0": pieces["server_more_0"]}) is None
+    assert read(pieces, UNATTACHED_FORMAT + 1) is read({"server_more_0": pieces["server_more_0"]}) is None
     assert read(packed(b"{}" + b" " * 10**7)) is None
     costly = DETAILS.holding(Topology([*SOURCE, replace(PORT, security_groups=["www"] * 9999)]))
     assert read(packed(msgspec.json.encode(costly))) is None

@@ -69,11 +69,11 @@ def test_a_server_that_was_asked_for_and_does_not_come_back_is_never_just_left_o
     [
         ([], None, None),
         ([("ACTIVE", "day 1", False)], None, "there already"),
-        ([("ERROR", "day 0", False)], None, "failed"),
+        ([("ERROR", "day 0", False)], None, "in the way"),
         ([("ERROR", "day 0", False), ("SHUTOFF", "day 0", False)], None, "there already"),
         ([("ACTIVE", "day 0", False)], MONDAY_S, "there already"),
-        ([("ACTIVE", "day 1", False)], MONDAY_S, "failed"),
-        ([("BUILD", "day 1", True)], MONDAY_S, "failed"),
+        ([("ACTIVE", "day 1", False)], MONDAY_S, "in the way"),
+        ([("BUILD", "day 1", True)], MONDAY_S, "in the way"),
         ([("BUILD", "day 0", True)], MONDAY_S, None),
         ([("ERROR", "day 1", True)], MONDAY_S, None),
     ],
@@ -82,7 +82,8 @@ def test_an_existing_server_counts_only_if_it_works_and_is_of_the_time_that_was_
     (series,) = by_server([backup()], [])
     plan = ServerPlan(series, backup(), None, Outcome(ID, "", "", result=None))
     is_settled = end_if_existing(plan, [ExistingServer("new", *one) for one in found], RestoreOptions("fra", at_s=at_s))
-    assert (is_settled, plan.outcome.result) == (result is not None, result)
+    assert is_settled == (result == "there already")
+    assert ("in the way" if plan.original else plan.outcome.result) == result
 
 
 def test_a_newer_snapshot_gives_the_data_and_the_last_described_backup_the_rest():

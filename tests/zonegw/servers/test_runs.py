@@ -154,7 +154,14 @@ def test_wrong_options_are_refused(line):
 def test_the_examples_of_the_help_and_the_guide_are_understood():
     texts = [
         block.text
-        for page in ("recovery.md", "restored-networks.md", "nightly-backups.md", "volumes.md", "demo.md")
+        for page in (
+            "recovery.md",
+            "restored-networks.md",
+            "nightly-backups.md",
+            "volumes.md",
+            "one-server.md",
+            "demo.md",
+        )
         for block in blocks_of(page)
     ]
     lines = [

@@ -13,8 +13,8 @@ from zonegw.servers.model.backups import Series
 from zonegw.servers.model.volumes import Volume
 from zonegw.servers.restore.options import RestoreOptions
 from zonegw.servers.restore.point_selection import add_volumes, choose_point, newest_volume_backups
-from zonegw.servers.restore.volume_plan import VolumeOffer, VolumePlan
-from zonegw.servers.restore.volumes import VolumeCreator, surviving_originals
+from zonegw.servers.restore.volume_plan import VolumeOffer, VolumePlan, surviving_originals
+from zonegw.servers.restore.volumes import VolumeCreator
 
 
 def cloud_with(volume):

@@ -1,7 +1,7 @@
-"""`zonegw server`: backs up a zone's Nova servers, and restores them in another zone."""
+"""`zonegw server`: backs up a zone's Nova servers, restores them in any zone, and rolls them back."""
 
 from zonegw.cli.connection import Commands, add_noun
-from zonegw.cli.server import backup, restore
+from zonegw.cli.server import backup, copies, points, restore, rollback
 
 _EXAMPLES = """\
   zonegw server backup --os-cloud fra --volumes
@@ -14,10 +14,17 @@ _EXAMPLES = """\
   zonegw server restore --os-cloud ams --from fra --networks-only
   zonegw server restore --os-cloud ams --from fra --at 2026-01-31T12:00Z web
   zonegw server restore --os-cloud ams --from fra --drill
+  zonegw server points --os-cloud fra web
+  zonegw server restore-beside --os-cloud fra web --at 2026-01-31T12:00Z
+  zonegw server restore-volume --os-cloud fra uploads --at 2026-01-31T12:00Z
+  zonegw server rollback --os-cloud fra web --at 2026-01-31T12:00Z
 """
 
 
 def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "server", "back up this zone's servers, or restore those of another zone", _EXAMPLES)
+    verbs = add_noun(commands, "server", "back up, restore or roll back servers and their volumes", _EXAMPLES)
     backup.add_command(verbs)
     restore.add_command(verbs)
+    points.add_command(verbs)
+    copies.add_commands(verbs)
+    rollback.add_command(verbs)

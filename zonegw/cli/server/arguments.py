@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import argparse
 import re
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
+from pathlib import Path
 from typing import TYPE_CHECKING
 
-from raftreg.service import handwritten_files, human_values
+from raftreg.service import handwritten_files, human_values, mistakes
 from zonegw.cli.connection import Commands, add_login
 from zonegw.servers.log import logging_to_stderr
 
 if TYPE_CHECKING:
     from zonegw.servers.adapters.cloud import Cloud
+    from zonegw.servers.restore.options import NameMap, RestoreOptions
 
 
 def add_verb(verbs: Commands, name: str, text: str, run: Callable[[argparse.Namespace], int]) -> Callable[..., object]:
@@ -37,14 +40,52 @@ def add_verb(verbs: Commands, name: str, text: str, run: Callable[[argparse.Name
         help="the role that the logged-in user needs in the servers' projects; granted if missing; default: member",
     )
     add = parser.add_argument
+    add("--json", action="store_true", help="print one JSON document")
+    add("--debug", action="store_true", help="also log read requests and tracebacks; never tokens or request bodies")
+    return add
+
+
+def add_selection(add: Callable[..., object]) -> None:
+    """Add the options of a verb that works on many servers."""
     add("servers", nargs="*", metavar="SERVER", help="a server's name or ID; default: all servers")
     add("--project", action="append", default=[], help="only the servers of this project (name or ID); may be repeated")
     text = "skip the servers of this project, such as Octavia's, unless given as SERVER; may be repeated"
     add("--exclude-project", action="append", default=[], metavar="PROJECT", help=text)
     add("--parallel", default=16, type=parse_count, metavar="N", help="servers to process concurrently; default: 16")
-    add("--json", action="store_true", help="print one JSON document")
-    add("--debug", action="store_true", help="also log read requests and tracebacks; never tokens or request bodies")
-    return add
+
+
+def add_one(add: Callable[..., object], noun: str, *, from_any_zone: bool = True) -> None:
+    """Add the options of a verb that works on one server or volume."""
+    add("name", metavar=noun.upper(), help=f"the {noun}'s name or ID")
+    add("--project", help=f"the {noun}'s project (name or ID), if its name is not unique")
+    if from_any_zone:
+        add("--from", dest="zone", metavar="ZONE", help="the zone in which the backups were made; default: this zone")
+
+
+def options_for_one(arguments: argparse.Namespace, cloud: Cloud) -> RestoreOptions:
+    """Return the options that `add_one` has added, with the time of --at if the verb has that."""
+    from zonegw.servers.restore.options import RestoreOptions
+
+    return RestoreOptions(
+        zone=getattr(arguments, "zone", None) or cloud.zone,
+        servers=[arguments.name],
+        projects=[cloud.keystone.resolve_project(arguments.project)] if arguments.project else [],
+        at_s=getattr(arguments, "at", None),
+    )
+
+
+def read_names(file: Path | None) -> NameMap:
+    """Read the file of --map, if one is given, and print its warnings."""
+    from zonegw.servers.restore.options import NameMap, read_map
+
+    with mistakes.collected(lambda sentence: print(f"zonegw: warning: {sentence}", file=sys.stderr)):
+        return read_map(file) if file else NameMap()
+
+
+def parse_name(text: str) -> str:
+    if not (0 < len(text.strip()) <= 255 and text.isprintable() and max(text) <= "\uffff"):
+        raise argparse.ArgumentTypeError(f"{text!r:.60} is not a name of 1 to 255 printable characters, without emoji")
+    return text.strip()
 
 
 def parse_count(text: str) -> int:

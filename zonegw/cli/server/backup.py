@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import argparse
-from typing import TYPE_CHECKING
 
 from zonegw.cli.connection import Commands
 from zonegw.cli.server.arguments import (
+    add_selection,
     add_verb,
     log_in,
     parse_count,
@@ -17,15 +17,16 @@ from zonegw.cli.server.arguments import (
     parse_word,
 )
 from zonegw.cli.server.report import print_report, run_with_progress
+from zonegw.errors import ConfigError
 from zonegw.servers.model.retention import KEPT, Policy
-
-if TYPE_CHECKING:
-    pass
 
 
 def add_command(verbs: Commands) -> None:
     add = add_verb(verbs, "backup", "back up the servers, and delete their oldest backups; it can be repeated", _backup)
+    add_selection(add)
     add("--volumes", action="store_true", help="also back up unencrypted Cinder volumes, boot and attached")
+    text = "as --volumes, and also back up the chosen projects' volumes that no server has attached"
+    add("--unattached-volumes", action="store_true", help=text)
     add("--tag", action="append", default=[], help="only servers with this tag; if repeated, all tags must match")
     text = "only servers with this metadata; if repeated, all pairs must match"
     add("--metadata", action="append", default=[], type=parse_pair, metavar="KEY=VALUE", help=text)
@@ -69,6 +70,8 @@ def _backup(arguments: argparse.Namespace) -> int:
     from zonegw.servers.backup.run import BackupRun
     from zonegw.servers.backup.server_backup import DONE, RECENT
 
+    if arguments.unattached_volumes and arguments.servers:
+        raise ConfigError("--unattached-volumes applies to whole projects: name no server, or use --volumes")
     cloud = log_in(arguments)
     selection = Selection(
         kind=arguments.type,
@@ -89,7 +92,8 @@ def _backup(arguments: argparse.Namespace) -> int:
         deadline_s=arguments.deadline,
         expire_deleted_s=arguments.expire_deleted,
         is_dry=arguments.dry_run,
-        volumes=arguments.volumes,
+        volumes=arguments.volumes or arguments.unattached_volumes,
+        unattached_volumes=arguments.unattached_volumes,
     )
     run = BackupRun(cloud, options)
     with run.posting():
@@ -97,11 +101,15 @@ def _backup(arguments: argparse.Namespace) -> int:
         run_with_progress("backups", run.jobs, arguments.parallel, arguments.per_host, run.record)
         if retries := run.wait_for_retries():
             run_with_progress("retries", retries, arguments.parallel, arguments.per_host, run.record)
+        if moved := run.jobs_for_moved_volumes():
+            run_with_progress("moved volumes", moved, arguments.parallel, arguments.per_host, run.record)
+        if unattached := run.jobs_for_unattached_volumes():
+            run_with_progress("unattached volumes", unattached, arguments.parallel, arguments.parallel, run.record)
         run.finish_cleanup()
         run.handle_deleted(arguments.parallel)
     rows = [outcome for outcome in run.outcomes if options.is_dry or outcome.result not in (DONE, RECENT)]
     status = print_report(arguments, cloud, run.outcomes, rows, run.remarks())
-    if not run.jobs:
+    if not (run.jobs or unattached):
         raise RuntimeError(
             f"nothing was backed up: {cloud.zone} has no server that matches the options and is not excluded"
         )

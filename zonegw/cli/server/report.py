@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from raftreg.service import human_values
 from raftreg.service.printing import PlainTable, printable, progress_console
 from zonegw.cli.connection import show
-from zonegw.servers.jobs import FAILED, SKIPPED, Job, Outcome, run_jobs
+from zonegw.servers.jobs import FAILED, SKIPPED, Job, Outcome, VolumeOutcome, run_jobs
 from zonegw.servers.model.retention import Decision
 
 if TYPE_CHECKING:
@@ -52,6 +52,17 @@ def run_with_progress(
     return [job.outcome for job in jobs]
 
 
+def fail_shortages(outcomes: Sequence[Outcome]) -> None:
+    """In a dry run, fail what lacks only quota, a host or a backend. A real run leaves that decision to the
+    services.
+    """
+    from zonegw.servers.restore.server_plan import READY
+
+    for outcome in outcomes:
+        if outcome.result == READY and outcome.reason:
+            outcome.result = FAILED
+
+
 def print_report(
     arguments: argparse.Namespace,
     cloud: Cloud,
@@ -63,7 +74,8 @@ def print_report(
     """Print the result of a backup or restore, and return the exit status. `rows` appear in a table, followed by the
     reasons and notes of all `outcomes`.
     """
-    counts = Counter(outcome.result for outcome in outcomes)
+    volumes = [outcome for outcome in outcomes if isinstance(outcome, VolumeOutcome)]
+    servers = [outcome for outcome in outcomes if not isinstance(outcome, VolumeOutcome)]
     is_dry = getattr(arguments, "dry_run", False)
     if cloud.keystone.joined:
         names = human_values.listed(sorted(map(cloud.keystone.project_name, cloud.keystone.joined)))
@@ -72,7 +84,7 @@ def print_report(
         "name": lambda outcome: outcome.name or outcome.server,
         "project": lambda outcome: outcome.project,
         "result": lambda outcome: outcome.result,
-        "age": lambda outcome: None if outcome.age_s is None else _age(outcome.age_s),
+        "age": lambda outcome: None if outcome.age_s is None else format_age(outcome.age_s),
         "flavor": lambda outcome: outcome.flavor,
         "networks": lambda outcome: ", ".join(outcome.networks),
         "volumes": _volumes,
@@ -95,18 +107,40 @@ def print_report(
             if not outcome.reason:
                 lines.append(f"{outcome.result}: {_title(outcome)}")
             lines += map(_decision, outcome.retention)
-    summary = ", ".join(f"{number} {result}" for result, number in sorted(counts.items())) or "none"
-    lines += [*remarks, f"{'dry run, nothing was changed; ' if is_dry else ''}servers in {cloud.zone}: {summary}"]
-    servers = list(map(asdict, outcomes))
-    document = {"zone": cloud.zone, "servers": servers, "counts": counts, "remarks": remarks, "dry_run": is_dry}
+    summary = ["dry run, nothing was changed"] if is_dry else []
+    if servers or not volumes:
+        summary.append(f"servers in {cloud.zone}: {_summarize(servers)}")
+    if volumes:
+        summary.append(f"volumes without a server: {_summarize(volumes)}")
+    lines += [*remarks, "; ".join(summary)]
+    document = {
+        "zone": cloud.zone,
+        "servers": list(map(asdict, servers)),
+        "volumes": list(map(_volume_entry, volumes)),
+        "counts": Counter(outcome.result for outcome in servers),
+        "remarks": remarks,
+        "dry_run": is_dry,
+    }
     tables = [table] if rows else []
     if any(row.floating_ips for row in rows):
         tables.append(floating)
     show(arguments, document | {"resources": list(map(asdict, creations))}, *tables, *map(printable, lines))
-    has_failed = counts[FAILED] or any(row.result == FAILED for row in creations)
+    results = {outcome.result for outcome in outcomes}
+    has_failed = FAILED in results or any(row.result == FAILED for row in creations)
     if has_failed:
         return 1
-    return EXIT_SKIPPED if counts[SKIPPED] else 0
+    return EXIT_SKIPPED if SKIPPED in results else 0
+
+
+def _summarize(outcomes: Sequence[Outcome]) -> str:
+    counts = Counter(outcome.result for outcome in outcomes)
+    return ", ".join(f"{number} {result}" for result, number in sorted(counts.items())) or "none"
+
+
+def _volume_entry(outcome: VolumeOutcome) -> dict[str, object]:
+    fields = asdict(outcome)
+    shared = "name", "project", "result", "reason", "notes", "backup", "age_s", "retention"
+    return {"volume": outcome.server, "new_volume": outcome.new_server} | {name: fields[name] for name in shared}
 
 
 def _volumes(outcome: Outcome) -> str | None:
@@ -123,7 +157,7 @@ def _title(outcome: Outcome) -> str:
     return printable(f"{outcome.name} ({outcome.server})" if outcome.name else outcome.server)
 
 
-def _age(seconds: int) -> str:
+def format_age(seconds: int) -> str:
     hours = seconds / 3600
     if hours < 2:
         return f"{seconds // 60} min"

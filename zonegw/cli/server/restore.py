@@ -5,22 +5,24 @@ from __future__ import annotations
 import argparse
 import re
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from raftreg.service import human_values, mistakes
+from raftreg.service import human_values
 from zonegw.cli.connection import Commands
 from zonegw.cli.server.arguments import (
+    add_selection,
     add_verb,
     log_in,
     parse_count,
     parse_pattern,
     parse_time,
     parse_timeout,
+    read_names,
 )
-from zonegw.cli.server.report import EXIT_SKIPPED, print_report, run_with_progress
+from zonegw.cli.server.report import EXIT_SKIPPED, fail_shortages, print_report, run_with_progress
 from zonegw.errors import ConfigError
 from zonegw.servers.errors import ServerError
 from zonegw.servers.jobs import FAILED, SKIPPED, Outcome
@@ -36,13 +38,14 @@ _DRILL_COUNT_DEFAULT = 5
 _RESTORE_TIMEOUT_S = 7200
 _DRILL_TIMEOUT_S = 1800
 # By default, Cinder downloads to the controller's system disk, and its Ceph driver can need twice this space.
-_PARALLEL_GIB_DEFAULT = 100
+PARALLEL_GIB_DEFAULT = 100
 
 
 def add_command(verbs: Commands) -> None:
     add = add_verb(
         verbs, "restore", "start a lost zone's servers here from their backups; it can be repeated", _restore
     )
+    add_selection(add)
     add("--from", dest="zone", required=True, metavar="ZONE", help="the zone in which the backups were made")
     add("--dry-run", action="store_true", help="only show the restore plan, and what this zone lacks for it")
     text = "take the last backups before this time, like 2026-01-31T12:00Z or '2026-01-31 13:00+01:00'"
@@ -86,11 +89,7 @@ def add_command(verbs: Commands) -> None:
         metavar="NAME",
         help="the availability zone for the new servers, and if possible their volumes",
     )
-    text = (
-        "GiB of volumes that Cinder downloads at once into its image_conversion_dir; a larger volume goes alone; "
-        f"default: {_PARALLEL_GIB_DEFAULT}"
-    )
-    add("--parallel-gib", default=_PARALLEL_GIB_DEFAULT, type=parse_count, metavar="N", help=text)
+    add_parallel_gib(add)
     add("--force", action="store_true", help="restore even if the source zone is alive; its servers may then run twice")
     add("--drill", action="store_true", help="boot some servers without networks, remove them, and record the result")
     text = f"with --drill: boot this many random servers; default: {_DRILL_COUNT_DEFAULT}, or all that are named"
@@ -105,16 +104,23 @@ def add_command(verbs: Commands) -> None:
     )
 
 
+def add_parallel_gib(add: Callable[..., object]) -> None:
+    text = (
+        "GiB of volumes that Cinder downloads at once into its image_conversion_dir; a larger volume goes alone; "
+        f"default: {PARALLEL_GIB_DEFAULT}"
+    )
+    add("--parallel-gib", default=PARALLEL_GIB_DEFAULT, type=parse_count, metavar="N", help=text)
+
+
 def _restore(arguments: argparse.Namespace) -> int:
     from zonegw.servers.restore.lease import restore_lease
-    from zonegw.servers.restore.options import NameMap, RestoreOptions, read_map
+    from zonegw.servers.restore.options import RestoreOptions
 
     if not arguments.drill and (arguments.count or arguments.expect):
         raise ConfigError("--count and --expect are for a drill: add --drill")
     if arguments.drill and (arguments.create_networks or arguments.networks_only or arguments.floating_ips):
         raise ConfigError("a drill's servers have no network: leave out --drill, or the options for networks")
-    with mistakes.collected(lambda sentence: print(f"zonegw: warning: {sentence}", file=sys.stderr)):
-        names = read_map(arguments.map) if arguments.map else NameMap()
+    names = read_names(arguments.map)
     cloud = log_in(arguments)
     options = RestoreOptions(
         zone=arguments.zone,
@@ -157,7 +163,10 @@ def _plan_and_restore(
     remarks = []
     if not (arguments.drill or arguments.networks_only or arguments.force) and plan.is_alive(options.zone):
         if options.zone == cloud.zone:
-            objection = f"this login is for {cloud.zone} itself: log in to another zone, or insist with --force"
+            objection = (
+                f"this login is for {cloud.zone} itself: log in to another zone, or insist with --force. For a server "
+                "that still exists, see `zonegw server rollback` and `zonegw server restore-beside`"
+            )
         else:
             objection = f"{options.zone} is alive, so its servers would run twice: try --drill, or insist with --force"
         if not arguments.dry_run:
@@ -170,15 +179,16 @@ def _plan_and_restore(
     outcomes = plan.outcomes
     if arguments.dry_run or arguments.networks_only:
         plan.add_dry_run_advice(arguments.parallel_gib)
-        for outcome in outcomes:
-            if outcome.result == READY and outcome.reason:  # a real run leaves quotas and backends to the services
-                outcome.result = FAILED
+        fail_shortages(outcomes)
     elif arguments.drill:
         removed = _drill(arguments, builder, plan, remarks)
         outcomes = removed + [outcome for outcome in outcomes if outcome.result != READY]
     else:
         jobs = Restore(builder).prepare_jobs(plan.ready + plan.existing)
         run_with_progress("servers", jobs, arguments.parallel, arguments.parallel)
+        run_with_progress(
+            "volumes", [volume.job(builder) for volume in plan.volumes], arguments.parallel, arguments.parallel
+        )
     remarks = [*plan.remarks, *remarks, *lease_warnings, *_advice(options, outcomes)]
     incomplete = [] if arguments.drill else [outcome.name for outcome in plan.incomplete if outcome.result != FAILED]
     if incomplete:

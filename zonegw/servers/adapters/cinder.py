@@ -24,6 +24,8 @@ from zonegw.servers.errors import Refused
 
 # The microversion of Queens, which has multiattach volumes.
 CINDER = Service("Cinder", "block-storage", "volume 3.50")
+# The microversion of 2024.1. Earlier releases can leave old data where an image has zeros (bug 2045431).
+_REIMAGE_VERSION = "volume 3.71"
 
 Kind = Literal["volume", "snapshot"]
 Quota = Counter[tuple[str, str]]
@@ -147,6 +149,26 @@ class Cinder:
 
     def delete_attachment(self, attachment_id: str, token: Token) -> None:
         self._client.delete(f"attachments/{attachment_id}", token=token)
+
+    # Rolling back volumes.
+
+    def can_reimage(self) -> bool:
+        with ignoring(406):
+            self._client.get("volumes", query={"limit": 1}, version=_REIMAGE_VERSION)
+            return True
+        return False
+
+    def reimage(self, volume_id: str, image_id: str, token: Token) -> None:
+        """Begin to overwrite a volume that is detached, or reserved for a shelved server."""
+        body = {"os-reimage": {"image_id": image_id, "reimage_reserved": True}}
+        self._client.request("POST", f"volumes/{volume_id}/action", body, token=token, version=_REIMAGE_VERSION)
+
+    def set_metadata(self, volume_id: str, metadata: Mapping[str, str], token: Token) -> None:
+        self._client.request("POST", f"volumes/{volume_id}/metadata", {"metadata": metadata}, token=token, retry=True)
+
+    def list_snapshots_of(self, volume_id: str) -> list[Snapshot]:
+        query = {"all_tenants": 1, "volume_id": volume_id}
+        return self._client.list_all(list[Snapshot], "snapshots/detail", "snapshots", query=query)
 
     # Volume types.
 

@@ -45,6 +45,11 @@ class CinderVolume(Struct):
     image_metadata: dict[str, str | int] = field(name="volume_image_metadata", default={})
 
     @property
+    def is_in_use(self) -> bool:
+        """Whether a server has the volume. Cinder lists no attachment for a shelved server."""
+        return bool(self.attachments) or self.status == "reserved"
+
+    @property
     def image_id(self) -> str:
         """The ID of the image from which the volume was created, or an empty string. Tenants can edit it."""
         return str(self.image_metadata.get("image_id", ""))

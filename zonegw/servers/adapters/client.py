@@ -36,6 +36,7 @@ _RETRIES: dict[str, Any] = {
 # A server comes with up to 64 KiB of user data.
 _PAGE_ITEMS = 200
 _MESSAGE_CHARS_MAX = 300
+_CHUNK_BYTES = 1 << 20
 
 
 @dataclass(frozen=True)
@@ -180,7 +181,22 @@ class Client:
             self._clock_offset_s = parsedate_to_datetime(response.headers["Date"]).timestamp() - time.monotonic()
         return Response(response, f"{request} at {name}")
 
-    def _send(self, method: str, path: str, body: object, options: Options) -> requests.Response:
+    def download(self, path: str, token: Token) -> Iterator[bytes]:
+        """Yield the body of a response in chunks."""
+        try:
+            with self._send("GET", path, None, {"token": token}, stream=True) as response:
+                if response.status_code >= 400:
+                    request_id = response.headers.get("X-OpenStack-Request-ID")
+                    raise _refusal(self.service.name, f"GET /{path} ({request_id})", response)
+                yield from response.iter_content(_CHUNK_BYTES)
+        except (ClientException, requests.RequestException) as error:
+            raise Refused(
+                f"the download of /{path} has failed: see the log of {self.service.name} ({error})", None
+            ) from error
+
+    def _send(
+        self, method: str, path: str, body: object, options: Options, *, stream: bool = False
+    ) -> requests.Response:
         if not self.url:
             raise Refused(f"the service catalogue has no endpoint of type {self.service.type} in this region", None)
         url = f"{self.url}/"
@@ -203,6 +219,7 @@ class Client:
             authenticated=token is None,
             raise_exc=False,
             log=False,
+            stream=stream,
             **retries,
         )
 

@@ -1,19 +1,20 @@
 """The adapter for the zone's gateway: its Images API, and its own routes for backups and restores."""
 
-from collections.abc import Iterator, Sequence
-from typing import Any, Literal, TypeVar
+import hashlib
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Any, Literal
 from urllib.parse import quote
 
 import msgspec
 
 from raftreg.model.findings import Lack, Result
+from raftreg.model.server_description import ancestors_in
 from zonegw.errors import ConfigError
-from zonegw.servers.adapters.client import Client, Service, Token, ignoring, seconds_of
+from zonegw.servers.adapters.client import Client, Response, Service, Token, ignoring, seconds_of
 from zonegw.servers.errors import ServerError
 from zonegw.servers.model.backups import Backup
 
 GATEWAY = Service("the gateway", "image")
-T = TypeVar("T")
 RunEvent = Literal["began", "ended"]
 
 
@@ -39,6 +40,8 @@ class Image(msgspec.Struct):
     protected: bool = False
     disk_format: str | None = None
     checksum: str | None = None
+    os_hash_algo: str | None = None
+    os_hash_value: str | None = None
 
     @classmethod
     def from_document(cls, document: dict[str, Any]) -> "Image":
@@ -73,6 +76,14 @@ class RefusedSize(msgspec.Struct):
     virtual_size: int | None = None
 
 
+class OtherServer(msgspec.Struct, frozen=True):
+    """A server that has backups from another zone than the listed one."""
+
+    server: str
+    zone: str = ""
+    ancestors: tuple[str, ...] = ()
+
+
 class _Overview(msgspec.Struct):
     zone: str
     status: object = None
@@ -80,6 +91,7 @@ class _Overview(msgspec.Struct):
 
 class _Page(msgspec.Struct):
     next: str | int | None = None
+    elsewhere: list[OtherServer] = []
 
 
 class Gateway:
@@ -120,8 +132,22 @@ class Gateway:
         documents = self._client.list_all(list[dict[str, Any]], "v2/images", "images", query=filters)
         return list(map(Image.from_document, documents))
 
-    def set_property(self, image_id: str, name: str, value: str) -> None:
-        self._client.request("PATCH", f"v2/images/{image_id}", [{"op": "add", "path": f"/{name}", "value": value}])
+    def set_properties(self, image_id: str, properties: Mapping[str, str]) -> None:
+        patch = [{"op": "add", "path": f"/{name}", "value": value} for name, value in properties.items()]
+        self._client.request("PATCH", f"v2/images/{image_id}", patch)
+
+    def verify_data(self, image_id: str, token: Token) -> None:
+        """Download an image with the token. Raises ServerError unless the data have its size, and any known hash."""
+        image = self.find_image(image_id)
+        if image is None:
+            raise ServerError(f"image {image_id} was deleted meanwhile")
+        digest = hashlib.new(image.os_hash_algo or "sha256")
+        size = 0
+        for chunk in self._client.download(f"v2/images/{image_id}/file", token):
+            digest.update(chunk)
+            size += len(chunk)
+        if size != image.size or image.os_hash_value not in (None, digest.hexdigest()):
+            raise ServerError(f"the data of image {image_id} are corrupt or truncated: see the gateway's log")
 
     def delete_image(self, image_id: str, token: Token | None = None) -> None:
         self._client.delete(f"v2/images/{image_id}", token=token)
@@ -130,8 +156,38 @@ class Gateway:
 
     def list_backups(self, zone: str) -> list[Backup]:
         """Return the backups that were made in `zone`."""
+        return [backup for backups, _ in self._backup_pages(zone) for backup in backups]
+
+    def list_with_relatives(self, zone: str, also: Collection[str] = ()) -> tuple[list[Backup], list[Backup]]:
+        """Return the backups made in `zone`, and other zones' backups of their servers' ancestors and descendants.
+
+        `also` has the IDs of further ancestors. A gateway of release 0.4.0 shows no relatives in other zones.
+        """
+        backups: list[Backup] = []
+        others: set[OtherServer] = set()
+        for listed, elsewhere in self._backup_pages(zone, elsewhere="true"):
+            backups += listed
+            others.update(elsewhere)
+        servers = {backup.server for backup in backups}
+        ancestors = {key for backup in backups for key in ancestors_in(backup.properties, backup.created_s)}
+        ancestors.update(also)
+        related = {
+            (other.zone, other.server)
+            for other in others
+            if other.zone and (other.server in ancestors or not servers.isdisjoint(other.ancestors))
+        }
+        relatives = []
+        for other_zone in sorted({other_zone for other_zone, _ in related}):
+            for listed, _ in self._backup_pages(other_zone):
+                relatives += [backup for backup in listed if (other_zone, backup.server) in related]
+        return backups, [backup for backup in relatives if backup.server not in servers]
+
+    def _backup_pages(self, zone: str, **query: str) -> Iterator[tuple[list[Backup], list[OtherServer]]]:
         with ignoring(404):
-            return list(self._list(list[Backup], "backups", zone=zone))
+            for page in self._pages("backups", zone=zone, **query):
+                backups = [msgspec.structs.replace(backup, zone=zone) for backup in page.read(list[Backup], "backups")]
+                yield backups, page.read(_Page).elsewhere
+            return
         raise ServerError("this zone's gateway is of an earlier release: upgrade it")
 
     def find_refused_size(self, image_id: str) -> RefusedSize | None:
@@ -139,13 +195,13 @@ class Gateway:
         return self._client.find(RefusedSize, f"zonegw/v1/backups/{image_id}/refused-size")
 
     def list_findings(self) -> list[Finding]:
-        return list(self._list(list[Finding], "findings"))
+        return [finding for page in self._pages("findings") for finding in page.read(list[Finding], "findings")]
 
-    def _list(self, kind: type[list[T]], collection: str, **filters: str) -> Iterator[T]:
+    def _pages(self, collection: str, **filters: str) -> Iterator[Response]:
         after = None
         while True:
             page = self._client.get(f"zonegw/v1/{collection}", query={**filters, "after": after})
-            yield from page.read(kind, collection)
+            yield page
             after = page.read(_Page).next
             if not after:
                 return

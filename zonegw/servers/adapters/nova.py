@@ -31,6 +31,7 @@ from zonegw.servers.adapters.nova_records import (
     VolumeAttachment,
 )
 from zonegw.servers.errors import Refused
+from zonegw.servers.model.volumes import Volume
 
 # Rocky's microversion, which lists flavors with their extra specs.
 NOVA = Service("Nova", "compute", "compute 2.61")
@@ -102,6 +103,10 @@ class Nova:
         path = f"servers/{server_id}/os-volume_attachments"
         return self._client.find(list[VolumeAttachment], path, "volumeAttachments", version=self._latest) or []
 
+    def list_actions(self, server_id: str) -> list[Action]:
+        """Return the server's latest actions, newest first."""
+        return self._client.get(f"servers/{server_id}/os-instance-actions").read(list[Action], "instanceActions")
+
     def explain_failure(self, server: Server, action_name: str) -> str:
         """Return what Nova shows about the failure of the server's last action of this name, and where to read more.
 
@@ -110,7 +115,7 @@ class Nova:
         path = f"servers/{server.id}/os-instance-actions"
         advice = f"see the log of nova-compute on {server.host}" if server.host else "see the log of nova-conductor"
         with suppress(Refused, StopIteration):
-            actions = self._client.get(path).read(list[Action], "instanceActions")
+            actions = self.list_actions(server.id)
             request_id = next(action.request_id for action in actions if action.action == action_name)
             advice += f" for {request_id}"
             action = self._client.get(f"{path}/{request_id}", version=self._latest).read(Action, "instanceAction")
@@ -147,7 +152,7 @@ class Nova:
     def stop_server(self, server_id: str) -> None:
         self._client.request("POST", f"servers/{server_id}/action", {"os-stop": None})
 
-    def lock_server(self, server_id: str, reason: str, token: Token) -> None:
+    def lock_server(self, server_id: str, reason: str, token: Token | None = None) -> None:
         """Lock the server. Before microversion 2.73, the reason is dropped."""
         lock = {"locked_reason": reason} if reason and self.supports("2.73") else None
         self._client.request("POST", f"servers/{server_id}/action", {"lock": lock}, token=token, version=self._latest)
@@ -165,6 +170,48 @@ class Nova:
     def read_console(self, server_id: str, lines: int) -> str:
         body = {"os-getConsoleOutput": {"length": lines}}
         return self._client.request("POST", f"servers/{server_id}/action", body, is_change=False).read(str, "output")
+
+    # Rolling back servers.
+
+    def is_acting_on(self, server_id: str) -> bool:
+        """Return whether Nova is in the last moments of a rebuild or shelve, after it has cleared the server's task."""
+        last = next(
+            (action for action in self.list_actions(server_id) if action.action not in ("lock", "unlock")), None
+        )
+        if last is None or last.action not in ("rebuild", "shelve"):
+            return False
+        response = self._client.get(f"servers/{server_id}/os-instance-actions/{last.request_id}")
+        return any(not event.finish_time for event in response.read(Action, "instanceAction").events)
+
+    def set_tags(self, server_id: str, tags: list[str]) -> None:
+        self._client.request("PUT", f"servers/{server_id}/tags", {"tags": tags})
+
+    def unlock_server(self, server_id: str) -> None:
+        self._client.request("POST", f"servers/{server_id}/action", {"unlock": None}, retry=True)
+
+    def start_server(self, server_id: str, token: Token) -> None:
+        self._client.request("POST", f"servers/{server_id}/action", {"os-start": None}, token=token)
+
+    def shelve_server(self, server_id: str, token: Token) -> None:
+        self._client.request("POST", f"servers/{server_id}/action", {"shelve": None}, token=token)
+
+    def unshelve_server(self, server_id: str, token: Token) -> None:
+        self._client.request("POST", f"servers/{server_id}/action", {"unshelve": None}, token=token)
+
+    def rebuild_server(self, server_id: str, image_id: str, token: Token) -> None:
+        """Begin to replace the server's local disks. Nova boots even a stopped server for a moment."""
+        self._client.request("POST", f"servers/{server_id}/action", {"rebuild": {"imageRef": image_id}}, token=token)
+
+    def detach_volume(self, server_id: str, volume_id: str, token: Token) -> None:
+        self._client.delete(f"servers/{server_id}/os-volume_attachments/{volume_id}", token=token, retry=False)
+
+    def attach_volume(self, server_id: str, volume: Volume, token: Token) -> None:
+        """Begin to attach a volume as its record describes. Nova chooses the device name and the bus."""
+        fields = {"volumeId": volume.id, "tag": volume.tag, "delete_on_termination": volume.delete_on_termination}
+        body = {"volumeAttachment": {name: value for name, value in fields.items() if value}}
+        self._client.request(
+            "POST", f"servers/{server_id}/os-volume_attachments", body, token=token, version=self._latest
+        )
 
     # Flavors and quotas.
 

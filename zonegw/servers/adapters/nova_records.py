@@ -2,7 +2,7 @@
 
 from msgspec import Struct, field
 
-from zonegw.servers.model.description import DRILL
+from zonegw.servers.model.description import DRILL, RESTORED_FROM, ROLLBACK
 
 
 class ServerFlavor(Struct):
@@ -13,6 +13,7 @@ class ServerFlavor(Struct):
     ram: int = 0
     disk: int = 0
     ephemeral: int = 0
+    swap: int = 0
     extra_specs: dict[str, str] = {}
 
 
@@ -72,6 +73,7 @@ class Server(Struct):
     config_drive: str | bool = ""
     locked: bool = False
     locked_reason: str = ""
+    trusted_image_certificates: list[str] = []
     has_user_data: str | bool = field(name="OS-EXT-SRV-ATTR:user_data", default=False)
 
     def __post_init__(self) -> None:
@@ -85,6 +87,21 @@ class Server(Struct):
     @property
     def has_volumes(self) -> bool:
         return bool(self.volumes) or self.image is None
+
+    @property
+    def has_vtpm(self) -> bool:
+        """Whether the flavor, or the image as far as Nova shows it, gives the server a vTPM."""
+        properties = self.image.properties if self.image else None
+        return bool(self.flavor.extra_specs.get("hw:tpm_version") or (properties or {}).get("hw_tpm_version"))
+
+    @property
+    def ancestors(self) -> list[str]:
+        """The IDs of the servers from which this server was restored. Tenants can edit them."""
+        return [tag.removeprefix(RESTORED_FROM) for tag in self.tags if tag.startswith(RESTORED_FROM)]
+
+    @property
+    def is_in_rollback(self) -> bool:
+        return any(tag.startswith(ROLLBACK) for tag in self.tags)
 
     @property
     def is_drill(self) -> bool:
@@ -114,13 +131,15 @@ class Hypervisor(Struct):
 
 class ActionEvent(Struct):
     details: str = ""
+    finish_time: str = ""
 
 
 class Action(Struct):
-    """An entry in a server's history of actions."""
+    """An entry in a server's history of actions. It has a `message` only if it has failed."""
 
     action: str = ""
     request_id: str = ""
+    message: str = ""
     events: list[ActionEvent] = []
 
 

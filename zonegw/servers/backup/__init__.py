@@ -18,4 +18,8 @@ volume_backup     saves a server's volumes within Cinder's quota
 snapshots         takes their snapshots together
 upload            turns one snapshot into an image
 temporaries       tracks and removes temporary snapshots, volumes and images
+
+volume_retention    keeps the backups of a volume that has moved or is detached
+volume_tracking     reports detached volumes, and notes deleted ones in their backups
+unattached_volumes  --unattached-volumes
 """

@@ -12,12 +12,21 @@ from zonegw.servers.backup.options import NO_BACKUP
 from zonegw.servers.errors import Interference, Refused
 from zonegw.servers.model.backups import is_nova_id
 from zonegw.servers.model.description import is_secret
-from zonegw.servers.model.volumes import DISK_ID, SOURCE, UNFINISHED, Volume, correct_buses, is_of_backup, shares_of
+from zonegw.servers.model.volumes import (
+    DISK_ID,
+    ROLLED_BACK,
+    SOURCE,
+    UNFINISHED,
+    Volume,
+    correct_buses,
+    is_of_backup,
+    shares_of,
+)
 
 # With one more item, the list still fits into a property that Nova accepts. A server saves further volumes itself.
 _SHARES_CHARS_MAX = 200
 # Cinder shows the first two among the user's metadata.
-_SYSTEM_METADATA = ("readonly", "attached_mode", DISK_ID, SOURCE, UNFINISHED)
+_SYSTEM_METADATA = ("readonly", "attached_mode", DISK_ID, SOURCE, UNFINISHED, ROLLED_BACK)
 _BUS_BY_PREFIX = {"vd": "virtio", "sd": "scsi", "hd": "ide"}
 
 
@@ -139,11 +148,15 @@ def record_of(server: Server, attachment: VolumeAttachment, volume: CinderVolume
         image_metadata=_recordable(volume.image_properties, is_of_backup),
         ancestor=ancestor if is_nova_id(ancestor) else None,
     )
-    if volume.metadata.get(NO_BACKUP, "false").strip().lower() not in ("false", "no", "off", "0"):
+    if is_excluded(volume):
         record.omitted = "excluded"
     elif volume.encrypted:
         record.omitted = "encrypted"
     return record
+
+
+def is_excluded(volume: CinderVolume) -> bool:
+    return volume.metadata.get(NO_BACKUP, "false").strip().lower() not in ("false", "no", "off", "0")
 
 
 def _recordable(metadata: Mapping[str, str], is_left_out: Callable[[str], bool]) -> dict[str, str]:

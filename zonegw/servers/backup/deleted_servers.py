@@ -3,10 +3,13 @@
 Only Nova's record proves a deletion. A Nova that has lost a cell or its database lacks servers too.
 """
 
-import time
+import threading
+from collections.abc import Iterable
+from functools import cache, cached_property
 
 from raftreg.model import server_description
 from raftreg.model.findings import Result
+from raftreg.model.recovery_points import recovery_points
 from raftreg.service.human_values import counted
 from zonegw.servers.adapters.client import seconds_of
 from zonegw.servers.adapters.cloud import Cloud
@@ -14,10 +17,14 @@ from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.backup.findings import Findings
 from zonegw.servers.backup.options import BackupOptions
 from zonegw.servers.backup.rotation import read_own_backups, to_delete
+from zonegw.servers.backup.volume_retention import VolumeRetention
 from zonegw.servers.errors import ServerError
 from zonegw.servers.jobs import Outcome
-from zonegw.servers.model.backups import Series
-from zonegw.servers.model.retention import Decision
+from zonegw.servers.model.backups import Series, by_server
+from zonegw.servers.model.description import Description, Flavor
+from zonegw.servers.model.details import record_in
+from zonegw.servers.model.lineage import Lineage
+from zonegw.servers.model.retention import Decision, Policy, kept_by
 
 GONE: Result = "deleted"
 UNKNOWN: Result = "unknown"
@@ -28,10 +35,21 @@ SETTLED = "settled"
 class DeletedServers:
     """The jobs for deleted servers. A job's `series` has no backups, or at least one that is not a retained copy."""
 
-    def __init__(self, cloud: Cloud, options: BackupOptions, findings: Findings) -> None:
+    def __init__(
+        self,
+        cloud: Cloud,
+        options: BackupOptions,
+        findings: Findings,
+        volumes: VolumeRetention,
+        existing: Iterable[Server],
+    ) -> None:
         self._cloud = cloud
         self._options = options
         self._findings = findings
+        self._volumes = volumes
+        self._restored = [server for server in existing if server.ancestors]
+        self._lock = threading.Lock()
+        self._lineage_of = cache(self._read_lineage)
 
     def undo_note(self, series: Series, outcome: Outcome) -> None:
         """Remove the note of a deletion from the backups of a server that exists again."""
@@ -77,7 +95,9 @@ class DeletedServers:
         if reported != UNKNOWN:
             self._report(series, outcome.name, UNKNOWN)
         if series.backups:
-            outcome.notes.append("a restore would start it: if it no longer exists, delete its backups")
+            outcome.notes.append(
+                "a restore would start it; its backups may be its only data, so delete them only if none is needed"
+            )
             outcome.end(UNKNOWN, "it has backups, but Nova does not know it")
         elif outcome.result != GONE:
             outcome.end(SETTLED)
@@ -99,16 +119,38 @@ class DeletedServers:
         return None
 
     def _plan_expiry(self, series: Series, deleted_s: float) -> list[Decision]:
+        """Decide which backups expire. Those stay that the policy keeps for a descendant, or for a surviving volume."""
         if self._why_kept(series, deleted_s):
             return []
-        backups = read_own_backups(self._cloud.gateway, series.project, series.server, self._options.selection.kind)
-        return backups.plan_expiry()
+        options = self._options
+        backups = read_own_backups(self._cloud.gateway, series.project, series.server, options.selection.kind)
+        with self._lock:
+            lineage = self._lineage_of(series.project)
+        in_rollback = {server.id for server in self._restored if server.is_in_rollback}
+        inherited: dict[str, str] = {}
+        for heir in lineage.descendants(series.server):
+            if heir.server in in_rollback:  # it may be reading one of these backups
+                return []
+            if not self._has_expired(heir.deleted_s()):
+                policy = options.policy or backups.default_policy()
+                inherited |= inherited_points(lineage.history(heir.server), options.selection.kind, policy)
+        return self._volumes.revise(series.project, backups, backups.plan_expiry(inherited), options.policy)
+
+    @cached_property
+    def _all_series(self) -> list[Series]:
+        own, relatives = self._cloud.gateway.list_with_relatives(self._cloud.zone)
+        return by_server(own + relatives, [self._cloud.project])
+
+    def _read_lineage(self, project: str) -> Lineage:
+        tagged = {server.id: server.ancestors for server in self._restored if server.project == project}
+        return Lineage(project, self._all_series, tagged)
+
+    def _has_expired(self, deleted_s: float | None) -> bool:
+        return self._options.has_expired(deleted_s, self._cloud.now_s())
 
     def _why_kept(self, series: Series, deleted_s: float) -> str | None:
-        """Return why this run doesn't expire the backups, or None. The gateway's and the local clock must agree."""
-        now_s = min(self._cloud.now_s(), time.time())
-        retention_s = self._options.expire_deleted_s
-        if retention_s is None or max(0, now_s - deleted_s) < retention_s:
+        """Return why this run doesn't expire the backups, or None."""
+        if not self._has_expired(deleted_s):
             return "they have not expired yet"
         return None if self._is_chosen(series) else "this run's options exclude it, or don't choose it"
 
@@ -119,6 +161,8 @@ class DeletedServers:
         """
         selection = self._options.selection
         description = series.description()
+        if not description and any(record_in(backup.properties) for backup in series.backups):
+            description = Description(Flavor("", 0, 0, 0))  # only images of its volumes are left
         if selection.servers or not description or not series.has_nova_id():
             return False
         name = series.name() or ""
@@ -135,11 +179,23 @@ class DeletedServers:
                 self._cloud.gateway.delete_image(image_id)  # as the operator: the project may be deleted too
 
     def _write_note(self, series: Series, deleted_s: float | None) -> None:
-        """Note the deletion, or with None undo that, in all backups: each is the newest once later ones are deleted."""
-        if self._options.is_dry:
-            return
-        subject = series.server if deleted_s else f"{series.server} exists"
-        note = server_description.described(subject, deleted_s or self._cloud.now_s())
-        for backup in series.backups:
-            if not backup.kept and bool(backup.server_deleted_s()) != bool(deleted_s):
-                self._cloud.gateway.set_property(backup.id, server_description.DELETED, note)
+        if not self._options.is_dry:
+            write_deletion_note(self._cloud, series, deleted_s)
+
+
+def write_deletion_note(cloud: Cloud, series: Series, deleted_s: float | None) -> None:
+    """Note the deletion, or with None undo that, in all backups: each is the newest once later ones are deleted."""
+    subject = series.server if deleted_s else f"{series.server} exists"
+    note = server_description.described(subject, deleted_s or cloud.now_s())
+    for backup in series.backups:
+        if not backup.kept and bool(backup.server_deleted_s()) != bool(deleted_s):
+            cloud.gateway.set_properties(backup.id, {server_description.DELETED: note})
+
+
+def inherited_points(history: Series, kind: str, policy: Policy) -> dict[str, str]:
+    """Return the root disks that the policy keeps in a restored server's history, each with the reason."""
+    existing = (backup for backup in history.backups if not backup.kept and backup.kind in ("", kind))
+    roots = [point.root for point in recovery_points(existing) if not point.flaw and point.root.description()]
+    complete = [root for root in roots if not server_description.is_partial(root.properties)]
+    kept = kept_by(policy, roots) | kept_by(policy, complete)
+    return {root: f"{', '.join(options)} of the restored server {history.server}" for root, options in kept.items()}

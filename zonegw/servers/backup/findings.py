@@ -12,6 +12,8 @@ from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.backup.options import NO_BACKUP, Selection
 from zonegw.servers.errors import Refused
 
+OF_VOLUME = "volume"
+"""The `selection` of a finding that is about a volume without a server."""
 # A killed run loses the results of one interval.
 _POST_EVERY_S = 30
 # With the longest names and reasons, this many findings fit into the gateway's largest request.
@@ -91,6 +93,13 @@ class Findings:
             selection = previous.selection if previous else ""
         else:
             selection = "" if result == "not_chosen" else self._selection.digest()
+        self._queue(server, result, reason, lacks, selection)
+
+    def add_volume(self, project: str, volume_id: str, label: str, result: Result, reason: str = "") -> None:
+        """Queue the finding of a volume without a server. It gives the volume its own line in the report."""
+        self._queue(Server(volume_id, "", project, label), result, reason, (), OF_VOLUME)
+
+    def _queue(self, server: Server, result: Result, reason: str, lacks: Sequence[Lack], selection: str) -> None:
         finding = Finding(
             server=server.id[:CHARS_MAX],
             project=server.project[:CHARS_MAX],

@@ -9,7 +9,7 @@ from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.model.description import Description, properties_of
-from zonegw.servers.model.details import Details, fitting_pieces
+from zonegw.servers.model.details import UNATTACHED_FORMAT, Details, fitting_pieces
 from zonegw.servers.model.volumes import Volume, failed_among, shares_of
 
 # With the type and the time, an image's name stays within 255 characters.
@@ -37,6 +37,7 @@ class NewPoint:
         self._description = description
         self._details = details
         self.server = server
+        self.has_server = not description.unattached
         self.kind = kind
         self.volumes = details.volumes
         self.saved = [volume for volume in self.volumes if not volume.omitted]
@@ -49,7 +50,7 @@ class NewPoint:
         self.notes: list[str] = []
 
     def name(self, volume: Volume | None) -> str:
-        device = f" {volume.device:.8}" if volume else ""
+        device = f" {volume.device:.8}" if volume and self.has_server else ""
         server_name = self.server.name[: _DISK_NAME_CHARS_MAX - len(device)]
         return f"{server_name}{device} {self.kind} {datetime.fromtimestamp(self.taken_s, UTC):%Y-%m-%d %H:%M}"
 
@@ -77,7 +78,8 @@ class NewPoint:
         if self.volumes and not pieces:
             raise ServerError("the list of its volumes is too large for a backup: shorten their names")
         self.notes += [note for note in notes if note not in self.notes]
-        self._description.details = self._details.format, len(pieces)
+        details_format = self._details.format if self.has_server else UNATTACHED_FORMAT
+        self._description.details = details_format, len(pieces)
         return {
             server_disks.QUIESCED: str(self.is_quiesced).lower(),
             server_disks.SHARES: shares_of(self.volumes),

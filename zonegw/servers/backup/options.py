@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -70,3 +71,12 @@ class BackupOptions:
     expire_deleted_s: int | None
     is_dry: bool
     volumes: bool = False
+    unattached_volumes: bool = False
+
+    def has_expired(self, deleted_s: float | None, now_s: float) -> bool:
+        """Return whether --expire-deleted has passed since `deleted_s`, by the gateway's `now_s` and the local
+        clock.
+        """
+        if deleted_s is None or self.expire_deleted_s is None:
+            return False
+        return max(0, min(now_s, time.time()) - deleted_s) >= self.expire_deleted_s

@@ -1,14 +1,15 @@
 """Finds the backups that `zonegw server backup` has made of a server. Rotation deletes no other images."""
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from raftreg.model import server_description
-from raftreg.model.recovery_points import Backup, backup_claimed_by, newest_first, recovery_points
+from raftreg.model.recovery_points import Backup, RecoveryPoint, backup_claimed_by, newest_first, recovery_points
 from raftreg.model.server_disks import DISK_ID
 from zonegw.servers.adapters.gateway import Gateway, Image
+from zonegw.servers.model.backups import format_at
 from zonegw.servers.model.description import Description, description_in
-from zonegw.servers.model.details import details_in
+from zonegw.servers.model.details import details_in, record_in
 from zonegw.servers.model.retention import KEPT, UNFINISHED, Decision, Point, Policy, decide
 from zonegw.servers.model.volumes import Volume, failed_among
 
@@ -40,6 +41,8 @@ class OwnBackups:
         self.images = {image.id: image for image in images}
         self.parked = {image.id for image in self.images.values() if image.properties.get("os_glance_parked")}
         self._held = {image.id: "protected" for image in self.images.values() if image.protected}
+        self.standalone = {image.id for image in self.images.values() if record_in(image.properties)}
+        """The images of volumes that an earlier rotation has kept without their recovery points."""
         own: list[Backup] = []
         originals: dict[tuple[str, str], str] = {}
         for backup in reversed(newest_first(backup_claimed_by(image.properties) for image in self.images.values())):
@@ -79,6 +82,7 @@ class OwnBackups:
             for point in self.points
             if point.flaw == "incomplete" or any(disk.point and disk.status in UNFINISHED for disk in point.backups)
             for backup in point.backups
+            if backup.id not in self.standalone
         }
 
     def images_by_disk(self, point: Point) -> dict[str, str]:
@@ -159,7 +163,7 @@ class OwnBackups:
         saved: set[str] = set()
         superseded = []
         for point in self.points:
-            if point.root.disk.startswith("1/"):
+            if point.root.disk.startswith("1/") or point.root.id in self.standalone:
                 continue
             for disk_id, image_id in self.images_by_disk(point).items():
                 status = self.images[image_id].status
@@ -169,9 +173,15 @@ class OwnBackups:
                     saved.add(disk_id)
         return superseded
 
-    def plan_expiry(self) -> list[Decision]:
-        """Decide which points to delete when the backups of a deleted server expire."""
-        return decide(self.points, None, self.parked, self._held)
+    def plan_expiry(self, inherited: Mapping[str, str] | None = None) -> list[Decision]:
+        """Decide which points of a deleted server to delete. `inherited` has the images that stay, with reasons."""
+        return decide(self.points, None, self.parked, {**(inherited or {}), **self._held})
+
+
+def predicted_point(server_id: str, now_s: float) -> Point:
+    """Return the recovery point that a dry run pretends to have made. Its only image has the ID `new`."""
+    image = {"id": "new", "instance_uuid": server_id, "owner": None, "status": "active", "size": 1}
+    return RecoveryPoint([backup_claimed_by(image | {"created_at": format_at(now_s)})])
 
 
 def read_own_backups(gateway: Gateway, project: str, server_id: str, kind: str) -> OwnBackups:

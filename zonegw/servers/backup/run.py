@@ -2,7 +2,7 @@
 
 import re
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
 from functools import cache, partial
@@ -14,14 +14,16 @@ from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.backup.backends import BUSY
 from zonegw.servers.backup.deleted_servers import GONE, SETTLED, UNKNOWN, DeletedServers
-from zonegw.servers.backup.findings import Findings, initial_finding, lacks_of
+from zonegw.servers.backup.findings import OF_VOLUME, Findings, initial_finding, lacks_of
 from zonegw.servers.backup.next_step import BACKUP_TASKS
 from zonegw.servers.backup.options import NO_BACKUP, BackupOptions
 from zonegw.servers.backup.rotation import is_in_future, to_delete
 from zonegw.servers.backup.server_backup import DONE, RECENT, ServerBackups
+from zonegw.servers.backup.unattached_volumes import UnattachedBackup, is_candidate, record_alone
 from zonegw.servers.backup.volume_backup import REMOVAL_MAX_S, why_unsupported
+from zonegw.servers.backup.volume_tracking import VolumeTracker
 from zonegw.servers.errors import Refused, ServerError
-from zonegw.servers.jobs import FAILED, SKIPPED, Job, Outcome, poll, run_jobs
+from zonegw.servers.jobs import FAILED, SKIPPED, Job, Outcome, VolumeOutcome, poll, run_jobs
 from zonegw.servers.log import log
 from zonegw.servers.model.backups import Backup, Series, by_server
 
@@ -49,12 +51,11 @@ class BackupRun:
     def __init__(self, cloud: Cloud, options: BackupOptions) -> None:
         unsupported = why_unsupported(cloud.gateway) if options.volumes else None
         if unsupported:
-            options = replace(options, volumes=False)
+            options = replace(options, volumes=False, unattached_volumes=False)
         self._cloud = cloud
         self._options = options
         self._selection = options.selection
         self._deadline_s = time.monotonic() + options.deadline_s
-        self._backups = ServerBackups(cloud, options, self._deadline_s)
         self._image_has_vtpm = cache(self._read_vtpm)
         self.outcomes: list[Outcome] = []
         self.jobs: list[Job] = []
@@ -62,10 +63,13 @@ class BackupRun:
         # Nova's list is read last, so that a new server is never taken for a deleted one.
         self.findings = Findings(cloud.gateway, self._selection, is_dry=options.is_dry)
         self._series = self._read_series()
+        self._backups = ServerBackups(cloud, options, self._deadline_s, self._series.values())
+        self._unattached: dict[str, str] = {}
+        """The projects of the volumes that --unattached-volumes has chosen, by volume ID."""
         self._servers = {server.id: server for server in cloud.nova.list_servers()}
         self._matches_nothing = bool(self._servers) and not any(map(self._selection.covers, self._servers.values()))
         selections = {finding.selection for finding in self.findings.previous.values()}
-        self._is_only_selection = selections <= {"", self._selection.digest()}
+        self._is_only_selection = selections <= {"", OF_VOLUME, self._selection.digest()}
         for server in sorted(self._servers.values(), key=self._priority):
             if self._selection.concerns(server) and not server.is_drill:
                 self._add_server(server)
@@ -82,10 +86,16 @@ class BackupRun:
 
     def record(self, outcome: Outcome) -> None:
         """Take the outcome of a backup as its server's finding."""
+        if isinstance(outcome, VolumeOutcome):
+            result = _RESULTS.get(outcome.result, "pending")
+            self.findings.add_volume(
+                self._unattached[outcome.server], outcome.server, outcome.name, result, outcome.reason
+            )
+            return
         if _has_failed_volume(outcome):
             self.findings.date_from_now(outcome.server)
-        if result := _RESULTS.get(outcome.result):
-            self.findings.add(self._servers[outcome.server], result, outcome.reason, outcome.lacks)
+        if outcome.result in _RESULTS:
+            self.findings.add(self._servers[outcome.server], _RESULTS[outcome.result], outcome.reason, outcome.lacks)
 
     @property
     def _uses_cinder(self) -> bool:
@@ -134,10 +144,78 @@ class BackupRun:
                     log.info("waiting up to %d s for the busy volumes %s", timeout_s, ", ".join(sorted(waiting)))
         return [job for job in jobs if timeout_s > 0 and available & unavailable[job.outcome.server]]
 
+    def jobs_for_moved_volumes(self) -> list[Job]:
+        """Return the finished jobs of the servers that have since got a volume which this run has not seen with any.
+
+        Such a volume may have moved there from a server that the run had not reached yet.
+        """
+        if not self._uses_cinder or len(self.jobs) < 2:
+            return []
+        seen = {row["id"] for outcome in self.outcomes for row in outcome.volumes}
+        had_server = {volume.id for server in self._servers.values() for volume in server.volumes}
+        if had_server <= seen:
+            return []
+        try:
+            holders = self._read_holders()
+        except ServerError as error:
+            self.problems.add(f"a volume that has moved between servers during the run may lack its backup: {error}")
+            return []
+        changed = {holders.get(volume_id) for volume_id in had_server if volume_id not in seen}
+        return [job for job in self.jobs if job.outcome.result in (DONE, RECENT) and job.outcome.server in changed]
+
+    def _read_holders(self) -> dict[str, str]:
+        """Return the ID of a server that has each attached volume now, by volume ID."""
+        return {volume.id: server.id for server in self._cloud.nova.list_servers() for volume in server.volumes}
+
+    def _tracks_project(self, project: str) -> bool:
+        selection = self._selection
+        return not selection.servers and selection.has_project(project) and project not in selection.excluded_projects
+
+    def jobs_for_unattached_volumes(self) -> list[Job]:
+        """Return the backups that --unattached-volumes adds. Call it after those of the servers."""
+        if not (self._options.unattached_volumes and self._cloud.cinder.exists):
+            return []
+        try:
+            holders = self._read_holders()
+            volumes = self._cloud.cinder.list_volumes()
+        except ServerError as error:
+            self.problems.add(f"the unattached volumes are not backed up: {error}")
+            return []
+        jobs = []
+        for volume in volumes:
+            if volume.id not in holders and self._tracks_project(volume.project) and is_candidate(volume):
+                project = self._cloud.keystone.project_name(volume.project)
+                outcome = VolumeOutcome(volume.id, record_alone(volume).label, project)
+                self._unattached[volume.id] = volume.project
+                self.outcomes.append(outcome)
+                jobs.append(Job(outcome, UnattachedBackup(self._backups, volume.project, outcome).run))
+        return jobs
+
+    def _track_volumes(self, all_series: Iterable[Series]) -> None:
+        """Account for the volumes that no server has any more."""
+        projects: dict[str, list[Series]] = {finding.project: [] for finding in self.findings.previous.values()}
+        for series in all_series:
+            projects.setdefault(series.project, []).append(series)
+        try:
+            tracker = VolumeTracker(self._backups, self.findings, self._read_holders(), self._unattached)
+        except ServerError as error:
+            self.problems.add(f"detached and deleted volumes are not noted: {error}")
+            return
+        for project in filter(self._tracks_project, projects):
+            try:
+                if time.monotonic() > self._deadline_s + _OVERTIME_MAX_S:
+                    raise ServerError("the run has reached its --deadline")
+                self.outcomes += tracker.track(project, projects[project])
+            except ServerError as error:
+                self.problems.add(f"some detached or deleted volumes are not noted: {error}")
+
     def handle_deleted(self, parallel: int) -> None:
-        """Handle the servers that are deleted, or exist again. Call it after the backups."""
+        """Handle the servers and volumes that are deleted, or exist again. Call it after the backups."""
+        current = self._read_series()
+        if self._options.volumes and self._cloud.cinder.exists and not self._selection.servers:
+            self._track_volumes(current.values())
         listed = set(map(id, self.outcomes))
-        ended = run_jobs(list(self._deletion_jobs()), parallel, parallel)
+        ended = run_jobs(list(self._deletion_jobs(current)), parallel, parallel)
         self.outcomes += [outcome for outcome in ended if outcome.result != SETTLED and id(outcome) not in listed]
 
     def remarks(self) -> list[str]:
@@ -251,19 +329,24 @@ class BackupRun:
             return bool(image and image.properties.get("hw_tpm_version"))
         return False
 
-    def _deletion_jobs(self) -> Iterator[Job]:
-        deleted = DeletedServers(self._cloud, self._options, self.findings)
+    def _deletion_jobs(self, current: dict[tuple[str, str], Series]) -> Iterator[Job]:
+        deleted = DeletedServers(
+            self._cloud, self._options, self.findings, self._backups.retention, self._servers.values()
+        )
         previous = self.findings.previous
         just_deleted = {
             (self._servers[outcome.server].project, outcome.server): outcome
             for outcome in self.outcomes
-            if outcome.result == GONE
+            if outcome.result == GONE and outcome.server in self._servers
         }
         reported = {
             (finding.project, finding.server) for finding in previous.values() if finding.result not in (GONE, UNKNOWN)
         }
-        current = self._read_series()
-        for key in sorted({*self._series, *reported, *just_deleted}):
+        volumes = {key for key, series in self._series.items() if series.is_volume}
+        volumes |= {
+            (finding.project, finding.server) for finding in previous.values() if finding.selection == OF_VOLUME
+        }
+        for key in sorted({*self._series, *reported, *just_deleted} - volumes):
             project, server_id = key
             series = current.get(key, Series(project, server_id, []))
             name = series.name() or (previous[server_id].name if server_id in previous else "")

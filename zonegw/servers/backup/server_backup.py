@@ -5,11 +5,10 @@ The command stores no state. It learns from the images and from Nova's task what
 
 import random
 import time
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
-from datetime import UTC, datetime
 
-from raftreg.model.recovery_points import RecoveryPoint, backup_claimed_by
 from raftreg.model.server_disks import DISK_ID, was_quiesced
 from raftreg.service.human_values import counted
 from zonegw.servers.adapters.cloud import Cloud
@@ -31,13 +30,15 @@ from zonegw.servers.backup.next_step import (
     state_of,
 )
 from zonegw.servers.backup.options import BackupOptions
-from zonegw.servers.backup.rotation import OwnBackups, read_own_backups, to_delete
+from zonegw.servers.backup.rotation import OwnBackups, predicted_point, read_own_backups, to_delete
 from zonegw.servers.backup.server_settings import SettingsReader
 from zonegw.servers.backup.temporaries import Temporaries
 from zonegw.servers.backup.volume_backup import VolumeBackups
+from zonegw.servers.backup.volume_retention import VolumeRetention
 from zonegw.servers.errors import LOCAL_ROOT, DisksFailed, Interference, Refused, ServerError
 from zonegw.servers.jobs import SKIPPED, Outcome, poll
 from zonegw.servers.log import log
+from zonegw.servers.model.backups import BEFORE_ROLLBACK, Series
 from zonegw.servers.model.retention import Point, Policy
 from zonegw.servers.model.volumes import Volume, failed_among
 
@@ -52,7 +53,9 @@ _SUSPENDED = "Nova exported its raw disk: if that is in Ceph or LVM, the guest w
 class ServerBackups:
     """Backs up the servers of one run, and holds what they share. `deadline_s` is a time of the monotonic clock."""
 
-    def __init__(self, cloud: Cloud, options: BackupOptions, deadline_s: float) -> None:
+    def __init__(
+        self, cloud: Cloud, options: BackupOptions, deadline_s: float, all_series: Iterable[Series] = ()
+    ) -> None:
         self.cloud = cloud
         self.options = options
         self.deadline_s = deadline_s
@@ -61,6 +64,7 @@ class ServerBackups:
         self.settings = SettingsReader(cloud)
         self.backends = Backends(cloud.cinder)
         self.attached = AttachedVolumes(cloud, self.backends, self._gets_backup)
+        self.retention = VolumeRetention(cloud, options, all_series)
         self.temporaries = Temporaries(cloud)
         self.volumes = VolumeBackups(cloud, self.attached, self.temporaries, options.timeout_s, deadline_s)
 
@@ -95,7 +99,9 @@ class ServerBackups:
         selection = self.options.selection
         if server.status not in BACKUP_STATUSES or (server.image and self.hosts.is_down(server)):
             return False
-        return selection.covers(server) and not (selection.why_excluded(server) or server.is_drill)
+        return selection.covers(server) and not (
+            selection.why_excluded(server) or server.is_drill or server.is_in_rollback
+        )
 
 
 class _Attempt:
@@ -130,6 +136,11 @@ class _Attempt:
             server = self._cloud.nova.find_server(self._outcome.server)
             if server is None or server.status == "SOFT_DELETED":
                 self._outcome.end(GONE, "it was deleted during the run")
+                return
+            if server.is_in_rollback and self._options.selection.kind != BEFORE_ROLLBACK:
+                self._outcome.end(
+                    SKIPPED, "its rollback has not finished: if none runs, repeat `zonegw server rollback`"
+                )
                 return
             step = self._choose_step(server, waited_s)
             if step is Step.WAIT:
@@ -252,9 +263,7 @@ class _Attempt:
             description.volumes = [volume.id for volume in self._volumes if volume.is_unprotected]
             details.volumes = self._volumes
         description.vtpm = "vtpm" in self._outcome.lacks
-        policy = self._policy
-        if policy != Policy(policy.last):
-            description.keep = policy.last, policy.daily, policy.weekly, policy.monthly
+        description.keep = self._policy.recorded
         point = NewPoint(self._cloud, server, self._options.selection.kind, description, details, saves_root=saves_root)
 
         def is_needed() -> bool:
@@ -340,16 +349,7 @@ class _Attempt:
     def _predict(self, server: Server) -> None:
         """End the outcome of a dry run as if a backup with the ID `new` had been made."""
         self._cloud.keystone.check_usable(server.project)
-        now = datetime.fromtimestamp(self._cloud.now_s(), UTC).isoformat()
-        image = {
-            "id": "new",
-            "instance_uuid": server.id,
-            "owner": None,
-            "status": "active",
-            "size": 1,
-            "created_at": now,
-        }
-        self._report_point(server, RecoveryPoint([backup_claimed_by(image)]), self._volumes)
+        self._report_point(server, predicted_point(server.id, self._cloud.now_s()), self._volumes)
         self._outcome.notes += self._shared.attached.nfs_warnings(self._volumes)
         if reasons := self._explain_failed(self._volumes):
             raise ServerError("; ".join([*reasons, "its other disks would be saved"]))
@@ -401,7 +401,11 @@ class _Attempt:
             names["volumes"] = f"{counted(len(server.volumes), 'volume')}: that needs --volumes"
             if point in backups.points and backups.covers(point, [volume.id for volume in server.volumes]):
                 outcome.lacks = [lack for lack in outcome.lacks if lack != "volumes"]
-        outcome.retention = backups.plan_rotation(self._policy, point, failed_among(volumes))
+        decisions = backups.plan_rotation(self._policy, point, failed_among(volumes))
+        saved = [volume for volume in volumes if not volume.omitted]
+        outcome.retention = self._shared.retention.revise(
+            server.project, backups, decisions, self._policy, point, saved
+        )
         outcome.notes += [f"the backup lacks its {names[lack]}" for lack in outcome.lacks if lack in names]
         outcome.notes += attached_volumes.notes_on(volumes)
         images = backups.images_by_disk(point)

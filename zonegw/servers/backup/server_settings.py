@@ -12,7 +12,7 @@ from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.gateway import Image
 from zonegw.servers.adapters.inventory import Inventory
 from zonegw.servers.adapters.nova_records import Server
-from zonegw.servers.model.description import RESTORED_FROM, Description, Flavor, description_in, is_own_tag, is_secret
+from zonegw.servers.model.description import Description, Flavor, description_in, is_own_tag, is_secret
 from zonegw.servers.model.description import Network as DescribedNetwork
 from zonegw.servers.model.details import Details, KeyPair, details_in
 from zonegw.servers.model.topology import Group, Network, Port, Resource, Router, ServerGroup, Topology
@@ -100,7 +100,7 @@ def describe(server: Server, project_name: str, own_networks: set[str]) -> Descr
         stopped=server.status in ("SHUTOFF", "SUSPENDED", "PAUSED"),
         config_drive=bool(server.config_drive),
         left_out=[f"metadata {key}" for key in secrets],
-        ancestors=[tag.removeprefix(RESTORED_FROM) for tag in server.tags if tag.startswith(RESTORED_FROM)],
+        ancestors=server.ancestors,
     )
 
 

@@ -102,6 +102,10 @@ def next_removal(record: CinderVolume | Snapshot, now_s: float) -> Removal:
     return Removal.WAIT
 
 
+def is_temporary(record: CinderVolume | Snapshot) -> bool:
+    return _NAME.search(record.name or "") is not None
+
+
 def _temporaries_among(
     kind: Kind | Literal["image"], records: Iterable[Image | CinderVolume | Snapshot]
 ) -> Iterator[Temporary]:

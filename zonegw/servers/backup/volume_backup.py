@@ -108,7 +108,7 @@ class VolumeBackups:
                 if error.status != 413:
                     raise
                 raise self._quota_error(point, needs, error) from error
-        if self._cloud.nova.find_server(point.server.id) is None:
+        if point.has_server and self._cloud.nova.find_server(point.server.id) is None:
             point.notes += self._notes_on_orphans(point.saved)
 
     def _free_quota(self) -> Quota:
@@ -159,14 +159,23 @@ class VolumeBackups:
 
     def _save_disks(self, point: NewPoint, workspace: Workspace, *, by_nova: bool) -> None:
         Snapshots(self._cloud, workspace, point).take(by_nova=by_nova)
-        self._attached.check_unchanged(point.server.id, point.volumes)
-        server = self._cloud.nova.find_server(point.server.id)
-        if server is None or server.status != point.server.status:
-            point.is_quiesced = False
+        self._check_unchanged(point)
         if point.has_local_root and point.saves_root:
             self._begin_local_root(point)
         for volume in point.saved:
             self._upload(point, workspace, volume)
+
+    def _check_unchanged(self, point: NewPoint) -> None:
+        """Raise Interference if the point's volumes were attached, detached or resized during their snapshots."""
+        if not point.has_server:
+            volume = self._cloud.cinder.get_volume(point.server.id)
+            if (volume.status, volume.size) != ("available", point.volumes[0].size):
+                raise Interference("it was attached or resized during its snapshot")
+            return
+        self._attached.check_unchanged(point.server.id, point.volumes)
+        server = self._cloud.nova.find_server(point.server.id)
+        if server is None or server.status != point.server.status:
+            point.is_quiesced = False
 
     def _begin_local_root(self, point: NewPoint) -> None:
         try:
@@ -201,4 +210,4 @@ class VolumeBackups:
         for volume in volumes:
             orphan = self._cloud.cinder.find_volume(volume.id) if volume.delete_on_termination else None
             if orphan and orphan.status != "deleting":
-                yield f"Nova could not delete its {volume.title} during the backup: delete it if it is unused"
+                yield f"Nova could not delete its {volume.title} during the backup: it stays, with its data"

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
+from datetime import UTC, datetime
 
 import msgspec
 
@@ -10,6 +11,9 @@ from raftreg.model import recovery_points, server_description, server_disks
 from zonegw.servers.model.description import Description, description_in
 from zonegw.servers.model.details import Details, details_in
 from zonegw.servers.model.volumes import Volume
+
+BEFORE_ROLLBACK = "before-rollback"
+"""The type of the backup in which a rollback saves the present state."""
 
 
 class Backup(recovery_points.Backup, kw_only=True):
@@ -21,6 +25,13 @@ class Backup(recovery_points.Backup, kw_only=True):
     min_disk: int
     min_ram: int
     properties: dict[str, str]
+    zone: str = ""
+    """The zone in which the backup was made."""
+
+    @property
+    def kind(self) -> str:
+        """The backup's type. A gateway of release 0.4.0 doesn't list it."""
+        return self.properties.get("backup_type", "")
 
     def name(self) -> str | None:
         return server_description.name_of(self.properties, self.created_s)
@@ -47,7 +58,7 @@ class Backup(recovery_points.Backup, kw_only=True):
 
 @dataclass(frozen=True)
 class Series:
-    """The backups of one server, the newest first."""
+    """The backups of one server, the newest first. They may include those that it inherits (see `lineage`)."""
 
     project: str
     server: str
@@ -56,16 +67,31 @@ class Series:
     def name(self) -> str | None:
         return next(filter(None, (backup.name() for backup in self.backups)), None)
 
+    @property
+    def own_backups(self) -> list[Backup]:
+        return [backup for backup in self.backups if backup.server == self.server]
+
+    @property
+    def is_volume(self) -> bool:
+        """Whether these are the backups of an unattached volume, whose ID is in `server`."""
+        description = self.description()
+        return description is not None and description.unattached
+
+    def ancestors(self) -> list[str]:
+        """Return the IDs of the servers from which this server was restored."""
+        root = next((backup for backup in self.own_backups if backup.description()), None)
+        return server_description.ancestors_in(root.properties, root.created_s) if root else []
+
     def newest(self) -> Backup:
-        """Return the newest undeleted backup, else the newest last copy, else the newest retained copy."""
-        return min(self.backups, key=lambda backup: (None, "last", "delay").index(backup.kept))
+        """Return the newest own undeleted backup, else the newest last copy, else the newest retained copy."""
+        return min(self.own_backups or self.backups, key=lambda backup: (None, "last", "delay").index(backup.kept))
 
     def description(self) -> Description | None:
         """Return the newest description. Only the backups of root disks have one."""
         return next(filter(None, (backup.description() for backup in self.backups)), None)
 
     def deleted_s(self) -> float | None:
-        return self.newest().server_deleted_s()
+        return self.newest().server_deleted_s() if self.own_backups else None
 
     def has_nova_id(self) -> bool:
         """Return whether the server's ID is a UUID. Tenants can write any, and it goes into paths, queries and tags."""
@@ -85,3 +111,12 @@ def by_server(backups: Iterable[Backup], admin_projects: Collection[str]) -> lis
         project = backup.project if backup.is_trusted else backup.owner
         found.setdefault((project or "", backup.server), []).append(backup)
     return [Series(*key, own) for key, own in sorted(found.items())]
+
+
+def format_time(time_s: float) -> str:
+    return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def format_at(time_s: float) -> str:
+    """Return the time as a value for --at that needs no quotes."""
+    return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%dT%H:%M:%SZ}"

@@ -20,6 +20,10 @@ UNFINISHED = "zonegw-restoring"
 """The tag of a server whose restore has not finished."""
 DRILL = "zonegw-drill"
 """The tag of a server that a drill has created."""
+COPY = "zonegw-copy:"
+"""The prefix of the tag of a server that was restored beside its original. It has no ancestors."""
+ROLLBACK = "zonegw-rollback"
+"""The prefix of the tags of a server whose rollback has not finished."""
 
 PIECE_CHARS = 255
 # Cloudbase-init, for example, reads the administrator's password from the metadata.
@@ -72,6 +76,8 @@ class Description(msgspec.Struct, omit_defaults=True):
     """The format of the details, and the number of their properties."""
     ancestors: list[str] = []
     """The IDs of the servers from which this server was restored."""
+    unattached: bool = False
+    """Whether this describes no server, but stands for one in the backup of an unattached volume."""
 
     def has_data_elsewhere(self) -> bool:
         """Return whether the server had volumes or vTPM state that its recovery point lacks."""
@@ -85,7 +91,7 @@ def is_secret(key: str, value: str) -> bool:
 
 def is_own_tag(tag: str) -> bool:
     """Return whether restores or drills set this tag. A server that inherited it would be taken for another server."""
-    return tag in (UNFINISHED, DRILL) or tag.startswith(RESTORED_FROM)
+    return tag in (UNFINISHED, DRILL) or tag.startswith((RESTORED_FROM, COPY, ROLLBACK))
 
 
 def properties_of(server_id: str, name: str, description: Description, now_s: float) -> dict[str, str]:

@@ -8,7 +8,7 @@ import base64
 import hashlib
 import re
 import zlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Annotated, cast
 
 import msgspec
@@ -21,7 +21,11 @@ from zonegw.servers.model.volumes import Volume, failed_among
 FORMAT = 1
 PARTIAL_FORMAT = 2
 """The format of details that list a volume as `failed`. Release 0.4.0 can't read that, so no other details have it."""
+UNATTACHED_FORMAT = 3
+"""The format of the details of an unattached volume. Release 0.4.0 can't read it, and so boots no server from it."""
 PREFIX = "server_more_"
+_RECORD_PREFIX = "server_volume_"
+_RECORD_PIECES_MAX = 16
 # With the description, this leaves over half of an image's 128 properties.
 PIECES_MAX = 40
 # These limits bound the work that an edited backup causes. Real details reach PIECES_MAX first.
@@ -100,14 +104,46 @@ class Details(msgspec.Struct, omit_defaults=True):
         return replace(self, resources=cast("list[AnyResource]", list(topology)))
 
 
+def _split(encoded: bytes, prefix: str) -> dict[str, str]:
+    text = base64.b64encode(zlib.compress(encoded, 9)).decode()
+    starts = range(0, len(text), PIECE_CHARS)
+    return {f"{prefix}{number}": text[start : start + PIECE_CHARS] for number, start in enumerate(starts)}
+
+
+def _join(pieces: Iterable[str]) -> bytes:
+    """Reverse `_split`. Raises ValueError or zlib.error if the pieces are invalid, or too large when decompressed."""
+    stream = zlib.decompressobj()
+    encoded = stream.decompress(base64.b64decode("".join(pieces)), _JSON_BYTES_MAX)
+    if not stream.eof:
+        raise ValueError("the compressed data are truncated or too large")
+    return encoded
+
+
 def pieces_of(details: Details) -> dict[str, str]:
     """Encode the details as image properties. Return none if they are too large."""
     encoded = msgspec.json.encode(details)
-    text = base64.b64encode(zlib.compress(encoded, 9)).decode()
-    starts = range(0, len(text), PIECE_CHARS)
-    if len(starts) > PIECES_MAX or len(encoded) > _JSON_BYTES_MAX or not details.is_bounded():
+    pieces = _split(encoded, PREFIX)
+    if len(pieces) > PIECES_MAX or len(encoded) > _JSON_BYTES_MAX or not details.is_bounded():
         return {}
-    return {f"{PREFIX}{number}": text[start : start + PIECE_CHARS] for number, start in enumerate(starts)}
+    return pieces
+
+
+def record_properties(volume: Volume) -> dict[str, str]:
+    """Encode a volume's record as properties for its own image, which then needs no recovery point."""
+    for record in (volume, _shortened(volume), Volume(volume.id, volume.size, ancestor=volume.ancestor)):
+        pieces = _split(msgspec.json.encode(record), _RECORD_PREFIX)
+        if len(pieces) <= _RECORD_PIECES_MAX:
+            break
+    return pieces
+
+
+def record_in(properties: Mapping[str, str]) -> Volume | None:
+    """Decode what `record_properties` has returned. Return None if it is missing or invalid."""
+    try:
+        pieces = (properties.get(f"{_RECORD_PREFIX}{number}", "") for number in range(_RECORD_PIECES_MAX))
+        return msgspec.json.decode(_join(pieces), type=Volume)
+    except (ValueError, RecursionError, zlib.error, msgspec.DecodeError):
+        return None
 
 
 def fitting_pieces(details: Details) -> tuple[dict[str, str], list[str]]:
@@ -131,19 +167,21 @@ def _shortened(volume: Volume) -> Volume:
 
 def details_in(properties: Mapping[str, str], description: Description | None) -> Details | None:
     """Decode an image's details. Return None unless its description announces them, and they are valid."""
-    if description is None or description.details is None or description.details[0] not in (FORMAT, PARTIAL_FORMAT):
+    if (
+        description is None
+        or description.details is None
+        or description.details[0] not in (FORMAT, PARTIAL_FORMAT, UNATTACHED_FORMAT)
+    ):
         return None
     try:
-        text = "".join(properties[f"{PREFIX}{number}"] for number in range(min(description.details[1], PIECES_MAX)))
-        stream = zlib.decompressobj()
-        encoded = stream.decompress(base64.b64decode(text), _JSON_BYTES_MAX)
-        details = msgspec.json.decode(encoded, type=Details)
+        pieces = (properties[f"{PREFIX}{number}"] for number in range(min(description.details[1], PIECES_MAX)))
+        details = msgspec.json.decode(_join(pieces), type=Details)
         if not details.is_bounded():
             return None
         details.used()
     except (KeyError, ValueError, RecursionError, zlib.error, msgspec.DecodeError):
         return None
-    is_valid = stream.eof and not details.topology().dangling() and len({*details.ports}) == len(details.ports)
+    is_valid = not details.topology().dangling() and len({*details.ports}) == len(details.ports)
     return details if is_valid else None
 
 

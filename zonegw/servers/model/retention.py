@@ -22,6 +22,11 @@ class Policy:
     weekly: int = 0
     monthly: int = 0
 
+    @property
+    def recorded(self) -> tuple[int, int, int, int] | None:
+        """The fields as a backup's description records them; None unless the policy keeps days, weeks or months."""
+        return None if self == Policy(self.last) else (self.last, self.daily, self.weekly, self.monthly)
+
 
 @dataclass(frozen=True)
 class Decision:
@@ -68,6 +73,12 @@ def decide(
             Decision(images, f"{_time(point):%Y-%m-%dT%H:%M:%SZ}", bool(reasons), reasons or [why_deleted])
         )
     return decisions
+
+
+def kept_by(policy: Policy, roots: Sequence[Backup]) -> dict[str, list[str]]:
+    """Apply the policy to one image of each night, newest first. Return the options that keep each, by its ID."""
+    matches = _matches([RecoveryPoint([root]) for root in roots], policy)
+    return {image_id: options for image_id, options in matches.items() if options}
 
 
 def _matches(points: Sequence[Point], policy: Policy) -> dict[str, list[str]]:

@@ -6,6 +6,7 @@ from typing import Literal
 
 import msgspec
 
+from raftreg.model.server_description import NAME_CHARS_MAX
 from raftreg.model.server_disks import shares_value
 
 GIB = 1 << 30
@@ -15,10 +16,12 @@ SOURCE = "zonegw_restored_from"
 """The metadata key of a restored volume that has the ID of the lost volume."""
 UNFINISHED = "zonegw_restoring"
 """The metadata key that marks the volumes of an unfinished restore, or of a drill."""
+ROLLED_BACK = "zonegw_rolled_back"
+"""The metadata key that marks the volumes which an unfinished rollback has overwritten."""
 
 _OF_BACKUP = re.compile(
     r"server_(\d+|more_\d+|name|described|image|deleted|disk|disk_id|disk_bytes|disk_device|point|partial|quiesced|shares)"
-    r"|instance_uuid|image_type|backup_type|os_glance.*"
+    r"|server_volume_(\d+|deleted)|instance_uuid|image_type|backup_type|os_glance.*"
 )
 
 
@@ -64,6 +67,11 @@ class Volume(msgspec.Struct, omit_defaults=True):
     def disk_id(self) -> str:
         """The identity of the volume across restores."""
         return self.ancestor or self.id
+
+    @property
+    def label(self) -> str:
+        """The name of the volume's own line in a report."""
+        return f"volume {self.name or self.id}"[:NAME_CHARS_MAX]
 
     @property
     def title(self) -> str:

@@ -5,6 +5,9 @@ Planning changes nothing:
 plan              the plan of a whole run
 options           what the operator has asked for
 server_plan       the plan of one server
+lookup            finds the one server or volume that an everyday command names
+project_points    follows restored servers and moved volumes through a project's backups
+copies            plans a copy beside the original
 point_selection   chooses a server's recovery point
 newer_backups     what newer backups show about shared groups and floating IPs
 existing_servers  finds the servers that are restored already
@@ -25,5 +28,6 @@ key_pairs         gives a new server its tenant's key pair
 network_setup     --create-networks
 lease             keeps two restores out of the same project
 
+`unattached_volumes` plans and restores volumes without a server.
 The package `networks` plans and creates networks, groups and ports.
 """

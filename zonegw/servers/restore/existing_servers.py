@@ -4,12 +4,13 @@ from collections import defaultdict
 from collections.abc import Sequence
 from enum import Enum, auto
 
+from raftreg.service.human_values import listed
 from zonegw.servers.adapters.cloud import Cloud
-from zonegw.servers.jobs import FAILED
-from zonegw.servers.model.description import RESTORED_FROM, UNFINISHED
+from zonegw.servers.adapters.nova_records import Server
+from zonegw.servers.model.backups import format_time
+from zonegw.servers.model.description import COPY, RESTORED_FROM, UNFINISHED
 from zonegw.servers.model.volumes import failed_among
 from zonegw.servers.restore.options import RestoreOptions
-from zonegw.servers.restore.point_selection import format_time
 from zonegw.servers.restore.server_plan import EXISTS, ExistingServer, ServerPlan
 
 _Index = defaultdict[str | tuple[str, str | None], list[ExistingServer]]
@@ -38,7 +39,7 @@ def existing_state(server: ExistingServer, required_backup: str | None) -> Exist
 def end_if_existing(plan: ServerPlan, servers: Sequence[ExistingServer], options: RestoreOptions) -> bool:
     """End the plan's outcome if its existing `servers` leave nothing to build, and return whether they do.
 
-    An unfinished server is recorded in the plan.
+    An unfinished server, or one that stands in the way, is recorded in the plan.
     """
     if not servers:
         return False
@@ -49,13 +50,20 @@ def end_if_existing(plan: ServerPlan, servers: Sequence[ExistingServer], options
         case ExistingState.UNFINISHED:
             return False
         case ExistingState.BROKEN:
-            outcome.end(FAILED, f"its server {server.id} is in ERROR: repair it, or delete it and repeat the command")
+            plan.conflict = f"its server {server.id} is in ERROR, and a hard reboot may repair it"
         case ExistingState.FROM_OTHER_BACKUP:
-            time = format_time(plan.backup.taken_s)
-            outcome.end(FAILED, f"its server {server.id} is not from the backup of {time}: to go back, delete it first")
-        case ExistingState.COMPLETE:
-            outcome.end(EXISTS, "" if server.status in ("ACTIVE", "SHUTOFF") else f"it is {server.status}")
+            plan.conflict = (
+                f"its server {server.id} is not from the backup of {format_time(plan.backup.taken_s)}; `zonegw server "
+                "rollback` goes back in place, and `zonegw server restore-beside` builds a copy"
+            )
     outcome.new_server = server.id
+    if plan.conflict:
+        plan.original = server.id
+        plan.unfinished = None
+        return False
+    outcome.end(EXISTS, "" if server.status in ("ACTIVE", "SHUTOFF") else f"it is {server.status}")
+    if server.id != plan.series.server:
+        plan.built_from = next((backup for backup in plan.series.backups if backup.id == server.image), None)
     outcome.backup = None
     outcome.age_s = None
     outcome.notes.clear()
@@ -63,6 +71,19 @@ def end_if_existing(plan: ServerPlan, servers: Sequence[ExistingServer], options
     for volume in failed_among(plan.old_volumes):
         outcome.notes.append(f"its recovery point lacks its {volume.title}, which could not be saved")
     return True
+
+
+def describe_losses(server: Server) -> str:
+    """Return a phrase for all that deleting the server would destroy."""
+    losses = ["its ID", "the ports that Nova has created for it"]
+    if server.has_user_data:
+        losses.append("its user data")
+    if server.image or server.flavor.ephemeral:
+        losses.append("the present data of its local disks")
+    losses += [f"volume {volume.id} with its present data" for volume in server.volumes if volume.delete_on_termination]
+    if server.has_vtpm:
+        losses.append("its vTPM state")
+    return listed(losses)
 
 
 def select_unbuilt(cloud: Cloud, plans: Sequence[ServerPlan], options: RestoreOptions) -> list[ServerPlan]:
@@ -76,12 +97,14 @@ def select_unbuilt(cloud: Cloud, plans: Sequence[ServerPlan], options: RestoreOp
     index = _index_servers(cloud, plans, options)
     unbuilt = []
     for plan in plans:
-        namesakes = [server for backup in plan.series.backups for server in index[plan.outcome.name, backup.id]]
+        own_backups = [] if plan.copy_id else plan.series.own_backups
+        namesakes = [server for backup in own_backups for server in index[plan.outcome.name, backup.id]]
         if end_if_existing(plan, index[plan.tag] + namesakes, options):
             continue
         originals = [server for old_id in plan.ancestors for server in index[old_id] + index[RESTORED_FROM + old_id]]
-        if originals and not plan.unfinished:
+        if originals and not (plan.unfinished or plan.original):
             plan.original = originals[0].id
+            plan.conflict = f"its original {plan.original} still exists here, without the data from {options.zone}"
         unbuilt.append(plan)
     return unbuilt
 
@@ -94,7 +117,8 @@ def _index_servers(cloud: Cloud, plans: Sequence[ServerPlan], options: RestoreOp
         needs_image = server.image or volume_backed & {server.name, *server.tags}
         image = cloud.source_image(server) if needs_image else None
         existing = ExistingServer(server.id, server.status, image, UNFINISHED in server.tags)
-        index[server.name, image].append(existing)
+        if not any(tag.startswith(COPY) for tag in server.tags):
+            index[server.name, image].append(existing)
         for key in (server.id, *server.tags):
             index[key].append(existing)
         if options.zone == cloud.zone:

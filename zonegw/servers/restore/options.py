@@ -51,6 +51,12 @@ class RestoreOptions:
     floating_ips: bool = False
     accept_exposure: bool = False
     excluded_projects: Sequence[str] = ()
+    is_beside: bool = False
+    """Whether the only server in `servers` is restored as a copy beside its original, with `flavor` and `network`."""
+    new_name: str | None = None
+
+    def has_project(self, project: str) -> bool:
+        return not self.projects or project in self.projects
 
     @property
     def until_s(self) -> float:
@@ -103,7 +109,11 @@ def unused_option_remarks(options: RestoreOptions, all_series: Sequence[Series])
                 remark = f"{name!r} in [{table}] of the map has no effect: no backup from {options.zone} has that name"
                 similar = difflib.get_close_matches(name, known[table], 1)
                 yield f"{remark}; did you mean {similar[0]!r}?" if similar else remark
-    if (options.flavor or options.network) and all(series.description() for series in all_series):
+    if (
+        (options.flavor or options.network)
+        and not options.is_beside
+        and all(series.description() for series in all_series)
+    ):
         yield "--flavor and --network have no effect, since all servers have descriptions: use --map"
 
 

@@ -1,39 +1,38 @@
 """The plan of a restore: each server's recovery point, and what this zone lacks to build the server."""
 
 from collections.abc import Iterable, Sequence
-from functools import cache, partial
+from contextlib import suppress
+from dataclasses import replace
+from functools import cache
 from itertools import groupby
 
-from raftreg.model.server_disks import was_quiesced
 from raftreg.service.human_values import listed
 from zonegw.errors import ConfigError
 from zonegw.servers.adapters.cloud import Cloud
-from zonegw.servers.errors import ServerError
-from zonegw.servers.jobs import FAILED, Outcome
+from zonegw.servers.errors import Refused, ServerError
+from zonegw.servers.jobs import FAILED, Outcome, VolumeOutcome
 from zonegw.servers.log import working_on
 from zonegw.servers.model.backups import Series, by_server
 from zonegw.servers.model.topology import FloatingIp, Group, Network, Topology
 from zonegw.servers.restore.access import AccessCheck
+from zonegw.servers.restore.copies import turn_into_copy
 from zonegw.servers.restore.downloads import describe_space, peak_gib
-from zonegw.servers.restore.existing_servers import select_unbuilt
+from zonegw.servers.restore.existing_servers import describe_losses, select_unbuilt
+from zonegw.servers.restore.lookup import find_server_history, only_match, without_replaced
 from zonegw.servers.restore.matching import Matcher
 from zonegw.servers.restore.networks.counterparts import Counterparts
 from zonegw.servers.restore.networks.missing_resources import ResourcePlan, plan_missing_resources
-from zonegw.servers.restore.newer_backups import NewerBackups, added_exposures
 from zonegw.servers.restore.offers import Offers
 from zonegw.servers.restore.options import RestoreOptions, unused_option_remarks
 from zonegw.servers.restore.point_selection import (
-    add_volumes,
-    choose_point,
-    newest_volume_backups,
-    recovery_point,
+    readable_zones,
     why_left_out,
 )
+from zonegw.servers.restore.project_points import ProjectPoints
 from zonegw.servers.restore.quota import ProjectQuota, reserve
-from zonegw.servers.restore.server_plan import EXISTS, LEFT_OUT, READY, ServerPlan, loss_notes
+from zonegw.servers.restore.server_plan import EXISTS, READY, ServerPlan, loss_notes
+from zonegw.servers.restore.unattached_volumes import UnattachedPlan, name_remaining, plan_remaining
 from zonegw.servers.restore.volume_plan import VolumeOffer, VolumePlacement
-
-_NAMESAKES_SHOWN_MAX = 10
 
 
 class Plan:
@@ -52,6 +51,7 @@ class Plan:
         self._access = AccessCheck(cloud)
         self._placement = VolumePlacement(cloud, options.availability_zone)
         self.is_alive = cache(cloud.gateway.is_alive)
+        self._can_read = readable_zones(cloud.zone, options.zone, self.is_alive)
         self.outcomes: list[Outcome] = []
         """The outcomes of all selected servers."""
         self.ready: list[ServerPlan] = []
@@ -62,21 +62,22 @@ class Plan:
         """For each project: its topology including the planned resources, and the resources to create."""
         self.incomplete: list[Outcome] = []
         """The outcomes of servers whose volumes or vTPM state no backup holds, even if they are restored already."""
-        self._check_options()
-        all_series = by_server(cloud.gateway.list_backups(options.zone), self._admin_projects)
-        self._descendants = _descendants(all_series)
-        self.remarks = list(unused_option_remarks(options, all_series))
+        self.volumes: list[UnattachedPlan] = []
+        """The volumes to restore without a server."""
+        self.remarks: list[str] = []
         """The remarks on the run as a whole."""
-        by_project = _by_project(all_series)
-        for project, selected in _by_project(self._select(all_series)).items():
-            with working_on(project=project):
-                self._plan_project(project, self._choose_points(selected, by_project[project]))
+        self._check_options()
+        if options.is_beside:
+            self._plan_copy()
+        else:
+            self._plan_zone()
         self.remarks += sorted(self._placement.remarks)
 
     def add_dry_run_advice(self, parallel_gib: int) -> None:
         """Add remarks and notes on what the restore needs, but the plan could not check."""
         self.remarks += self._access.unchecked_remarks()
         sizes = {volume.old.id: volume.size_gib for plan in self.ready for volume in plan.volumes}
+        sizes |= {plan.volume.old.id: plan.volume.size_gib for plan in self.volumes}
         if not sizes:
             return
         self.remarks += [
@@ -112,7 +113,7 @@ class Plan:
         options = self._options
         if not all_series:
             raise ConfigError(f"{cloud.zone} knows no backup from a zone {options.zone!r:.80}: see `raftreg zone list`")
-        candidates = [series for series in all_series if not options.projects or series.project in options.projects]
+        candidates = [series for series in all_series if options.has_project(series.project)]
         if unknown := set(options.projects) - {series.project for series in candidates}:
             raise ConfigError(f"project {cloud.keystone.project_name(min(unknown))} has no backup from {options.zone}")
         named = [self._resolve_server(candidates, name) for name in options.servers]
@@ -127,66 +128,66 @@ class Plan:
             raise ConfigError(f"no server {name!r:.80} has a backup from {self._options.zone}: --dry-run lists all")
         if len(matches) > 1:  # such as a deleted server, and its successor
             matches = [series for series in matches if not why_left_out(series, self._options)] or matches
-        if len(matches) > 1:
-            titles = [
-                f"{series.server!r:.40} of {self._cloud.keystone.project_name(series.project)}"
-                for series in matches[:_NAMESAKES_SHOWN_MAX]
-            ]
-            raise ConfigError(f"{name!r:.80} may be {listed(titles)}: give an ID, or --project")
-        return matches[0]
+        if all(series.is_volume for series in matches):
+            raise ConfigError(f"{name!r:.80} is a volume: use `zonegw server restore-volume`")
+        return only_match(
+            self._cloud, name, [(series.server, series.project, series) for series in without_replaced(matches)]
+        )
 
-    def _can_read(self, zone: str) -> bool:
-        """Return whether the copies in `zone` count. A remote source zone's never do: a drill must work without it."""
-        return zone == self._cloud.zone or (zone != self._options.zone and self.is_alive(zone))
-
-    def _choose_points(self, selected: list[Series], whole_project: list[Series]) -> list[ServerPlan]:
-        """Add an outcome for each selected server of a project, and return plans for those with a recovery point."""
+    def _plan_zone(self) -> None:
         options = self._options
-        newer_backups = NewerBackups(whole_project, options.at_s)
-        volume_backups = cache(partial(newest_volume_backups, whole_project, options, self._can_read))
-        plans = []
-        for series in selected:
-            outcome = Outcome(series.server, series.name() or "", self._cloud.keystone.project_name(series.project))
-            self.outcomes.append(outcome)
-            if successor := self._successor(series):
-                outcome.end(LEFT_OUT, f"server {successor.server} has replaced it; name its ID to restore it anyway")
-                continue
-            plan = choose_point(series, options, self._can_read, outcome)
-            if plan is None:
-                continue
-            outcome.age_s = max(0, int(self._cloud.now_s() - plan.backup.taken_s))
-            outcome.quiesced = was_quiesced(plan.backup.properties, plan.backup.created_s)
-            try:
-                add_volumes(plan, volume_backups)
-            except ServerError as error:
-                outcome.end(FAILED, str(error))
-                continue
-            if plan.details and series.deleted_s() is None:  # a deleted server never had the later rules
-                updated = newer_backups.update_details(plan.details, plan.details_s)
-                plan.later_exposures = list(added_exposures(plan.details, updated))
-                plan.details = updated
-            if plan.lacks_data(options):
+        own, related = self._cloud.gateway.list_with_relatives(options.zone)
+        all_series = by_server(own, self._admin_projects)
+        self.remarks += unused_option_remarks(options, all_series)
+        by_project = _by_project(all_series)
+        relatives = _by_project(by_server(related, self._admin_projects))
+        for project, selected in _by_project(self._select(all_series)).items():
+            with working_on(project=project):
+                points = ProjectPoints(by_project[project], relatives.get(project, []), options, self._can_read)
+                points.choose(selected, self._cloud.keystone.project_name(project))
+                self.outcomes += points.outcomes
+                volumes = VolumeOffer(self._cloud, project)
+                self._plan_project(project, points.plans, volumes)
+                if options.servers:
+                    name_remaining(points, volumes, options)
+                elif not options.is_drill and project not in options.excluded_projects:
+                    self._plan_remaining(project, points, volumes)
+                self.incomplete += [plan.outcome for plan in points.plans if plan.lacks_data(options)]
+
+    def _plan_copy(self) -> None:
+        history, project_series = find_server_history(self._cloud, self._options)
+        options = replace(self._options, servers=[history.server])
+        outcome = Outcome(history.server, history.name() or "", self._cloud.keystone.project_name(history.project))
+        self.outcomes.append(outcome)
+        self.remarks += unused_option_remarks(options, project_series)
+        if plan := ProjectPoints(project_series, [], options, self._can_read).plan_server(history, outcome):
+            turn_into_copy(plan, options)
+            self._plan_project(plan.project, [plan], VolumeOffer(self._cloud, plan.project))
+            if plan.misses_volume:
                 self.incomplete.append(outcome)
-            plans.append(plan)
-        return plans
 
-    def _successor(self, series: Series) -> Series | None:
-        """Return the restorable descendant that has replaced this server, unless the operator named the server's ID."""
-        options = self._options
-        descendant = self._descendants.get((series.project, series.server))
-        if descendant is None or series.server in options.servers:
-            return None
-        if not recovery_point(descendant, descendant.backups, options, self._can_read):
-            return None
-        first_backup_s = descendant.backups[-1].created_s
-        return descendant if series.backups[0].created_s < first_backup_s <= options.until_s else None
+    def _plan_remaining(self, project: str, points: ProjectPoints, offer: VolumeOffer) -> None:
+        """Add an outcome for each volume that no server's plan has, and a plan if it is to be restored."""
+        for history in points.remaining_volumes():
+            outcome = VolumeOutcome(history.volume.id, history.volume.label, self._cloud.keystone.project_name(project))
+            self.outcomes.append(outcome)
+            if volume := plan_remaining(history, self._options, self._can_read, outcome):
+                plan = UnattachedPlan(project, volume, outcome)
+                try:
+                    plan.check(self._cloud, offer, self._placement, self._options)
+                except ServerError as error:
+                    outcome.end(FAILED, str(error))
+                if outcome.result == READY:
+                    self.volumes.append(plan)
 
     # What this zone offers them.
 
-    def _plan_project(self, project: str, plans: list[ServerPlan]) -> None:
+    def _plan_project(self, project: str, plans: list[ServerPlan], volumes: VolumeOffer) -> None:
         """Compare one project's plans with this zone, and end their outcomes."""
         options = self._options
         pending = plans
+        for plan in plans:
+            plan.outcome.age_s = max(0, int(self._cloud.now_s() - plan.backup.taken_s))
         try:
             self._check_project(project, plans)
             if not options.is_drill:
@@ -194,7 +195,7 @@ class Plan:
                 if options.floating_ips or options.create_networks:
                     pending += [plan for plan in plans if plan.outcome.result == EXISTS]
             if pending:
-                self._match(project, pending)
+                self._match(project, pending, volumes)
         except ServerError as error:
             for plan in pending:
                 plan.outcome.end(FAILED, str(error))
@@ -209,12 +210,11 @@ class Plan:
                 raise ServerError(f"{error}; its name was {name!r:.80}") from None
             raise
 
-    def _match(self, project: str, plans: list[ServerPlan]) -> None:
+    def _match(self, project: str, plans: list[ServerPlan], volumes: VolumeOffer) -> None:
         """Choose each server's flavor, ports, groups and volume types, and decide whether it can be built."""
         options = self._options
         offer = self._offers.read(project)
         quota = ProjectQuota(self._cloud, project, offer.key_pairs)
-        volumes = VolumeOffer(self._cloud, project)
         # If two servers had the same address, the server with the newer backup gets it.
         plans = sorted(plans, key=lambda plan: -plan.backup.created_us)
         missing = self._plan_networks(project, plans, offer.topology, quota) if options.create_networks else {}
@@ -229,8 +229,7 @@ class Plan:
                 {"old": old.floating_ip_address, "new": None} for old, _ in plan.match.wiring.floating
             ]
             if plan.original:
-                plan.match.missing += volumes.match(plan.volumes, options.names.volume_types)
-                self._refuse_beside_original(plan)
+                self._refuse_beside_original(plan, quota, volumes)
             elif plan.outcome.result != EXISTS:
                 self._decide_readiness(plan, quota, volumes)
             elif options.floating_ips and plan.details and plan.details.topology().all(FloatingIp):
@@ -291,19 +290,31 @@ class Plan:
         if plan.volumes and not missing_in_cinder:
             shortages += self._placement.place(plan.volumes)
             if not options.is_drill:
+                outcome.notes += volumes.notes_on_existing(plan.volumes)
+                match.missing += volumes.split_volumes(plan.volumes, plan.original)
                 shortages += reserve(volumes.free_quota, volumes.count_quota(plan.volumes))
         obstacles = self._report_obstacles(plan, match.missing + shortages)
         is_refused = match.missing or (match.exposures and not options.allows_exposure)
         outcome.end(FAILED if is_refused else READY, obstacles)
 
-    def _refuse_beside_original(self, plan: ServerPlan) -> None:
-        """Fail a server whose original still exists, and name the obstacles to fix before the original is deleted."""
-        advice = "delete that server and repeat the command, or keep it instead"
-        if obstacles := self._report_obstacles(plan, plan.match.missing):
-            advice = f"before you delete it, see to this: {obstacles}"
+    def _refuse_beside_original(self, plan: ServerPlan, quota: ProjectQuota, volumes: VolumeOffer) -> None:
+        """Fail a server that an existing one stands in the way of. Advise a delete only if nothing else is missing."""
+        original = self._cloud.nova.find_server(plan.original or "")
+        if original is None:
+            plan.outcome.end(FAILED, f"server {plan.original} was deleted meanwhile: repeat the command")
+            return
+        quota.credit(original.flavor)
+        if plan.volumes and original.volumes:
+            with suppress(Refused):  # the check of the volumes reports it
+                volumes.credit([volume.id for volume in original.volumes if volume.delete_on_termination])
+        self._decide_readiness(plan, quota, volumes)
+        losses = f"Deleting that server would destroy {describe_losses(original)}"
+        if obstacles := plan.outcome.reason:
+            advice = f"Keep it, because a restore in its place would fail: {obstacles}"
+        else:
+            advice = "If you accept that and the notes, delete it and repeat the command, or keep it instead"
         plan.outcome.floating_ips = []
-        problem = f"its original {plan.original} still exists here, without the data from {self._options.zone}"
-        plan.outcome.end(FAILED, f"{problem}: {advice}")
+        plan.outcome.end(FAILED, f"{plan.conflict}. {losses}. {advice}")
 
     def _decide_floating_ips(self, plan: ServerPlan) -> None:
         """Add a restored server to `existing` if it can get its floating IPs, and fail it otherwise."""
@@ -331,13 +342,3 @@ class Plan:
 
 def _by_project(sorted_series: Iterable[Series]) -> dict[str, list[Series]]:
     return {project: list(group) for project, group in groupby(sorted_series, lambda series: series.project)}
-
-
-def _descendants(all_series: Iterable[Series]) -> dict[tuple[str, str], Series]:
-    """Return the servers that came from a restore, by the project and ID of each of their ancestors."""
-    descendants = {}
-    for series in all_series:
-        if description := series.description():
-            for ancestor in description.ancestors:
-                descendants[series.project, ancestor] = series
-    return descendants

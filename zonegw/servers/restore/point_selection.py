@@ -4,7 +4,6 @@ import unicodedata
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from datetime import UTC, datetime
 
 from msgspec import structs
 
@@ -14,7 +13,7 @@ from raftreg.model.server_disks import DISK_ID
 from raftreg.service.human_values import listed
 from zonegw.servers.errors import ServerError
 from zonegw.servers.jobs import FAILED, SKIPPED, Outcome
-from zonegw.servers.model.backups import Backup, Series
+from zonegw.servers.model.backups import BEFORE_ROLLBACK, Backup, Series, format_time
 from zonegw.servers.model.volumes import failed_among
 from zonegw.servers.restore.options import RestoreOptions
 from zonegw.servers.restore.server_plan import LEFT_OUT, ServerPlan
@@ -22,6 +21,11 @@ from zonegw.servers.restore.volume_plan import backups_by_volume, plan_volumes
 
 CanRead = Callable[[str], bool]
 """A function that returns whether the restore can read the copies in the named zone."""
+
+
+def readable_zones(here: str, source: str, is_alive: Callable[[str], bool]) -> CanRead:
+    """Return which zones' copies count. A remote source zone's never do: a drill must work without it."""
+    return lambda zone: zone == here or (zone != source and is_alive(zone))
 
 
 def choose_point(series: Series, options: RestoreOptions, can_read: CanRead, outcome: Outcome) -> ServerPlan | None:
@@ -60,6 +64,12 @@ def choose_point(series: Series, options: RestoreOptions, can_read: CanRead, out
     if described is not root:
         time = format_time(described.created_s)
         outcome.notes.append(f"its name, flavor and networks come from its backup of {time}")
+    if root.server != series.server:
+        outcome.notes.append(
+            f"its backup is of the related server {root.server} in {root.zone}, as of {format_time(root.taken_s)}"
+        )
+    if root.kind == BEFORE_ROLLBACK and options.at_s is None:
+        outcome.notes.append("its backup has the state that a rollback has replaced: --at chooses an earlier one")
     outcome.backup = root.id
     outcome.name = _valid_server_name(described.name() or "") or f"restored-{series.server}"
     return ServerPlan(
@@ -126,7 +136,7 @@ def why_left_out(series: Series, options: RestoreOptions) -> str | None:
     deleted_s = series.deleted_s()
     if deleted_s is not None and deleted_s <= options.until_s:
         return f"it was deleted on {format_time(deleted_s)}; name its ID to restore it anyway"
-    if options.at_s is None and not options.any_copy and all(backup.kept == "delay" for backup in series.backups):
+    if options.at_s is None and not options.any_copy and all(backup.kept == "delay" for backup in series.own_backups):
         return "all its backups were deleted; if it still ran, name its ID to restore it from a retained copy"
     return None
 
@@ -206,7 +216,7 @@ def add_volumes(plan: ServerPlan, newest_backups: Callable[[], Mapping[str, Back
         where = f"the recovery point of server {volume.saved_with}" if volume.saved_with else "its newest backup"
         notes.append(f"its {volume.title} is lost: {where} lacks it")
     for volume in plan.later_volumes:
-        notes.append(f"its {volume.title} is not restored: it was attached after this backup")
+        notes.append(f"its {volume.title} is not restored with it: it was attached after this backup")
     had_volumes = plan.lost_volumes or (plan.description and plan.description.volumes)
     if had_volumes and not plan.volumes:
         earlier = (backup for backup in plan.series.backups if backup.taken_s < plan.backup.taken_s)
@@ -222,7 +232,3 @@ def _valid_server_name(name: str) -> str:
         return category[0] == "C" or category in ("Zl", "Zp") or character > "\uffff"
 
     return "".join(" " if is_refused(character) else character for character in name).strip()
-
-
-def format_time(time_s: float) -> str:
-    return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%d %H:%M:%S} UTC"

@@ -11,7 +11,7 @@ from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.inventory import FUTURE_DEFAULT
 from zonegw.servers.adapters.neutron import NEUTRON
 from zonegw.servers.adapters.nova import NOVA
-from zonegw.servers.adapters.nova_records import Limits
+from zonegw.servers.adapters.nova_records import Limits, ServerFlavor
 from zonegw.servers.model.details import KeyPair
 from zonegw.servers.model.topology import Group, Resource, ServerGroup
 from zonegw.servers.restore.key_pairs import names_to_create
@@ -81,6 +81,11 @@ class ProjectQuota:
         """Reserve the quota for planned networks and groups, or return the exceeded quotas."""
         return reserve(self._free, _resource_needs(resources))
 
+    def credit(self, flavor: ServerFlavor) -> None:
+        """Count the quota of an existing server with this flavor as free."""
+        freed = {(NOVA.name, "instances"): 1, (NOVA.name, "cores"): flavor.vcpus, (NOVA.name, "ram"): flavor.ram}
+        self._free.update({key: amount for key, amount in freed.items() if key in self._free})
+
     def reserve_server(self, plan: ServerPlan) -> list[str]:
         """Reserve the quota that the server still needs, and return the exceeded quotas."""
         # The servers behind a virtual IP share its floating IP.
@@ -106,7 +111,7 @@ class ProjectQuota:
             yield "quota of metadata_items in Nova"
         if group_id := plan.match.server_group:
             members = plan.match.target.table(ServerGroup)[group_id].members
-            own_members = {member for member in members if member in self._own_server_ids}
+            own_members = {member for member in members if member in self._own_server_ids and member != plan.original}
             if plan.unfinished:  # the restore replaces it
                 own_members.discard(plan.unfinished.id)
             if len(own_members) + self._new_members[group_id] > self._limits.group_members:

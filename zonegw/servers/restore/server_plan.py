@@ -3,10 +3,13 @@
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
+from raftreg.model.server_description import ANCESTORS_MAX
 from raftreg.service.human_values import listed
 from zonegw.servers.jobs import Outcome
 from zonegw.servers.model.backups import Backup, Series, is_nova_id
-from zonegw.servers.model.description import RESTORED_FROM, Description
+from zonegw.servers.model.description import COPY, RESTORED_FROM, Description
 from zonegw.servers.model.details import Details
 from zonegw.servers.model.topology import Port
 from zonegw.servers.model.volumes import Volume, failed_among
@@ -17,8 +20,6 @@ from zonegw.servers.restore.volume_plan import VolumePlan
 READY = "ready"
 EXISTS = "there already"
 LEFT_OUT = "left out"
-# Each ancestor takes one of a server's 50 tags.
-_ANCESTORS_MAX = 8
 
 
 @dataclass(frozen=True)
@@ -55,7 +56,14 @@ class ServerPlan:
     unfinished: ExistingServer | None = None
     """The server that an earlier run has created, but not finished."""
     original: str | None = None
-    """The ID of a server in this zone that is the lost server's ancestor, or was restored from an ancestor."""
+    """The ID of a server in this zone that stands in the way of the restore, for the reason in `conflict`."""
+    conflict: str = ""
+    built_from: Backup | None = None
+    """The backup from which an earlier restore has built the server, if it is there already."""
+    misses_volume: bool = False
+    """Whether a note names a volume, or a newer state of a volume, that the restore doesn't bring back."""
+    copy_id: str | None = None
+    """The identity of the new server, if it is a copy beside its original."""
 
     @property
     def project(self) -> str:
@@ -64,7 +72,7 @@ class ServerPlan:
     @property
     def tag(self) -> str:
         """The tag by which every run recognises the restored server."""
-        return RESTORED_FROM + self.series.server
+        return COPY + self.copy_id if self.copy_id else RESTORED_FROM + self.series.server
 
     @property
     def new_ports(self) -> list[Port]:
@@ -72,8 +80,10 @@ class ServerPlan:
 
     @property
     def ancestors(self) -> list[str]:
-        """The IDs of the servers from which the lost server was itself restored."""
-        return list(filter(is_nova_id, self.description.ancestors if self.description else ()))[:_ANCESTORS_MAX]
+        """The IDs of the new server's further ancestors, besides the lost server. A copy has none."""
+        ids = [self.backup.server, *self.series.ancestors(), *(self.description.ancestors if self.description else ())]
+        valid = [key for key in dict.fromkeys(ids) if is_nova_id(key) and key != self.series.server]
+        return [] if self.copy_id else valid[: ANCESTORS_MAX - 1]
 
     @property
     def lost_volumes(self) -> list[Volume]:
@@ -84,14 +94,16 @@ class ServerPlan:
     @property
     def later_volumes(self) -> list[Volume]:
         """The volumes that the server's newest list of volumes has, but this recovery point doesn't."""
-        known = {volume.id for volume in self.old_volumes}
+        known = {volume.disk_id for volume in self.backup.volumes() or self.old_volumes}
         if self.description:
             known.update(self.description.volumes)
         newer = (backup.volumes() for backup in self.series.backups if backup.taken_s > self.backup.taken_s)
-        return [volume for volume in next(filter(None, newer), ()) if volume.id not in known]
+        return [volume for volume in next(filter(None, newer), ()) if known.isdisjoint((volume.id, volume.disk_id))]
 
     def lacks_data(self, options: RestoreOptions) -> bool:
         """Return whether the new server will lack its vTPM state, or a volume that was not excluded from backups."""
+        if self.misses_volume:
+            return True
         if options.at_s is None and any(volume.omitted != "excluded" for volume in self.later_volumes):
             return True
         return bool(self.lost_volumes or (self.description and self.description.has_data_elsewhere()))
@@ -100,7 +112,13 @@ class ServerPlan:
         """Set `match` to the flavor, ports and groups that fit what the backups record of the server."""
         # The ports and the host of this server count as free.
         server_id = self.original or (self.unfinished.id if self.unfinished else self.outcome.new_server)
-        if self.description is None:
+        if self.copy_id:
+            old_flavor = self.description.flavor.name if self.description else None
+            flavor = options.flavor or options.names.flavors.get(old_flavor or "", old_flavor)
+            backup = replace(self.backup, server=self.copy_id)  # its port must not be taken for the original's
+            self.match = matcher.match_undescribed(backup, flavor, options.network, server_id)
+            self.match.notes.clear()
+        elif self.description is None:
             self.match = matcher.match_undescribed(self.backup, options.flavor, options.network, server_id)
         elif self.details is None:
             self.match = matcher.match_description(self.backup, self.description, server_id)

@@ -92,7 +92,10 @@ class Restore:
                 creator.remove_temporary_address(port)
         server = self._await_idle(plan)
         if plan.new_ports and self._cloud.neutron.count_ports(server.id) < len(plan.new_ports):
-            raise ServerError(f"its server {server.id} lacks a port: delete it, and repeat the command")
+            raise ServerError(
+                f"its new server {server.id} lacks a port. To build it again, delete it and repeat the command; "
+                "that destroys what it has written since this restore began"
+            )
         return server
 
     def _create(self, plan: ServerPlan, creator: Creator) -> None:

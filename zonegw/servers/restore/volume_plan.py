@@ -2,16 +2,17 @@
 
 import math
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
+from raftreg.service.human_values import listed
 from zonegw.servers.adapters.cinder import CINDER, Quota, quota_for
 from zonegw.servers.adapters.cinder_records import CinderVolume, Pool, VolumeService, VolumeType
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.model.backups import Backup
-from zonegw.servers.model.volumes import GIB, SOURCE, UNFINISHED, Volume, correct_buses
+from zonegw.servers.model.volumes import DISK_ID, GIB, SOURCE, UNFINISHED, Volume, correct_buses
 
 _SIZE_QUOTA = "per_volume_gigabytes"
 _STOCK_DEFAULT_ZONE = "nova"
@@ -35,11 +36,14 @@ class VolumePlan:
         return math.ceil(self.backup.size / GIB)
 
     def is_restored_as(self, volume: CinderVolume, user: str) -> bool:
-        """Return whether a restore has already created `volume` for this plan.
+        """Return whether the project's `volume` fulfils this plan: a restore has created it, or it is the shared
+        original that other servers still use.
 
         A finished volume may have newer data, so it counts only while it is shared and attached. Tenants can write the
         metadata, but can't create a volume as the operator's `user`.
         """
+        if volume.id == self.old.id:
+            return volume.multiattach and volume.is_in_use
         if volume.user_id != user or volume.metadata.get(SOURCE) != self.old.id or "deleting" in volume.status:
             return False
         if self.old.multiattach and volume.attachments:
@@ -79,6 +83,19 @@ def plan_volumes(point: Sequence[Backup], newest_backups: Callable[[], Mapping[s
         if backups := [backup for backup in candidates if backup]:
             plans.append(VolumePlan(volume, max(backups, key=lambda backup: backup.taken_s)))
     return plans
+
+
+def surviving_originals(plans: Sequence[VolumePlan], existing: Sequence[CinderVolume]) -> Iterator[str]:
+    """Yield a note on each earlier version of a planned volume that still exists here, since both get the same name."""
+    for plan in plans:
+        for volume in existing:
+            is_related = plan.old.disk_id in (volume.id, volume.metadata.get(DISK_ID))
+            if not is_related or volume.metadata.get(SOURCE) == plan.old.id or volume.status == "deleting":
+                continue
+            if not (volume.multiattach and volume.is_in_use):
+                yield f"its former volume {volume.id} still exists here: the restore creates a new one from the backup"
+            elif volume.id == plan.old.id:
+                yield f"it gets the shared volume {volume.id} as another server uses it, not as in this backup"
 
 
 class VolumeOffer:
@@ -126,6 +143,38 @@ class VolumeOffer:
             yield f"a volume type with multiattach, which {name!r} lacks"
         else:
             plan.type = volume_type
+
+    def find_finished(self, old_id: str) -> CinderVolume | None:
+        """Return the volume with this ID, or a volume that a restore has finished from it, or None."""
+        for volume in self._volumes if self._cinder.exists else ():
+            is_restored = volume.metadata.get(SOURCE) == old_id and UNFINISHED not in volume.metadata
+            if (is_restored or volume.id == old_id) and "deleting" not in volume.status:
+                return volume
+        return None
+
+    def notes_on_existing(self, plans: Sequence[VolumePlan]) -> Iterator[str]:
+        return surviving_originals(plans, self._volumes)
+
+    def split_volumes(self, plans: Sequence[VolumePlan], replaced_server: str | None) -> Iterator[str]:
+        """Yield a phrase for each shared volume of which servers here use another version than the plan would
+        attach.
+        """
+        for plan in plans:
+            for volume in self._volumes:
+                is_related = plan.old.disk_id in (volume.id, volume.metadata.get(DISK_ID))
+                users = sorted({attachment.server_id for attachment in volume.attachments} - {replaced_server})
+                if is_related and volume.multiattach and users and not plan.is_restored_as(volume, self._cloud.user):
+                    yield (
+                        f"a single version of its shared {plan.old.title}: detach the other version, {volume.id}, "
+                        f"from server {listed(users)}"
+                    )
+
+    def credit(self, volume_ids: Collection[str]) -> None:
+        """Count the quota of these volumes as free."""
+        for volume in self._volumes:
+            if volume.id in volume_ids:
+                freed = quota_for("volume", volume.size, volume.volume_type)
+                self.free_quota.update({key: freed[key] for key in self.free_quota})
 
     def count_quota(self, plans: Iterable[VolumePlan]) -> Quota:
         """Return the quota for the planned volumes that neither exist nor were counted by an earlier call."""

@@ -5,7 +5,7 @@ backup's properties until just before Nova gets it. No guest has written to a vo
 delete it.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 
@@ -80,15 +80,6 @@ def _is_unused(volume: CinderVolume) -> bool:
     return False
 
 
-def surviving_originals(plans: Sequence[VolumePlan], existing: Sequence[CinderVolume]) -> Iterator[str]:
-    """Yield a note on each earlier version of a planned volume that still exists here, since both get the same name."""
-    for plan in plans:
-        for volume in existing:
-            is_related = plan.old.disk_id in (volume.id, volume.metadata.get(DISK_ID))
-            if is_related and volume.metadata.get(SOURCE) != plan.old.id and volume.status != "deleting":
-                yield f"its former volume {volume.id} still exists here: the server gets a new one from the backup"
-
-
 def list_drill_volumes(cloud: Cloud) -> list[CinderVolume]:
     """Return the volumes of this user's drills, in all projects."""
 
@@ -120,7 +111,7 @@ class VolumeCreator:
         if not plans:
             return []
         earlier = self._list_restored(plans)
-        reused_ids = [self._choose_reusable(plan, earlier, notes) for plan in plans]
+        reused_ids = [self._find_shared(plan) or self._choose_reusable(plan, earlier, notes) for plan in plans]
         for volume in earlier:
             if volume.status == "reserved" and UNFINISHED in volume.metadata:
                 self._release_reservations(volume.id)
@@ -129,8 +120,9 @@ class VolumeCreator:
             if _is_unused(volume):
                 self.delete(volume.id)
             elif not volume.attachments:
-                notes.append(f"volume {volume.id} is left from an earlier restore: delete it if it is not needed")
-        notes += surviving_originals(plans, self._cinder.list_volumes(project_id=self._project))
+                notes.append(
+                    f"volume {volume.id} is left from an earlier restore, and may have data that no backup holds"
+                )
         ids = []
         for plan, reused_id in zip(plans, reused_ids, strict=True):
             marks = {DISK_ID: plan.old.disk_id, SOURCE: plan.old.id, UNFINISHED: plan.backup.id}
@@ -203,6 +195,12 @@ class VolumeCreator:
                 restored.append(volume)
         return restored
 
+    def _find_shared(self, plan: VolumePlan) -> str | None:
+        """Return the ID of the original volume, if it is shared and the project's other servers still use it."""
+        volume = self._cinder.find_volume(plan.old.id) if plan.old.multiattach and is_nova_id(plan.old.id) else None
+        is_usable = volume and volume.project == self._project and plan.is_restored_as(volume, self._cloud.user)
+        return plan.old.id if is_usable else None
+
     def _choose_reusable(self, plan: VolumePlan, earlier: Sequence[CinderVolume], notes: list[str]) -> str | None:
         """Return the ID of an earlier volume that fulfils the plan, preferably a volume that a guest may have used."""
         user = self._cloud.user
@@ -242,13 +240,15 @@ class VolumeCreator:
         devices = []
         for plan, volume in zip(plans, volumes, strict=True):
             if _is_unused(volume):
-                self._restore_settings(plan.old, volume, notes)
+                self.restore_settings(plan.old, volume, notes)
             devices.append(_block_device(plan.old, volume.id))
         return devices
 
     def _await_download(self, plan: VolumePlan, volume_id: str, notes: list[str]) -> CinderVolume:
         """Return the volume once it has its data, and note any copy in Cinder's cache. A failed volume is deleted."""
         volume = self._await_creation(plan, volume_id)
+        if volume_id == plan.old.id:  # the shared original must never be deleted
+            return volume
         if volume_state(volume) is VolumeState.FAILED:
             error = self._diagnose(plan, volume_id)
             with suppress(ServerError):
@@ -292,8 +292,10 @@ class VolumeCreator:
             plan,
         )
 
-    def _restore_settings(self, old: Volume, volume: CinderVolume, notes: list[str]) -> None:
-        """Give a new volume its old flags, and replace the backup's properties with its old image metadata."""
+    def restore_settings(self, old: Volume, volume: CinderVolume, notes: list[str]) -> None:
+        """Give a volume that has just got a backup's data its old flags, and replace the backup's properties with its
+        old image metadata.
+        """
         token = self._token
         kept_keys = self._set_image_metadata(volume, old.image_metadata)
         if lost_keys := old.image_metadata.keys() - kept_keys:

@@ -1,0 +1,48 @@
+"""The progress of a rollback and its next step. tests/nova/test_rollback.py has the real services."""
+
+from itertools import product
+
+import pytest
+
+from tests.zonegw.servers.examples import ID
+from zonegw.servers.adapters.nova_records import Action
+from zonegw.servers.model.description import is_own_tag
+from zonegw.servers.rollback.progress import SHELVED, TAGS_MAX, Progress, Situation, Step, is_expected, next_step
+
+
+def test_the_progress_fits_into_tags_that_no_restored_server_inherits():
+    progress = Progress("SHUTOFF", ID, ID, ID, ID)
+    tags = progress.tags()
+    assert len(tags) == TAGS_MAX
+    assert all(len(tag) <= 60 and is_own_tag(tag) for tag in tags)
+    assert Progress.from_tags(["web", *sorted(tags)]) == progress
+    assert Progress.from_tags(["web"]) is None
+
+
+def test_no_disk_is_changed_while_the_guest_runs_or_has_unsaved_data():
+    for status, flags in product(("ACTIVE", "SHUTOFF"), product((False, True), repeat=5)):
+        situation = Situation(status, *flags)
+        step = next_step(situation)
+        if status == "ACTIVE" or not situation.is_saved:
+            assert step in (Step.STOP, Step.SAVE, Step.FINISH)
+        if situation.needs_stopped:
+            assert step not in (Step.REBUILD, Step.SHELVE, Step.FINISH)
+
+
+@pytest.mark.parametrize(
+    ("status", "since_save", "expected"),
+    [
+        ("ERROR", "rebuild!", True),
+        ("ERROR", "start", False),
+        (SHELVED, "shelve", True),
+        (SHELVED, "shelve unshelve", True),
+        (SHELVED, "shelve unshelve shelve", False),
+        (SHELVED, "start shelve", False),
+        ("PAUSED", "", False),
+    ],
+)
+def test_a_server_that_cannot_be_saved_is_changed_only_if_it_has_not_run_since_its_save(status, since_save, expected):
+    later = [Action(name.rstrip("!"), "req-later", "Error" if "!" in name else "") for name in since_save.split()]
+    actions = [*reversed(later), Action("create", "req-first")]
+    progress = Progress("ACTIVE", ID, ID, ID, "first")
+    assert is_expected(status, progress, actions, has_local_root=status == "ERROR") == expected

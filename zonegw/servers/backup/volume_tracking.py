@@ -1,0 +1,103 @@
+"""Accounts, after the backups, for the volumes that earlier nights have seen, but that no server has any more.
+
+It notes deleted volumes in their backups, so that a restore leaves them out, and reports detached ones.
+"""
+
+from collections.abc import Collection, Iterator, Sequence
+
+from raftreg.model import server_description
+from zonegw.servers.adapters.cinder_records import CinderVolume
+from zonegw.servers.adapters.client import ignoring
+from zonegw.servers.backup.attached_volumes import is_excluded
+from zonegw.servers.backup.deleted_servers import GONE, write_deletion_note
+from zonegw.servers.backup.findings import OF_VOLUME, Findings
+from zonegw.servers.backup.rotation import read_own_backups, to_delete
+from zonegw.servers.backup.server_backup import ServerBackups
+from zonegw.servers.backup.volume_retention import find_among
+from zonegw.servers.jobs import VolumeOutcome
+from zonegw.servers.model import volume_history
+from zonegw.servers.model.backups import Series, format_time, is_nova_id
+from zonegw.servers.model.volume_history import VolumeHistory, volume_histories
+
+DETACHED = "detached"
+_ATTACHED = "attached"
+
+
+class VolumeTracker:
+    """Tracks the volumes of one run. `attached` are the IDs of those that servers have, and `handled` of those that
+    --unattached-volumes has chosen. Methods raise ServerError.
+    """
+
+    def __init__(
+        self, shared: ServerBackups, findings: Findings, attached: Collection[str], handled: Collection[str]
+    ) -> None:
+        self._shared = shared
+        self._cloud = shared.cloud
+        self._findings = findings
+        self._attached = attached
+        self._handled = handled
+
+    def track(self, project: str, all_series: Sequence[Series]) -> Iterator[VolumeOutcome]:
+        """Update the notes and findings of one project's volumes, and yield the lines for the output."""
+        histories = volume_histories(all_series)
+        own_series = {series.server: series for series in all_series if series.is_volume}
+        findings = (finding for finding in self._findings.previous.values() if finding.selection == OF_VOLUME)
+        reported = {
+            finding.server: finding for finding in findings if finding.project == project and finding.result != GONE
+        }
+        needs_cinder = reported or own_series or any(history.volume.id not in self._attached for history in histories)
+        in_cinder = self._cloud.cinder.list_volumes(project_id=project) if needs_cinder else []
+        detached = {volume.id for volume in in_cinder if volume.id not in self._attached and not is_excluded(volume)}
+        for history in histories:
+            volume_id = history.volume.id
+            exists = volume_id in self._attached or find_among(in_cinder, history) is not None
+            self._update_note(history, exists=exists)
+            if volume_id in detached and volume_id not in self._handled and volume_id not in own_series:
+                yield self._report_detached(project, history)
+        for series in own_series.values():
+            if series.server not in detached and is_nova_id(series.server):
+                yield from self._end_own_series(series, in_cinder)
+        for volume_id in reported.keys() - detached - own_series.keys():
+            self._findings.add_volume(project, volume_id, reported[volume_id].name, GONE)  # this removes its line
+
+    def _update_note(self, history: VolumeHistory, *, exists: bool) -> None:
+        """Note in all of a volume's backups that it is deleted, or undo that if it exists again."""
+        if self._shared.options.is_dry:
+            return
+        deleted_s = history.deleted_s() or self._cloud.now_s()
+        note = "" if exists else server_description.described(history.volume.id, deleted_s)
+        for backup in history.backups:
+            if not backup.kept and backup.properties.get(volume_history.DELETED, "") != note:
+                with ignoring(404):
+                    self._cloud.gateway.set_properties(backup.id, {volume_history.DELETED: note})
+
+    def _report_detached(self, project: str, history: VolumeHistory) -> VolumeOutcome:
+        volume = history.volume
+        last = next((backup for backup in history.backups if not backup.kept), None)
+        backups = f"its last backup is {last.id} of {format_time(last.taken_s)}" if last else "it has no backup"
+        reason = f"no server has this volume, so only --unattached-volumes saves it; {backups}"
+        self._findings.add_volume(project, volume.id, volume.label, "excluded", reason)
+        return VolumeOutcome(volume.id, volume.label, self._cloud.keystone.project_name(project), DETACHED, reason)
+
+    def _end_own_series(self, series: Series, in_cinder: Sequence[CinderVolume]) -> Iterator[VolumeOutcome]:
+        """Report and rotate the backups from a volume's unattached time, now that it is attached, excluded or
+        deleted.
+        """
+        options = self._shared.options
+        label = series.name() or ""
+        exists = series.server in self._attached or any(volume.id == series.server for volume in in_cinder)
+        reason = "the volume is attached to a server, or excluded" if exists else "the volume is deleted"
+        self._findings.add_volume(series.project, series.server, label, "excluded" if exists else GONE, reason)
+        backups = read_own_backups(self._cloud.gateway, series.project, series.server, options.selection.kind)
+        decisions = self._shared.retention.revise(
+            series.project, backups, backups.plan_expiry(), options.policy or backups.default_policy()
+        )
+        if not options.is_dry:
+            write_deletion_note(self._cloud, series, None if exists else series.deleted_s() or self._cloud.now_s())
+            for image_id in to_delete(decisions):
+                self._cloud.gateway.delete_image(image_id)
+        if to_delete(decisions):
+            project = self._cloud.keystone.project_name(series.project)
+            yield VolumeOutcome(
+                series.server, label, project, _ATTACHED if exists else GONE, reason, retention=decisions
+            )

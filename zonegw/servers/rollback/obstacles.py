@@ -1,0 +1,132 @@
+"""The reasons for which Nova or Cinder could not finish or undo a rollback. Finding them changes nothing."""
+
+import math
+from collections.abc import Iterator
+
+from zonegw.servers.adapters.cloud import Cloud
+from zonegw.servers.backup.attached_volumes import why_no_point
+from zonegw.servers.backup.backends import Backends
+from zonegw.servers.backup.temporaries import is_temporary
+from zonegw.servers.backup.volume_backup import why_unsupported
+from zonegw.servers.model.volumes import GIB
+from zonegw.servers.restore.quota import reserve
+from zonegw.servers.restore.volume_plan import VolumeOffer, VolumePlacement
+from zonegw.servers.rollback.plan import RollbackPlan
+from zonegw.servers.rollback.progress import TAGS_MAX
+
+_NOVA_TAGS_MAX = 50
+
+
+def find_obstacles(cloud: Cloud, plan: RollbackPlan) -> list[str]:
+    """Return the obstacles, and choose the types and zones of the volumes to add. Raises ServerError.
+
+    A server in an unfinished rollback has passed the checks of its state, which the rollback has changed since.
+    """
+    cloud.keystone.check_usable(plan.server.project)
+    obstacles = [*_of_root_disk(cloud, plan), *_of_overwrites(cloud, plan), *_of_additions(cloud, plan)]
+    if not plan.server.is_in_rollback:
+        obstacles += [*_of_server(cloud, plan), *_of_saving(cloud, plan), *_of_devices(plan)]
+    return obstacles
+
+
+def _of_server(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
+    server = plan.server
+    if server.task or server.status not in ("ACTIVE", "SHUTOFF"):
+        yield f"it is {server.task or server.status}, and must be running or stopped, so that it can be saved"
+    if server.locked:
+        yield "it is locked: unlock it if its owner agrees"
+    if server.flavor.ephemeral:
+        yield "Nova would erase its ephemeral disk, which no backup holds"
+    boot_has_vtpm = any(volume.is_root and "hw_tpm_version" in volume.image_metadata for volume in plan.volumes)
+    if server.has_vtpm or boot_has_vtpm or (plan.target.description and plan.target.description.vtpm):
+        yield "Nova can neither rebuild nor shelve a server with a vTPM"
+    if len(server.tags) > _NOVA_TAGS_MAX - TAGS_MAX:
+        yield f"the rollback needs {TAGS_MAX} of its {_NOVA_TAGS_MAX} tags: remove some"
+    for service in cloud.nova.list_compute_services():
+        if service.host == server.host and (service.state, service.status) != ("up", "enabled"):
+            yield f"its host {server.host} is {service.state} and {service.status}, so it might not start again"
+
+
+def _of_root_disk(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
+    backup = plan.target.backup
+    server = plan.server
+    if backup.is_of_volume == plan.has_local_root:
+        yield "only one of the server and its backup boots from a volume"
+    elif not plan.has_local_root:
+        if not any(overwrite.volume.is_root and overwrite.source.old.is_root for overwrite in plan.overwrites):
+            yield "its boot volume is shared, can't be saved, or is another volume than in the backup"
+    else:
+        disk_gib = max(1, backup.min_disk, math.ceil(max(backup.size, backup.virtual_size) / GIB))
+        if server.flavor.disk < disk_gib or server.flavor.ram < backup.min_ram:
+            yield f"its backup needs a flavor with {disk_gib} GiB of disk and {backup.min_ram} MiB of memory: resize it"
+        # No API shows `verify_glance_signatures`. With it, Nova destroys the disk, and then refuses every backup.
+        if server.trusted_image_certificates or "img_signature" in _image_properties(cloud, plan):
+            yield "it was built from a signed image, so Nova may refuse its unsigned backups after erasing its disk"
+
+
+def _image_properties(cloud: Cloud, plan: RollbackPlan) -> dict[str, str]:
+    """Return the properties of the server's base image. If these are unknown, its backup has inherited most."""
+    image = plan.server.image
+    if image and image.properties:
+        return image.properties
+    found = (image and cloud.gateway.find_image(image.id)) or cloud.gateway.find_image(plan.target.backup.id)
+    return found.properties if found else {}
+
+
+def _of_saving(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
+    if not plan.volumes:
+        return
+    if reason := why_no_point(plan.server, plan.volumes) or why_unsupported(cloud.gateway):
+        yield f"its present state can't be saved: {reason}"
+    backends = Backends(cloud.cinder)
+    for volume in plan.volumes:
+        record = plan.in_cinder[volume.id]
+        if record.status != "in-use":
+            yield f"its {volume.title} has the status {record.status}"
+        elif reason := backends.why_unavailable(record):
+            yield f"its {volume.title} is unavailable: {reason}"
+
+
+def _of_overwrites(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
+    if plan.overwrites and not cloud.cinder.can_reimage():
+        yield "Cinder before 2024.1 can't overwrite a volume reliably"
+    backends = Backends(cloud.cinder)
+    for overwrite in plan.overwrites:
+        volume = overwrite.volume
+        record = plan.in_cinder[volume.id]
+        if record.project != plan.server.project:
+            yield f"its {volume.title} belongs to another project"
+        if volume.size < overwrite.source.size_gib:
+            yield f"Cinder records its {volume.title} as smaller than its backup"
+        if backends.is_on_nfs(record):
+            yield f"its {volume.title} is on NFS, where a snapshot changes the format that an overwrite assumes"
+        if not all(map(is_temporary, cloud.cinder.list_snapshots_of(volume.id))):
+            yield f"its {volume.title} has snapshots, which some of Cinder's drivers destroy with an overwrite"
+
+
+def _of_devices(plan: RollbackPlan) -> Iterator[str]:
+    """Yield the volumes that would change their devices. Nova attaches at the first free name on the image's bus."""
+    if not plan.has_local_root:
+        return
+    prefix = plan.server.root_device.removeprefix("/dev/")[:2]
+    local_disks = 2 if plan.server.flavor.swap else 1
+    for overwrite in plan.overwrites:
+        volume = overwrite.volume
+        position = local_disks + [other.id for other in plan.volumes if other.device[:2] == volume.device[:2]].index(
+            volume.id
+        )
+        if not volume.device.startswith(prefix):
+            yield f"its {volume.title} has another bus than its root disk, and Nova can't attach it like that again"
+        elif volume.device[2:] > chr(ord("a") + position):
+            plan.outcome.notes.append(f"Nova may give its {volume.title} an earlier device name than {volume.device}")
+
+
+def _of_additions(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
+    additions = [source for source in plan.additions if not source.old.is_root]
+    if not additions:
+        return
+    offer = VolumeOffer(cloud, plan.server.project)
+    missing = offer.match(additions, {}) or VolumePlacement(cloud, plan.server.availability_zone).place(additions)
+    if not plan.server.is_in_rollback:
+        missing = missing or reserve(offer.free_quota, offer.count_quota(additions))
+    yield from (f"a new volume lacks {phrase}" for phrase in missing)

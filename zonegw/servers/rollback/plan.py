@@ -1,0 +1,201 @@
+"""The plan of a rollback: its recovery point, and what happens to each of the server's volumes. It changes nothing."""
+
+from dataclasses import dataclass, field, replace
+
+from zonegw.errors import ConfigError
+from zonegw.servers.adapters.cinder_records import CinderVolume
+from zonegw.servers.adapters.cloud import Cloud
+from zonegw.servers.adapters.nova_records import Server
+from zonegw.servers.backup.attached_volumes import record_of
+from zonegw.servers.errors import ServerError
+from zonegw.servers.jobs import Outcome
+from zonegw.servers.model.backups import BEFORE_ROLLBACK, Backup, Series, format_at, format_time, is_nova_id
+from zonegw.servers.model.volumes import SOURCE, UNFINISHED, Volume
+from zonegw.servers.restore.lookup import find_existing, find_history
+from zonegw.servers.restore.options import RestoreOptions
+from zonegw.servers.restore.point_selection import choose_point
+from zonegw.servers.restore.server_plan import ServerPlan
+from zonegw.servers.restore.volume_plan import VolumePlan, plan_volumes
+from zonegw.servers.rollback.progress import Progress
+
+
+@dataclass(frozen=True)
+class Overwrite:
+    """A volume of the server, as it was before the rollback, and the backup that it gets."""
+
+    volume: Volume
+    source: VolumePlan
+
+
+@dataclass
+class RollbackPlan:
+    """The plan to roll back `server` to the recovery point in `target`. `volumes` are those that it had before."""
+
+    server: Server
+    target: ServerPlan
+    volumes: list[Volume]
+    in_cinder: dict[str, CinderVolume]
+    overwrites: list[Overwrite] = field(default_factory=list)
+    additions: list[VolumePlan] = field(default_factory=list)
+    """The volumes that the server has lost since, and gets as new ones."""
+    removals: list[Volume] = field(default_factory=list)
+    """The volumes that a rollback has added, and that its undo detaches."""
+    is_incomplete: bool = False
+    """Whether a volume of the recovery point's time is not rolled back."""
+
+    @property
+    def outcome(self) -> Outcome:
+        return self.target.outcome
+
+    @property
+    def has_local_root(self) -> bool:
+        return not any(volume.is_root for volume in self.volumes)
+
+    @property
+    def images(self) -> list[Backup]:
+        """The backups that the rollback reads."""
+        sources = [overwrite.source for overwrite in self.overwrites] + self.additions
+        return [self.target.backup, *(source.backup for source in sources if source.backup != self.target.backup)]
+
+    def report_unchanged(self, volume_title: str, reason: str) -> None:
+        self.is_incomplete = True
+        self.outcome.notes.append(f"its {volume_title} is not rolled back: {reason}")
+
+
+def find_server(cloud: Cloud, options: RestoreOptions) -> Server:
+    """Return the server that the options name. Raises ConfigError."""
+    server = find_existing(cloud, options)
+    if server is None:
+        raise ConfigError(
+            f"{cloud.zone} has no server {options.servers[0]!r:.80}; `zonegw server restore` brings back a deleted one"
+        )
+    return server
+
+
+def plan_rollback(cloud: Cloud, server: Server, options: RestoreOptions, outcome: Outcome) -> RollbackPlan:
+    """Plan the rollback of the server to --at. Raises ConfigError and ServerError."""
+    history, _ = find_history(cloud, options, server)
+    target = _choose_target(history, replace(options, servers=[server.id]), cloud.zone, outcome)
+    outcome.name = server.name
+    outcome.age_s = max(0, int(cloud.now_s() - target.backup.taken_s))
+    before = _state_before(server, history, target.backup)
+    plan = RollbackPlan(server, target, *_read_volumes(cloud, server, before))
+    _pair_volumes(plan, before, cloud.user)
+    outcome.volumes = [
+        source.old.row(source.backup.id) for source in (*(item.source for item in plan.overwrites), *plan.additions)
+    ]
+    return plan
+
+
+def _choose_target(history: Series, options: RestoreOptions, zone: str, outcome: Outcome) -> ServerPlan:
+    """Return the last recovery point up to --at. Unlike a restore, a rollback never falls back to an older one."""
+    roots = [backup for backup in history.backups if backup.disk.startswith("1/") and not backup.kept]
+    wanted = next((root for root in roots if int(root.taken_s) <= options.until_s), None)
+    advice = "choose a time from `zonegw server points`"
+    if wanted is None:
+        raise ServerError(f"it has no undeleted backup from before --at: {advice}")
+    existing = replace(history, backups=[backup for backup in history.backups if not backup.kept])
+    target = choose_point(existing, replace(options, at_s=int(wanted.taken_s)), zone.__eq__, outcome)
+    if target is None or target.backup != wanted:
+        outcome.notes.clear()
+        outcome.backup = None
+        raise ServerError(
+            f"its backup of {format_time(wanted.taken_s)} is incomplete, deactivated or not stored in {zone}: "
+            f"{advice}, or try `zonegw server restore-beside`, which also reads other zones' copies"
+        )
+    return target
+
+
+def _state_before(server: Server, history: Series, target: Backup) -> Backup | None:
+    """Return the backup in which an unfinished rollback has saved the server. Raises ServerError for a third target."""
+    progress = Progress.from_tags(server.tags)
+    if progress is None or not progress.undo:
+        return None
+    backups = {backup.id: backup for backup in history.backups if not backup.kept}
+    if progress.target in backups and target.id not in (progress.target, progress.undo):
+        choices = {"finish": progress.target, "undo": progress.undo}
+        advice = [
+            f"{verb} it with --at {format_at(backups[key].taken_s)}" for verb, key in choices.items() if key in backups
+        ]
+        raise ServerError(f"another rollback of it has not finished: {', or '.join(advice)}")
+    if progress.undo not in backups:
+        raise ServerError(
+            f"the state that its unfinished rollback has saved is deleted ({progress.undo}). To begin anew, remove its "
+            "tags `zonegw-rollback-*`, unlock it, and attach any volume that it lacks"
+        )
+    return backups[progress.undo]
+
+
+def _read_volumes(cloud: Cloud, server: Server, before: Backup | None) -> tuple[list[Volume], dict[str, CinderVolume]]:
+    """Return the server's volumes, including one that a killed run has detached, and Cinder's records of them."""
+    volumes = {}
+    in_cinder = {}
+    for attachment in cloud.nova.list_attachments(server.id):
+        volume = in_cinder[attachment.volume_id] = cloud.cinder.get_volume(attachment.volume_id)
+        volumes[volume.id] = record_of(server, attachment, volume)
+    for saved in before.volumes() if before else ():
+        found = cloud.cinder.find_volume(saved.id) if is_nova_id(saved.id) else None
+        if found and found.project == server.project:
+            volumes[saved.id] = saved
+            in_cinder[saved.id] = found
+    return sorted(volumes.values(), key=lambda volume: (len(volume.device), volume.device)), in_cinder
+
+
+def _pair_volumes(plan: RollbackPlan, before: Backup | None, user: str) -> None:
+    """Decide for each volume of the recovery point, and each of the server, what happens to it."""
+    target = plan.target
+    sources = {source.old.id: source for source in plan_volumes(target.point, dict)}
+    unpaired = list(plan.volumes)
+    old_ids = {old.id for old in target.old_volumes}
+    for old in target.old_volumes:
+        related = (
+            volume
+            for volume in unpaired
+            if volume.id == old.id or (volume.disk_id == old.disk_id and volume.id not in old_ids)
+        )
+        present = min(related, key=lambda volume: volume.id != old.id, default=None)
+        if present:
+            unpaired.remove(present)
+        is_added = present and before and present.id not in {volume.id for volume in before.volumes()}
+        if is_added and present and UNFINISHED in plan.in_cinder[present.id].metadata:
+            present = None  # a killed run has attached it
+        _plan_volume(plan, old, sources.get(old.id), present)
+    unlisted = [key for key in (target.description.volumes if target.description else ()) if key not in old_ids]
+    for volume_id in unlisted:
+        plan.report_unchanged(f"volume {volume_id}", "this backup was made without --volumes")
+    for volume in unpaired:
+        record = plan.in_cinder[volume.id]
+        is_from_restore = record.user_id == user and SOURCE in record.metadata
+        if target.backup.kind == BEFORE_ROLLBACK and is_from_restore and not (volume.is_root or volume.multiattach):
+            plan.removals.append(volume)
+            plan.outcome.notes.append(
+                f"its {volume.title} was restored after this backup: it is detached, and keeps its data"
+            )
+        elif not target.backup.description():
+            plan.report_unchanged(volume.title, "this backup has only the root disk")
+        elif volume.id not in unlisted:
+            plan.outcome.notes.append(f"its {volume.title} was attached after this backup: it stays, with its data")
+
+
+def _plan_volume(plan: RollbackPlan, old: Volume, source: VolumePlan | None, present: Volume | None) -> None:
+    notes = plan.outcome.notes
+    if old.omitted == "excluded":
+        notes.append(f"its {old.title} is not rolled back: it was excluded from the backups")
+    elif old.multiattach or (present and present.multiattach):
+        plan.report_unchanged(old.title, "other servers may use a shared volume; see `zonegw server restore-volume`")
+    elif source is None:
+        plan.report_unchanged(old.title, "this recovery point lacks it")
+    elif present is None:
+        plan.additions.append(source)
+        notes.append(
+            f"it no longer has its {old.title}, and gets a new volume from the backup; the old one is not changed"
+        )
+    elif present.omitted:
+        plan.report_unchanged(old.title, f"it is {present.omitted} now, so its present data can't be saved")
+    else:
+        plan.overwrites.append(Overwrite(present, source))
+        if present.size > source.size_gib:
+            notes.append(
+                f"its {present.title} has grown, and keeps its {present.size} GiB: the backup fills the first "
+                f"{source.size_gib} GiB, and the rest may keep its data"
+            )

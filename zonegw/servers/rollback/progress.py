@@ -1,0 +1,117 @@
+"""The progress of a rollback, and the choice of its next step. It sends no request.
+
+The command has no state of its own. The server's tags hold what a repeated run can't read from Nova and Cinder.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+from itertools import takewhile
+
+from zonegw.servers.adapters.nova_records import Action
+from zonegw.servers.model.description import ROLLBACK
+
+TAGS_MAX = 5
+"""The number of tags that a rollback adds at most."""
+SHELVED = "SHELVED_OFFLOADED"
+_BOOTS = ("create", "start", "reboot", "rebuild", "unshelve", "evacuate", "rescue")
+
+
+@dataclass(frozen=True)
+class Progress:
+    """What a rollback has recorded. `target`, `undo` and `saved` are the IDs of the backups of root disks.
+
+    `undo` has the state from before the rollback. `saved` differs from it if the guest has run since, and was saved
+    again. `boot` identifies the guest's last boot before `saved`. `status` is the server's status to return to.
+    """
+
+    status: str
+    target: str
+    undo: str = ""
+    saved: str = ""
+    boot: str = ""
+
+    def tags(self) -> list[str]:
+        return [f"{ROLLBACK}-{name}:{value}" for name, value in vars(self).items() if value]
+
+    @classmethod
+    def from_tags(cls, tags: Iterable[str]) -> "Progress | None":
+        values = dict(tag.removeprefix(f"{ROLLBACK}-").partition(":")[::2] for tag in tags if tag.startswith(ROLLBACK))
+        return cls(*(values.get(name, "") for name in cls.__annotations__)) if values else None
+
+
+def _boot_id(action: Action) -> str:
+    return action.request_id.removeprefix("req-")
+
+
+def last_boot(actions: Sequence[Action]) -> str:
+    """Return the identity of the last action that may have booted the guest. `actions` are the newest first."""
+    return next((_boot_id(action) for action in actions if action.action in _BOOTS), "")
+
+
+def boots_since(boot: str, actions: Sequence[Action]) -> list[str]:
+    """Return the names of the actions that have booted the guest after `boot`."""
+    later = takewhile(lambda action: _boot_id(action) != boot, actions)
+    return [action.action for action in later if action.action in _BOOTS and not action.message]
+
+
+def is_expected(status: str, progress: Progress, actions: Sequence[Action], *, has_local_root: bool) -> bool:
+    """Return whether a rollback may continue in this status. If it can't save the server, that must be saved
+    already.
+    """
+    if status in ("ACTIVE", "SHUTOFF"):
+        return True
+    boots = boots_since(progress.boot, actions)
+    if has_local_root:
+        return status == "ERROR" and bool(progress.saved) and not boots
+    # An unshelve that finds no host counts as successful. If it had booted the guest, a shelve would follow it.
+    later = [
+        action.action
+        for action in takewhile(lambda action: _boot_id(action) != progress.boot, actions)
+        if not action.message
+    ]
+    return status == SHELVED and bool(progress.saved) and set(boots) <= {"unshelve"} and later.count("shelve") <= 1
+
+
+class Step(Enum):
+    STOP = auto()
+    SAVE = auto()
+    CHANGE_ATTACHED = auto()
+    """Change the volumes that need a stopped server."""
+    SHELVE = auto()
+    CHANGE_RESERVED = auto()
+    """Overwrite the volumes of the shelved server."""
+    UNSHELVE = auto()
+    REBUILD = auto()
+    FINISH = auto()
+
+
+@dataclass(frozen=True)
+class Situation:
+    """What a rollback has observed of its idle server."""
+
+    status: str
+    has_local_root: bool
+    is_saved: bool
+    """Whether a backup has all that the guest has written."""
+    is_root_done: bool
+    needs_stopped: bool
+    """Whether a change of a volume remains that needs a stopped server."""
+    needs_shelved: bool
+
+
+def next_step(situation: Situation) -> Step:
+    """Return what to do next. Nothing is overwritten before it is saved, and the step that boots the guest is last."""
+    if situation.status == SHELVED:
+        return Step.CHANGE_RESERVED if situation.needs_shelved else Step.UNSHELVE
+    if situation.status == "ERROR":  # the rollback's own rebuild has failed
+        return Step.REBUILD
+    if situation.is_root_done and not (situation.needs_stopped or situation.needs_shelved):
+        return Step.FINISH
+    if situation.status == "ACTIVE":
+        return Step.STOP
+    if not situation.is_saved:
+        return Step.SAVE
+    if situation.needs_stopped:
+        return Step.CHANGE_ATTACHED
+    return Step.REBUILD if situation.has_local_root else Step.SHELVE

@@ -1,0 +1,96 @@
+"""Runs Nova's actions on the server of a rollback, which stays locked between them.
+
+The lock keeps tenants from starting a guest whose disks are of different days. It also stops a member's token, and an
+administrator's must not be used: tenants can edit a backup to refer to other projects' images. So each request opens
+the lock for a moment.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from zonegw.servers.adapters.client import Token
+from zonegw.servers.adapters.cloud import Cloud
+from zonegw.servers.adapters.nova_records import Server
+from zonegw.servers.errors import Refused, ServerError
+from zonegw.servers.jobs import poll
+from zonegw.servers.model.description import ROLLBACK
+from zonegw.servers.rollback.progress import Progress
+
+# An action stays open forever if nova-compute has crashed during it.
+_WRAP_UP_MAX_S = 60
+_LOCK_REASON = "an operator is rolling it back"
+
+
+class LockedServer:
+    """The server of a rollback. Methods raise ServerError."""
+
+    def __init__(self, cloud: Cloud, server: Server, timeout_s: int) -> None:
+        self._cloud = cloud
+        self._nova = cloud.nova
+        self._project = server.project
+        self._timeout_s = timeout_s
+        self.id = server.id
+
+    @property
+    def token(self) -> Token:
+        return self._cloud.keystone.member_token(self._project)
+
+    def read(self) -> Server:
+        server = self._nova.find_server(self.id)
+        if server is None:
+            raise ServerError("it was deleted meanwhile")
+        return server
+
+    def await_idle(self) -> Server:
+        """Return the server once Nova has ended its task."""
+        busy_s = 0.0
+        for waited_s in poll(self._timeout_s):
+            is_acting = self._nova.is_acting_on(self.id)
+            server = self.read()
+            if server.task:
+                busy_s = waited_s
+            elif not is_acting or waited_s - busy_s > _WRAP_UP_MAX_S:
+                return server
+        raise ServerError(f"Nova has not ended its task {server.task} within --timeout")
+
+    def record(self, progress: Progress | None) -> None:
+        """Replace the rollback's tags in one request. None removes them."""
+        others = [tag for tag in self.read().tags if not tag.startswith(ROLLBACK)]
+        self._nova.set_tags(self.id, others + (progress.tags() if progress else []))
+
+    def lock(self) -> None:
+        self._nova.lock_server(self.id, _LOCK_REASON)
+
+    def request(self, send: Callable[[Token], None]) -> None:
+        """Call `send` with a member's token while the server is unlocked."""
+        token = self.token
+        self._nova.unlock_server(self.id)
+        try:
+            send(token)
+        finally:
+            with suppress(Refused):  # the rollback notices if the guest is started
+                self.lock()
+
+    def await_action(self, action: str, *statuses: str) -> None:
+        """Wait for the end of an action, and raise ServerError unless it has brought the server into a given status."""
+        server = self.await_idle()
+        last = next((entry for entry in self._nova.list_actions(self.id) if entry.action == action), None)
+        if server.status not in statuses or (last and last.message):
+            raise ServerError(
+                f"Nova could not {action} it, and it is {server.status}: {self._nova.explain_failure(server, action)}"
+            )
+
+    def stop(self) -> None:
+        self._nova.stop_server(self.id)
+        self.await_action("stop", "SHUTOFF")
+
+    def release(self, status: str) -> None:
+        """Start or stop the server, so that it has `status` again, unlock it, and remove the rollback's tags."""
+        present = self.await_idle().status
+        self._nova.unlock_server(self.id)
+        if (present, status) == ("SHUTOFF", "ACTIVE"):
+            self._nova.start_server(self.id, self.token)
+            self.await_action("start", "ACTIVE")
+        elif (present, status) == ("ACTIVE", "SHUTOFF"):
+            self.stop()
+        self.record(None)

@@ -1,0 +1,175 @@
+"""Overwrites, detaches and attaches the volumes of a rollback.
+
+An overwritten volume gets a mark with the ID of the saved state, so a repeated run knows that it is done.
+"""
+
+from functools import partial
+
+from msgspec.structs import replace
+
+from raftreg.model.server_description import DESCRIBED
+from zonegw.servers.adapters.cinder_records import CinderVolume
+from zonegw.servers.errors import ServerError
+from zonegw.servers.jobs import poll
+from zonegw.servers.model.volumes import ROLLED_BACK, SOURCE, UNFINISHED, Volume
+from zonegw.servers.restore.builder import Builder
+from zonegw.servers.restore.downloads import describe_space
+from zonegw.servers.restore.volume_plan import VolumePlan
+from zonegw.servers.rollback.plan import Overwrite, RollbackPlan
+from zonegw.servers.rollback.server import LockedServer
+
+# Nova shows no task while it attaches or detaches a volume.
+_ATTACHMENT_MAX_S = 300
+
+
+class VolumeChanges:
+    """Changes the volumes of one plan. `saved` is the ID of the backup with their present data.
+
+    Methods raise ServerError.
+    """
+
+    def __init__(self, builder: Builder, plan: RollbackPlan, server: LockedServer, saved: str) -> None:
+        self._cinder = builder.cloud.cinder
+        self._nova = builder.cloud.nova
+        self._timeout_s = builder.timeout_s
+        self._creator = builder.volumes(plan.server.project)
+        self._plan = plan
+        self._server = server
+        self._saved = saved
+
+    # Observing.
+
+    def _attached_ids(self) -> set[str]:
+        return {volume.id for volume in self._server.read().volumes}
+
+    def _has_data(self, volume: CinderVolume, source: VolumePlan) -> bool:
+        return volume.metadata.get(ROLLED_BACK) == self._saved and volume.image_id == source.backup.id
+
+    def _is_done(self, overwrite: Overwrite) -> bool:
+        volume = self._cinder.get_volume(overwrite.volume.id)
+        is_in_place = volume.status == "in-use" or not self._plan.has_local_root
+        return is_in_place and self._has_data(volume, overwrite.source) and DESCRIBED not in volume.image_properties
+
+    def _find_added(self, source: VolumePlan) -> CinderVolume | None:
+        attached = map(self._cinder.get_volume, self._attached_ids())
+        return next((volume for volume in attached if volume.metadata.get(SOURCE) == source.old.id), None)
+
+    def needs_stopped(self) -> bool:
+        plan = self._plan
+        if any(volume.id in self._attached_ids() for volume in plan.removals):
+            return True
+        if any(not added or UNFINISHED in added.metadata for added in map(self._find_added, plan.additions)):
+            return True
+        return plan.has_local_root and not all(map(self._is_done, plan.overwrites))
+
+    def needs_shelved(self) -> bool:
+        return not self._plan.has_local_root and not all(map(self._is_done, self._plan.overwrites))
+
+    # Acting.
+
+    def change_attached(self) -> None:
+        """Change the volumes of the stopped server. They are detached one at a time, so that they keep their order."""
+        plan = self._plan
+        for source in plan.additions:
+            self._add(source)
+        attached = self._attached_ids()
+        for overwrite in sorted(plan.overwrites, key=lambda overwrite: overwrite.volume.id in attached):
+            if plan.has_local_root and not self._is_done(overwrite):
+                self._overwrite_detached(overwrite)
+        for volume in plan.removals:
+            self._detach(volume)
+
+    def change_reserved(self) -> None:
+        """Overwrite the volumes of the shelved server, which stay reserved for it."""
+        for overwrite in self._plan.overwrites:
+            self._overwrite(overwrite, "reserved")
+
+    def remove_marks(self) -> None:
+        for volume in map(self._cinder.get_volume, self._attached_ids()):
+            if ROLLED_BACK in volume.metadata:
+                self._cinder.delete_metadata(volume.id, ROLLED_BACK, self._server.token)
+
+    def _add(self, source: VolumePlan) -> None:
+        added = self._find_added(source)
+        if added and UNFINISHED not in added.metadata:
+            return
+        volume_id = added.id if added else self._creator.restore([source], self._plan.outcome.notes)[0].uuid
+        self._attach(replace(source.old, id=volume_id))
+        self._cinder.set_metadata(volume_id, {ROLLED_BACK: self._saved}, self._server.token)
+        self._creator.finish([source], [volume_id])
+
+    def _overwrite_detached(self, overwrite: Overwrite) -> None:
+        self._await_attachment(overwrite.volume)
+        if not self._is_done(overwrite):
+            self._detach(overwrite.volume)
+            self._overwrite(overwrite, "available")
+            self._attach(overwrite.volume)
+
+    def _overwrite(self, overwrite: Overwrite, idle_status: str) -> None:
+        """Give an unused volume the backup's data, unless it has them, and then its own flags and image metadata."""
+        volume = self._cinder.get_volume(overwrite.volume.id)
+        backup_id = overwrite.source.backup.id
+        if not self._has_data(volume, overwrite.source):
+            was_downloading = volume.status == "downloading"  # for a killed run
+            volume = self._await_download(overwrite.volume)
+            if not was_downloading or (volume.status, volume.image_id) != (idle_status, backup_id):
+                volume = self._reimage(overwrite, volume, idle_status)
+            self._cinder.set_metadata(volume.id, {ROLLED_BACK: self._saved}, self._server.token)
+        if DESCRIBED in volume.image_properties:
+            self._creator.restore_settings(overwrite.volume, volume, self._plan.outcome.notes)
+
+    def _reimage(self, overwrite: Overwrite, volume: CinderVolume, idle_status: str) -> CinderVolume:
+        token = self._server.token
+        source = overwrite.source
+        if volume.attachments or volume.status not in (idle_status, "error"):
+            raise ServerError(f"its {overwrite.volume.title} is {volume.status}, so something else uses it: end that")
+        if ROLLED_BACK in volume.metadata:
+            self._cinder.delete_metadata(volume.id, ROLLED_BACK, token)
+        if volume.status == "error":  # after an overwrite, Cinder returns to the status from before it
+            self._cinder.reset_status("volume", volume.id, idle_status)
+        self._cinder.reimage(volume.id, source.backup.id, token)
+        volume = self._await_download(overwrite.volume)
+        if (volume.status, volume.image_id) != (idle_status, source.backup.id):
+            raise ServerError(
+                f"Cinder could not overwrite its {overwrite.volume.title}: search the log of cinder-volume for that "
+                f"ID. It needs {describe_space(source.size_gib)}"
+            )
+        return volume
+
+    def _await_download(self, volume: Volume) -> CinderVolume:
+        for _ in poll(self._timeout_s):
+            record = self._cinder.get_volume(volume.id)
+            if record.status != "downloading":
+                return record
+        raise ServerError(
+            f"Cinder has not overwritten its {volume.title} within --timeout. If cinder-volume was restarted, "
+            f"run `openstack volume set --state error {volume.id}`"
+        )
+
+    def _await_attachment(self, volume: Volume) -> bool:
+        """Wait until Nova and Cinder agree on whether the server has the volume, and return whether it has."""
+        for _ in poll(min(self._timeout_s, _ATTACHMENT_MAX_S)):
+            record = self._cinder.get_volume(volume.id)
+            is_attached = any(attachment.server_id == self._server.id for attachment in record.attachments)
+            is_changing = record.status in ("reserved", "attaching", "detaching")
+            if not is_changing and is_attached == (volume.id in self._attached_ids()):
+                return is_attached
+        raise ServerError(
+            f"its {volume.title} stays {record.status}: see `openstack server event list {self._server.id}`"
+        )
+
+    def _detach(self, volume: Volume) -> None:
+        if self._await_attachment(volume):
+            self._server.request(partial(self._nova.detach_volume, self._server.id, volume.id))
+            if self._await_attachment(volume):
+                raise self._failure(volume, "detach")
+
+    def _attach(self, volume: Volume) -> None:
+        if not self._await_attachment(volume):
+            self._server.request(partial(self._nova.attach_volume, self._server.id, volume))
+            if not self._await_attachment(volume):
+                raise self._failure(volume, "attach")
+
+    def _failure(self, volume: Volume, verb: str) -> ServerError:
+        advice = self._nova.explain_failure(self._server.read(), f"{verb}_volume")
+        return ServerError(f"Nova could not {verb} its {volume.title}: {advice}")

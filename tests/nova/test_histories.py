@@ -35,7 +35,7 @@ def saved_volumes(user):
 def await_copies(home, other):
     def state(user):
         return {
-            (image["id"], image.get("server_volume_deleted"), "," in image.get("stores", ""))
+            (image["id"], "server_volume_deleted" in str(image), "," in image.get("stores", ""))
             for image in volumes.backups(user)
         }
 

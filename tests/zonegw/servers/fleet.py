@@ -39,10 +39,11 @@ class Guest:
     ancestors: list = field(default_factory=list)
     zone: str = "fra"
     project: str = "p"
+    restored_s: int = 0
 
 
 class Fleet:
-    """`saved` has the UUIDs of each disk's nightly images in fra, oldest first. `copied` is the chance of a copy."""
+    """`saved` has the UUIDs of each volume's nightly images in fra, oldest first. `copied` is the chance of a copy."""
 
     def __init__(self, life, seed=0, keep=2, copied=1.0):
         self.life = life
@@ -50,6 +51,7 @@ class Fleet:
         self.policy = Policy(keep)
         self.copied = copied
         self.in_cinder = {}
+        self.volumes = {}
         self.saved = {}
         self.numbers = {}
         self._ids = count(1)
@@ -65,10 +67,17 @@ class Fleet:
             replace(source, id=self.new_id(), ancestor=source.disk_id) if source else Volume(self.new_id(), 1, "data")
         )
         self.in_cinder[volume.id] = CinderVolume(volume.id, "in-use", metadata={SOURCE: source.id} if source else {})
+        self.volumes[volume.id] = volume
         return volume
 
     def restored(self, guest, zone):
-        return Guest(self.new_id(), [*map(self.new_volume, guest.volumes)], [guest.id, *guest.ancestors][:9], zone)
+        return Guest(
+            self.new_id(),
+            [*map(self.new_volume, guest.volumes)],
+            [guest.id, *guest.ancestors][:9],
+            zone,
+            restored_s=int(self.now_s()),
+        )
 
     def now_s(self):
         return self.life.now_us / 1e6
@@ -79,9 +88,8 @@ class Fleet:
     def series(self, made_in, seen_in):
         view = self.life.view
         images = [(image, None) for image in self.images()]
-        for image in retained_copies.page(view, seen_in, 0, 1000)[0]:
-            if retained_copies.is_last(view, seen_in, image["number"]):
-                images.append((image, "last"))
+        retained, _ = retained_copies.page(view, seen_in, 0, 1000)
+        images += [(image, "last") for image in retained if retained_copies.is_last(view, seen_in, image["number"])]
         rows = [
             row_of(image, image["properties"], {}) | {"kept": how, "zone": made_in}
             for image, how in images
@@ -93,7 +101,7 @@ class Fleet:
         """Make a recovery point, and return the UUID of its root disk."""
         life = self.life
         life.now_us += 2 * HOUR_US
-        description = Description(Flavor("tiny", 1, 1, 1), ancestors=guest.ancestors)
+        description = Description(Flavor("tiny", 1, 1, 1), ancestors=guest.ancestors, restored_s=guest.restored_s)
         point = NewPoint(self, nova_server(id=guest.id), kind, description, Details(volumes=guest.volumes))
         for volume in (None, *guest.volumes):
             alias = f"image {life.index}"
@@ -115,7 +123,7 @@ class Fleet:
             point.images.append(uuid := life.image(number)["uuid"])
             self.numbers[uuid] = number
             if volume and (kind, guest.zone) == ("daily", "fra"):
-                self.saved.setdefault(volume.disk_id, []).append(uuid)
+                self.saved.setdefault(volume.id, []).append(uuid)
         return point.images[0]
 
     def set_properties(self, uuid, properties):

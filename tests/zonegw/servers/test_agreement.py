@@ -171,6 +171,7 @@ class MovingFleet(Fleet):
         super().__init__(life, seed, keep=1 + seed % 2, copied=0.8)
         self.guests = [Guest(self.new_id(), [self.new_volume()]) for _ in range(2)]
         self.detached = [self.new_volume()]
+        self.abroad = set()  # the volumes that replace others after a failback
         self.night(self.guests)
 
     def move(self):
@@ -202,25 +203,28 @@ class MovingFleet(Fleet):
                 self.save(abroad := self.restored(guest, "ams"))
                 self.guests[position] = self.restored(abroad, "fra")
                 self.note_deletion(abroad)
+                self.abroad.update(volume.id for volume in (*abroad.volumes, *self.guests[position].volumes))
         settle(self.life)
 
     def check(self):
         """Returns the ways in which volumes and servers were accounted for."""
         options = RestoreOptions("fra")
         points = self.planned()
-        ways = [(volume.old.disk_id, "attached") for plan in points.plans for volume in plan.volumes]
+        ways = [(volume.old.id, "attached") for plan in points.plans for volume in plan.volumes]
         for history in points.remaining_volumes():
             outcome = VolumeOutcome("", "", "")
             is_restored = plan_remaining(history, options, "ams".__eq__, outcome)
-            ways.append((history.volume.disk_id, "unattached" if is_restored else outcome.result))
+            ways.append((history.volume.id, "unattached" if is_restored else outcome.result))
         restored_ids = [volume.old.id for plan in points.plans for volume in plan.volumes]
         assert len(restored_ids) == len({*restored_ids})
 
         report = Report(self.life.view, self.life.now_us)
         lines = {row["server"]: report.with_id(row["server"])[0] for row in listed(self.life)}
         copied = {image["uuid"] for image in self.images() if len(image["locations"]) > 1}
-        for disk, images in self.saved.items():
-            own_ways = {way for key, way in ways if key == disk}
+        for volume_id, images in self.saved.items():
+            disk = self.volumes[volume_id].disk_id
+            versions = {volume_id} | {key for key in self.abroad if self.volumes[key].disk_id == disk}
+            own_ways = {way for key, way in ways if key in versions}
             assert {*images[-self.policy.last :]} <= self.numbers.keys(), "retention has lost a volume's backup"
             assert own_ways & {"attached", "unattached"} if images[-1] in copied else own_ways - {"left out"}
             assert any(disk in str(line["notes"]) or self.has_disk(line, disk) for line in lines.values())

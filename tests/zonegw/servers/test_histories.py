@@ -34,9 +34,9 @@ def test_a_detached_volume_keeps_its_image_and_its_record_until_another_server_h
     (history,) = fleet.planned().remaining_volumes()
     assert (history.volume, len(fleet.images())) == (volume, 2)
     second = Guest(fleet.new_id(), [volume])
-    fleet.night([first, second])
-    fleet.night([first, second])
-    assert [image in fleet.numbers for image in fleet.saved[volume.id]] == [False, False, True]
+    for _ in range(3):
+        fleet.night([first, second])
+    assert [image in fleet.numbers for image in fleet.saved[volume.id]] == [False, False, False, True]
 
 
 def test_the_backups_of_a_deleted_volume_rotate_with_its_server(fleet):
@@ -93,8 +93,35 @@ def test_a_tenant_cannot_link_its_server_to_that_of_another_project(fleet):
 
 def test_the_policy_counts_the_backups_of_a_restored_server_and_its_ancestor_together(fleet):
     original = Guest(fleet.new_id())
+    roots = [fleet.save(original) for _ in range(3)]
     restored = fleet.restored(original, "fra")
-    roots = [fleet.save(guest) for guest in (original, original, original, restored)]
+    roots.append(fleet.save(restored))
     history = Lineage("p", fleet.series("fra", "fra")).history(restored.id)
     assert inherited_points(history, "daily", Policy(2)).keys() == {*roots[2:]}
     assert roots[0] in inherited_points(history, "daily", Policy(monthly=12))
+
+
+def test_an_original_that_still_runs_is_not_replaced_although_rotation_has_erased_the_overlap(fleet):
+    fleet.night([original := Guest(fleet.new_id())])
+    fleet.night([original, fleet.restored(original, "fra")])
+    assert len(fleet.planned().plans) == 2
+
+
+def test_a_second_loss_accounts_for_the_volumes_that_were_detached_in_the_other_zone(fleet):
+    fleet.save(original := Guest(fleet.new_id(), [fleet.new_volume()]))
+    abroad = fleet.restored(original, "ams")
+    abroad.volumes.append(fleet.new_volume())
+    fleet.save(abroad)
+    detached = {volume.id for volume in abroad.volumes}
+    abroad.volumes = []
+    fleet.save(abroad)
+    assert {history.volume.id for history in fleet.planned().remaining_volumes()} == detached
+
+
+def test_two_nodes_get_one_shared_volume_if_only_one_has_a_backup_from_the_other_zone(fleet):
+    volume = fleet.new_volume()
+    volume.multiattach = True
+    nodes = [Guest(fleet.new_id(), [volume]) for _ in range(2)]
+    fleet.night(nodes)
+    fleet.save(abroad := fleet.restored(nodes[0], "ams"))
+    assert [[part.old.id for part in plan.volumes] for plan in fleet.planned().plans] == [[abroad.volumes[0].id]] * 2

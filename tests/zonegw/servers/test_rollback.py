@@ -16,14 +16,14 @@ def test_the_progress_fits_into_tags_that_no_restored_server_inherits():
     assert len(tags) == TAGS_MAX
     assert all(len(tag) <= 60 and is_own_tag(tag) for tag in tags)
     assert Progress.from_tags(["web", *sorted(tags)]) == progress
-    assert Progress.from_tags(["web"]) is None
+    assert Progress.from_tags(["web", "zonegw-rollback-ok"]) is None
 
 
 def test_no_disk_is_changed_while_the_guest_runs_or_has_unsaved_data():
-    for status, flags in product(("ACTIVE", "SHUTOFF"), product((False, True), repeat=5)):
+    for status, flags in product(("ACTIVE", "SHUTOFF", "ERROR"), product((False, True), repeat=5)):
         situation = Situation(status, *flags)
         step = next_step(situation)
-        if status == "ACTIVE" or not situation.is_saved:
+        if status != "SHUTOFF" or not situation.is_saved:
             assert step in (Step.STOP, Step.SAVE, Step.FINISH)
         if situation.needs_stopped:
             assert step not in (Step.REBUILD, Step.SHELVE, Step.FINISH)
@@ -33,7 +33,7 @@ def test_no_disk_is_changed_while_the_guest_runs_or_has_unsaved_data():
     ("status", "since_save", "expected"),
     [
         ("ERROR", "rebuild!", True),
-        ("ERROR", "start", False),
+        (SHELVED, "shelve! shelve", True),
         (SHELVED, "shelve", True),
         (SHELVED, "shelve unshelve", True),
         (SHELVED, "shelve unshelve shelve", False),

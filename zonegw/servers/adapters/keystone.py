@@ -92,7 +92,7 @@ class Keystone:
         if project not in self.projects:
             raise ServerError(
                 f"Keystone has no project {project}: create it, or map it in [auth.projects] of the gateways. "
-                "If it was deleted, delete its servers too"
+                "If it was deleted, skip it with --exclude-project"
             )
         if not self.projects[project].enabled:
             raise ServerError("its project is disabled in Keystone")

@@ -18,6 +18,7 @@ from zonegw.servers.adapters.cinder import Quota
 from zonegw.servers.adapters.client import Client, Fields, Service, Token
 from zonegw.servers.adapters.nova_records import (
     Action,
+    ActionEvent,
     AvailabilityZone,
     ComputeService,
     FlavorAccess,
@@ -173,15 +174,14 @@ class Nova:
 
     # Rolling back servers.
 
-    def is_acting_on(self, server_id: str) -> bool:
-        """Return whether Nova is in the last moments of a rebuild or shelve, after it has cleared the server's task."""
-        last = next(
-            (action for action in self.list_actions(server_id) if action.action not in ("lock", "unlock")), None
-        )
-        if last is None or last.action not in ("rebuild", "shelve"):
-            return False
-        response = self._client.get(f"servers/{server_id}/os-instance-actions/{last.request_id}")
-        return any(not event.finish_time for event in response.read(Action, "instanceAction").events)
+    def list_events(self, server_id: str, action: Action) -> list[ActionEvent]:
+        response = self._client.get(f"servers/{server_id}/os-instance-actions/{action.request_id}")
+        return response.read(Action, "instanceAction").events
+
+    def has_shares(self, server_id: str) -> bool:
+        """Return whether Nova has attached a share of Manila to the server."""
+        path = f"servers/{server_id}/shares"
+        return self.supports("2.97") and bool(self._client.find(list[object], path, "shares", version=self._latest))
 
     def set_tags(self, server_id: str, tags: list[str]) -> None:
         self._client.request("PUT", f"servers/{server_id}/tags", {"tags": tags})

@@ -101,7 +101,7 @@ class Server(Struct):
 
     @property
     def is_in_rollback(self) -> bool:
-        return any(tag.startswith(ROLLBACK) for tag in self.tags)
+        return any(f"{ROLLBACK}-status:{status}" in self.tags for status in ("ACTIVE", "SHUTOFF"))
 
     @property
     def is_drill(self) -> bool:
@@ -130,6 +130,7 @@ class Hypervisor(Struct):
 
 
 class ActionEvent(Struct):
+    event: str = ""
     details: str = ""
     finish_time: str = ""
 

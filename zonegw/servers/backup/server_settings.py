@@ -101,6 +101,7 @@ def describe(server: Server, project_name: str, own_networks: set[str]) -> Descr
         config_drive=bool(server.config_drive),
         left_out=[f"metadata {key}" for key in secrets],
         ancestors=server.ancestors,
+        restored_s=int(seconds_of(server.created)) if server.ancestors and server.created else 0,
     )
 
 

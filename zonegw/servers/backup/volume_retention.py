@@ -5,7 +5,7 @@ record, which only the point's root disk had.
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cache
 
@@ -13,6 +13,7 @@ from raftreg.model import recovery_points
 from raftreg.model.server_disks import DISK_ID
 from zonegw.servers.adapters.cinder_records import CinderVolume
 from zonegw.servers.adapters.cloud import Cloud
+from zonegw.servers.adapters.gateway import Image
 from zonegw.servers.backup.attached_volumes import is_excluded
 from zonegw.servers.backup.options import BackupOptions
 from zonegw.servers.backup.rotation import OwnBackups
@@ -33,16 +34,24 @@ def kept_images(
     """
     saved = [sighting.source for sighting in history.sightings if sighting.is_saved and not sighting.is_leftover]
     images = [image for image in saved if not image.kept and image.status == "active" and image.kind in ("", kind)]
-    if current and all(image.server == current.server and not record_in(image.properties) for image in images):
-        return {}  # its history is that of its server
     if policy is None:
         return {image.id: ["this run has no keep option"] for image in images}
     newest = [current] if current and current.id not in {image.id for image in images} else []
     kept = kept_by(policy, [*newest, *images])
     # The registry retains last copies by server, so it doesn't wait for the volume's copy with another server.
-    if copied := next((image for image in images if len(image.copies) > 1), None):
+    copied = next((image for image in images if len(image.copies) > 1), None)
+    if copied and not (current and copied.server == current.server and not record_in(copied.properties)):
         kept.setdefault(copied.id, ["its newest copy in another zone"])
     return kept
+
+
+def _has_stayed(history: VolumeHistory, backups: OwnBackups, since: Point) -> bool:
+    """Return whether the volume has backups only in this server's points, and each point from `since` on lists it."""
+    existing = (image for image in history.backups if not image.kept)
+    if any(image.server != since.root.server or image.id in backups.standalone for image in existing):
+        return False
+    later = (point for point in backups.points if not point.flaw and point.taken_s >= since.taken_s)
+    return all(history.volume.id in {volume.id for volume in backups.volumes(point)} for point in later)
 
 
 def spare_images(decisions: Iterable[Decision], reasons: Mapping[str, list[str]]) -> list[Decision]:
@@ -88,23 +97,19 @@ class VolumeRetention:
         """
         doomed = {image for decision in decisions if not decision.keep for image in decision.images}
         reasons = {}
-        for point in backups.points:
-            for backup in point.backups:
-                image = backups.images[backup.id]
-                if image.id not in doomed or image.status != "active" or not image.properties.get(DISK_ID):
-                    continue
-                history = self._histories(project).get(image.id)
-                record = _record_of(backup.id, history, backups, point)
-                is_standalone = image.id in backups.standalone
-                if record is None:
-                    continue
-                replacement = None
-                if current and any(volume.id == (history.volume if history else record).id for volume in saved):
-                    replacement = _image_of(record, current, backups)
-                why = self._why_kept(image.id, history, policy, replacement, is_standalone=is_standalone)
-                if why:
-                    reasons[image.id] = [f"{record.title}: {', '.join(why)}"]
-                if why and not (is_standalone or self._options.is_dry):
+        for point, image in _volume_images(backups, doomed):
+            history = self._histories(project).get(image.id)
+            record = _record_of(image.id, history, backups, point)
+            if record is None:
+                continue
+            is_saved = (history.volume if history else record).id in {volume.id for volume in saved}
+            if is_saved and history and _has_stayed(history, backups, point):
+                continue  # its history is that of its server
+            replacement = _image_of(record, current, backups) if current and is_saved else None
+            is_standalone = image.id in backups.standalone
+            if why := self._why_kept(image.id, history, policy, replacement, is_standalone=is_standalone):
+                reasons[image.id] = [f"{record.title}: {', '.join(why)}"]
+                if not (is_standalone or self._options.is_dry):
                     self._cloud.gateway.set_properties(image.id, record_properties(record))
         return spare_images(decisions, reasons)
 
@@ -124,7 +129,7 @@ class VolumeRetention:
         if current or not reasons:
             return reasons
         try:
-            volume = find_among(self._volumes_of(history.last.source.project), history)
+            volume = _find_among(self._volumes_of(history.last.source.project), history)
         except Refused:
             return reasons
         is_alone = is_standalone or any(
@@ -136,7 +141,16 @@ class VolumeRetention:
         return ["it is deleted; see --expire-deleted"] if is_alone and not has_expired else []
 
 
-def find_among(volumes: Iterable[CinderVolume], history: VolumeHistory) -> CinderVolume | None:
+def _volume_images(backups: OwnBackups, image_ids: Collection[str]) -> Iterator[tuple[Point, Image]]:
+    """Yield the finished images of volumes among `image_ids`, each with its recovery point."""
+    for point in backups.points:
+        for backup in point.backups:
+            image = backups.images[backup.id]
+            if image.id in image_ids and image.status == "active" and image.properties.get(DISK_ID):
+                yield point, image
+
+
+def _find_among(volumes: Iterable[CinderVolume], history: VolumeHistory) -> CinderVolume | None:
     """Return the history's volume among those of its project, else a volume that was restored from it, else None."""
     related = [volume for volume in volumes if history.volume.id in (volume.id, volume.metadata.get(SOURCE))]
     return min(related, key=lambda volume: volume.id != history.volume.id, default=None)

@@ -13,11 +13,9 @@ from zonegw.servers.backup.deleted_servers import GONE, write_deletion_note
 from zonegw.servers.backup.findings import OF_VOLUME, Findings
 from zonegw.servers.backup.rotation import read_own_backups, to_delete
 from zonegw.servers.backup.server_backup import ServerBackups
-from zonegw.servers.backup.volume_retention import find_among
 from zonegw.servers.jobs import VolumeOutcome
-from zonegw.servers.model import volume_history
 from zonegw.servers.model.backups import Series, format_time, is_nova_id
-from zonegw.servers.model.volume_history import VolumeHistory, volume_histories
+from zonegw.servers.model.volume_history import VolumeHistory, deletion_property, volume_histories
 
 DETACHED = "detached"
 _ATTACHED = "attached"
@@ -39,7 +37,7 @@ class VolumeTracker:
 
     def track(self, project: str, all_series: Sequence[Series]) -> Iterator[VolumeOutcome]:
         """Update the notes and findings of one project's volumes, and yield the lines for the output."""
-        histories = volume_histories(all_series)
+        histories = [history for history in volume_histories(all_series) if is_nova_id(history.volume.id)]
         own_series = {series.server: series for series in all_series if series.is_volume}
         findings = (finding for finding in self._findings.previous.values() if finding.selection == OF_VOLUME)
         reported = {
@@ -48,12 +46,15 @@ class VolumeTracker:
         needs_cinder = reported or own_series or any(history.volume.id not in self._attached for history in histories)
         in_cinder = self._cloud.cinder.list_volumes(project_id=project) if needs_cinder else []
         detached = {volume.id for volume in in_cinder if volume.id not in self._attached and not is_excluded(volume)}
+        existing = {volume.id for volume in in_cinder}
         for history in histories:
             volume_id = history.volume.id
-            exists = volume_id in self._attached or find_among(in_cinder, history) is not None
-            self._update_note(history, exists=exists)
-            if volume_id in detached and volume_id not in self._handled and volume_id not in own_series:
-                yield self._report_detached(project, history)
+            self._update_note(history, exists=volume_id in self._attached or volume_id in existing)
+            if volume_id in detached and volume_id not in self._handled:
+                outcome = self._describe_detached(project, history)
+                if volume_id not in own_series:  # else the line belongs to the run that saves it, and shows its age
+                    self._findings.add_volume(project, volume_id, outcome.name, "excluded", outcome.reason)
+                yield outcome
         for series in own_series.values():
             if series.server not in detached and is_nova_id(series.server):
                 yield from self._end_own_series(series, in_cinder)
@@ -66,17 +67,17 @@ class VolumeTracker:
             return
         deleted_s = history.deleted_s() or self._cloud.now_s()
         note = "" if exists else server_description.described(history.volume.id, deleted_s)
-        for backup in history.backups:
-            if not backup.kept and backup.properties.get(volume_history.DELETED, "") != note:
+        name = deletion_property(history.volume.id)
+        for backup in history.note_holders:
+            if not backup.kept and backup.properties.get(name, "") != note:
                 with ignoring(404):
-                    self._cloud.gateway.set_properties(backup.id, {volume_history.DELETED: note})
+                    self._cloud.gateway.set_properties(backup.id, {name: note})
 
-    def _report_detached(self, project: str, history: VolumeHistory) -> VolumeOutcome:
+    def _describe_detached(self, project: str, history: VolumeHistory) -> VolumeOutcome:
         volume = history.volume
         last = next((backup for backup in history.backups if not backup.kept), None)
         backups = f"its last backup is {last.id} of {format_time(last.taken_s)}" if last else "it has no backup"
         reason = f"no server has this volume, so only --unattached-volumes saves it; {backups}"
-        self._findings.add_volume(project, volume.id, volume.label, "excluded", reason)
         return VolumeOutcome(volume.id, volume.label, self._cloud.keystone.project_name(project), DETACHED, reason)
 
     def _end_own_series(self, series: Series, in_cinder: Sequence[CinderVolume]) -> Iterator[VolumeOutcome]:
@@ -88,12 +89,15 @@ class VolumeTracker:
         exists = series.server in self._attached or any(volume.id == series.server for volume in in_cinder)
         reason = "the volume is attached to a server, or excluded" if exists else "the volume is deleted"
         self._findings.add_volume(series.project, series.server, label, "excluded" if exists else GONE, reason)
+        if not options.is_dry:
+            write_deletion_note(self._cloud, series, None if exists else series.deleted_s() or self._cloud.now_s())
+        if not options.unattached_volumes:  # this run's policy may be meant for other servers
+            return
         backups = read_own_backups(self._cloud.gateway, series.project, series.server, options.selection.kind)
         decisions = self._shared.retention.revise(
             series.project, backups, backups.plan_expiry(), options.policy or backups.default_policy()
         )
         if not options.is_dry:
-            write_deletion_note(self._cloud, series, None if exists else series.deleted_s() or self._cloud.now_s())
             for image_id in to_delete(decisions):
                 self._cloud.gateway.delete_image(image_id)
         if to_delete(decisions):

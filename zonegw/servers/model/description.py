@@ -76,6 +76,8 @@ class Description(msgspec.Struct, omit_defaults=True):
     """The format of the details, and the number of their properties."""
     ancestors: list[str] = []
     """The IDs of the servers from which this server was restored."""
+    restored_s: int = 0
+    """The creation time of a server that has ancestors."""
     unattached: bool = False
     """Whether this describes no server, but stands for one in the backup of an unattached volume."""
 

@@ -13,9 +13,17 @@ from raftreg.model.recovery_points import newest_first
 from zonegw.servers.model.backups import Series
 
 
+def _restored_s(series: Series) -> float:
+    """Return when a server was restored. For backups of release 0.4.0, the first that is left stands in."""
+    description = series.description()
+    if description and description.restored_s:
+        return description.restored_s + 1  # Nova rounds down
+    return series.backups[-1].taken_s if series.backups else math.inf
+
+
 def follows(later: Series, earlier: Series) -> bool:
-    """Return whether all backups of `later` were made after those of `earlier`. Otherwise both servers have run."""
-    return not later.backups or earlier.backups[0].created_s < later.backups[-1].created_s
+    """Return whether `later` was restored after the last backup of `earlier`. Otherwise both servers have run."""
+    return earlier.backups[0].taken_s < _restored_s(later)
 
 
 class Lineage:
@@ -49,12 +57,12 @@ class Lineage:
         return list(map(self.series_of, self._descendants.get(server, ())))
 
     def history(self, server: str) -> Series:
-        """Return the server's series with the backups that it inherits: each ancestor's, until its heir's first."""
+        """Return the server's series with the backups that it inherits: each ancestor's, until it was restored."""
         own = self.series_of(server)
         ancestors = self.ancestors(server)
         backups = list(own.backups)
         for ancestor in ancestors:
             heirs = (heir for heir in (own, *ancestors) if ancestor.server in self._ancestors[heir.server])
-            until_s = min((heir.backups[-1].taken_s for heir in heirs if heir.backups), default=math.inf)
+            until_s = min(map(_restored_s, heirs))
             backups += [backup for backup in ancestor.backups if backup.taken_s < until_s]
         return replace(own, backups=newest_first(backups))

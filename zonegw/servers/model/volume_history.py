@@ -18,8 +18,10 @@ from zonegw.servers.model.backups import Backup, Series
 from zonegw.servers.model.details import record_in
 from zonegw.servers.model.volumes import GIB, Volume
 
-DELETED = "server_volume_deleted"
-"""The image property that notes when a night first missed the volume in Cinder, as "VOLUME TIME"."""
+
+def deletion_property(volume_id: str) -> str:
+    """Return the name of the image property that notes when a night first missed the volume, as "VOLUME TIME"."""
+    return f"server_volume_deleted_{volume_id[:8]}"
 
 
 @dataclass(frozen=True)
@@ -58,10 +60,19 @@ class VolumeHistory:
     def backups(self) -> list[Backup]:
         return [sighting.source for sighting in self.sightings if sighting.is_saved]
 
+    @property
+    def note_holders(self) -> list[Backup]:
+        """The images that get the note of the volume's deletion: its own, or else the root disks that list it."""
+        own = [sighting for sighting in self.sightings if sighting.volume.id == self.volume.id]
+        existing = [sighting for sighting in own if not sighting.source.kept] or own
+        return [sighting.source for sighting in existing if sighting.is_saved] or [
+            sighting.source for sighting in existing
+        ]
+
     def deleted_s(self) -> float | None:
         """Return when a night has noted that the volume is deleted, or None."""
-        noted = min(self.backups, key=lambda backup: bool(backup.kept), default=None)
-        if noted and (time_s := server_description.time_in(noted.properties.get(DELETED), self.volume.id)):
+        note = self.note_holders[0].properties.get(deletion_property(self.volume.id))
+        if time_s := server_description.time_in(note, self.volume.id):
             return time_s
         if self.volume.is_root and self.volume.delete_on_termination:  # release 0.4.0 has noted only the server
             return self.last.source.server_deleted_s()
@@ -118,16 +129,24 @@ def _guess_sighting(backup: Backup, known: list[Sighting]) -> Sighting:
 
 
 def _join_replaced(volumes: Iterable[list[Sighting]]) -> list[VolumeHistory]:
-    """Append each volume's sightings to those of a restored volume that was first seen after them.
+    """Append each volume's sightings to those of the restored volume that replaces it, if any.
 
     `volumes` are ordered by their last sightings, newest first.
     """
     by_disk: dict[str, list[list[Sighting]]] = defaultdict(list)
     for sightings in volumes:
         relatives = by_disk[sightings[0].volume.disk_id]
-        restored = (later for later in relatives if later[-1].volume.ancestor)
-        if heir := next((later for later in restored if _order(later[-1]) > _order(sightings[0])), None):
+        if heir := next((later for later in relatives if _replaces(later[-1], VolumeHistory(sightings))), None):
             heir += sightings
         else:
             relatives.append(sightings)
     return [VolumeHistory(sightings) for relatives in by_disk.values() for sightings in relatives]
+
+
+def _replaces(first: Sighting, earlier: VolumeHistory) -> bool:
+    """Return whether a restored volume, given by its `first` sighting, replaces an earlier version of its disk.
+
+    An earlier version that still exists in the same zone may have other data, and keeps its own history.
+    """
+    is_gone = earlier.deleted_s() is not None or earlier.last.source.zone != first.source.zone
+    return is_gone and first.volume.ancestor is not None and _order(first) > _order(earlier.last)

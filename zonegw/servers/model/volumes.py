@@ -21,7 +21,7 @@ ROLLED_BACK = "zonegw_rolled_back"
 
 _OF_BACKUP = re.compile(
     r"server_(\d+|more_\d+|name|described|image|deleted|disk|disk_id|disk_bytes|disk_device|point|partial|quiesced|shares)"
-    r"|server_volume_(\d+|deleted)|instance_uuid|image_type|backup_type|os_glance.*"
+    r"|server_volume_(\d+|deleted_\w+)|instance_uuid|image_type|backup_type|os_glance.*"
 )
 
 

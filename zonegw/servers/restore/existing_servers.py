@@ -68,7 +68,7 @@ def end_if_existing(plan: ServerPlan, servers: Sequence[ExistingServer], options
     outcome.age_s = None
     outcome.notes.clear()
     outcome.volumes.clear()
-    for volume in failed_among(plan.old_volumes):
+    for volume in failed_among(plan.built_from.volumes() if plan.built_from else plan.old_volumes):
         outcome.notes.append(f"its recovery point lacks its {volume.title}, which could not be saved")
     return True
 

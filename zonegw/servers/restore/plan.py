@@ -10,7 +10,7 @@ from raftreg.service.human_values import listed
 from zonegw.errors import ConfigError
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.errors import Refused, ServerError
-from zonegw.servers.jobs import FAILED, Outcome, VolumeOutcome
+from zonegw.servers.jobs import FAILED, SKIPPED, Outcome, VolumeOutcome
 from zonegw.servers.log import working_on
 from zonegw.servers.model.backups import Series, by_server
 from zonegw.servers.model.topology import FloatingIp, Group, Network, Topology
@@ -143,7 +143,8 @@ class Plan:
         relatives = _by_project(by_server(related, self._admin_projects))
         for project, selected in _by_project(self._select(all_series)).items():
             with working_on(project=project):
-                points = ProjectPoints(by_project[project], relatives.get(project, []), options, self._can_read)
+                absent = self._absent_here(project, relatives.get(project, []))
+                points = ProjectPoints(by_project[project], absent, options, self._can_read)
                 points.choose(selected, self._cloud.keystone.project_name(project))
                 self.outcomes += points.outcomes
                 volumes = VolumeOffer(self._cloud, project)
@@ -153,6 +154,13 @@ class Plan:
                 elif not options.is_drill and project not in options.excluded_projects:
                     self._plan_remaining(project, points, volumes)
                 self.incomplete += [plan.outcome for plan in points.plans if plan.lacks_data(options)]
+
+    def _absent_here(self, project: str, relatives: list[Series]) -> list[Series]:
+        """Leave out the relatives that exist in this zone, so that a repeated restore keeps its first choices."""
+        with suppress(Refused):  # the check of the project's servers reports it
+            existing = {server.id for server in self._cloud.nova.list_servers(tenant_id=project)} if relatives else ()
+            return [series for series in relatives if series.server not in existing]
+        return relatives
 
     def _plan_copy(self) -> None:
         history, project_series = find_server_history(self._cloud, self._options)
@@ -171,7 +179,9 @@ class Plan:
         for history in points.remaining_volumes():
             outcome = VolumeOutcome(history.volume.id, history.volume.label, self._cloud.keystone.project_name(project))
             self.outcomes.append(outcome)
-            if volume := plan_remaining(history, self._options, self._can_read, outcome):
+            if failed := points.failed_server_of(history):  # a later restore of that server would create it again
+                outcome.end(SKIPPED, f"its server {failed.server} has failed; see `zonegw server restore-volume`")
+            elif volume := plan_remaining(history, self._options, self._can_read, outcome):
                 plan = UnattachedPlan(project, volume, outcome)
                 try:
                     plan.check(self._cloud, offer, self._placement, self._options)

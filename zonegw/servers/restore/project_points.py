@@ -4,11 +4,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import cache, partial
 
+from msgspec import structs
+
 from raftreg.model.recovery_points import newest_first
 from raftreg.model.server_disks import was_quiesced
 from zonegw.servers.errors import ServerError
 from zonegw.servers.jobs import FAILED, Outcome
-from zonegw.servers.model.backups import Series, format_time
+from zonegw.servers.model.backups import Backup, Series, format_time
 from zonegw.servers.model.lineage import Lineage, follows
 from zonegw.servers.model.volume_history import VolumeHistory, volume_histories
 from zonegw.servers.restore.newer_backups import NewerBackups, added_exposures
@@ -54,10 +56,13 @@ class ProjectPoints:
             if successor := self._successor(series):
                 outcome.end(LEFT_OUT, f"server {successor.server} has replaced it; name its ID to restore it anyway")
             elif plan := self.plan_server(self._history(series, wanted), outcome):
-                outcome.notes += self._notes_on_descendants(plan)
+                outcome.notes += self._notes_on_descendants(series, plan.backup)
                 self.plans.append(plan)
-        foreign = {plan.backup.id: plan for plan in self.plans if plan.backup.server not in self._own_ids}
-        borrowed = [replace(plan.series, backups=newest_first(plan.point)) for plan in foreign.values()]
+            else:
+                outcome.notes += self._notes_on_descendants(series, None)
+        self._drop_duplicates()
+        foreign = {plan.backup.server: plan for plan in self.plans if plan.backup.server not in self._own_ids}
+        borrowed = map(self._borrowed_series, foreign.values())
         self._histories = volume_histories([*self._own, *borrowed], self._options.until_s)
         if not self._options.is_drill:
             self._settle_moved_volumes()
@@ -106,46 +111,73 @@ class ProjectPoints:
         later = [backup for heir in heirs if follows(heir, series) for backup in heir.backups if backup.kept != "delay"]
         return replace(history, backups=newest_first([*later, *history.backups]))
 
-    def _notes_on_descendants(self, plan: ServerPlan) -> Iterator[str]:
-        for heir in self._lineage.descendants(plan.series.server):
-            zone = heir.newest().zone
-            if heir.server == plan.backup.server:
+    def _drop_duplicates(self) -> None:
+        """Build only the latest of the servers that have inherited the same recovery point."""
+        builders: dict[str, ServerPlan] = {}
+        for plan in sorted(self.plans, key=lambda plan: -plan.series.newest().taken_us):
+            builder = builders.setdefault(plan.backup.id, plan)
+            if builder is not plan:
+                plan.outcome.end(LEFT_OUT, f"server {builder.series.server} is restored from the same backup")
+                self.plans.remove(plan)
+
+    def _borrowed_series(self, plan: ServerPlan) -> Series:
+        """Return the backups from another zone whose volumes count: an ancestor's chosen point, or all of an heir's."""
+        relative = self._lineage.series_of(plan.backup.server)
+        if plan.series.server in relative.ancestors():
+            return relative
+        return replace(relative, backups=newest_first(plan.point))
+
+    def _notes_on_descendants(self, series: Series, chosen: Backup | None) -> Iterator[str]:
+        for heir in () if self._options.is_drill else self._lineage.descendants(series.server):
+            newest = heir.newest()
+            if chosen and heir.server == chosen.server:
                 yield (
                     f"it has continued as server {heir.server}: make sure that this no longer runs. For its own older "
-                    f"backups, name its ID {plan.series.server}"
+                    f"backups, name its ID {series.server}"
                 )
-            elif plan.backup.taken_s < heir.backups[0].taken_s <= self._options.until_s:
+            elif newest.kept != "delay" and heir.backups[-1].taken_s <= self._options.until_s:
                 yield (
-                    f"it was restored as server {heir.server}, which has a newer backup of "
-                    f"{format_time(heir.backups[0].taken_s)}: to restore that one, name it with --from {zone}"
+                    f"it was restored as server {heir.server}, whose backup of {format_time(newest.taken_s)} may have "
+                    f"later data: to restore that server, name it with --from {newest.zone}"
                 )
 
     # Volumes.
 
     def _settle_moved_volumes(self) -> None:
-        """Give a volume in several servers' recovery points to the last of them, and name newer states elsewhere."""
+        """Restore each volume once, if several servers' recovery points have it, and name newer states elsewhere."""
         holders: dict[str, list[tuple[ServerPlan, VolumePlan]]] = {}
         for plan in self.plans:
             for volume in plan.volumes:
-                if not volume.old.multiattach:
-                    holders.setdefault(volume.old.id, []).append((plan, volume))
-        histories = {volume_id: history for history in self._histories for volume_id in history.ids}
-        for volume_id, planned in holders.items():
+                holders.setdefault(volume.old.id, []).append((plan, volume))
+        for history in self._histories:
+            planned = [pair for volume_id in sorted(history.ids) for pair in holders.get(volume_id, ())]
+            if not planned:
+                continue
             *earlier, (plan, volume) = sorted(planned, key=lambda pair: pair[1].backup.taken_us)
             for other, stale in earlier:
-                if not stale.old.is_root and stale.backup != volume.backup:
-                    _drop_volume(
-                        other,
-                        stale,
-                        f"its {stale.old.title} has moved to server {plan.series.server}, and is restored with it",
-                    )
-            newest = next(iter(histories[volume_id].backups), None) if volume_id in histories else None
-            if newest and newest.taken_us > volume.backup.taken_us and newest not in plan.series.backups:
+                if stale.old.is_root:
+                    continue
+                if stale.old.multiattach and volume.old.multiattach:
+                    _share_volume(other, stale, volume)
+                else:
+                    _drop_volume(other, stale, plan.series.server)
+            newest = next(iter(history.backups), volume.backup)
+            if newest.taken_us > volume.backup.taken_us and not (
+                volume.old.multiattach or newest in plan.series.backups
+            ):
                 plan.misses_volume = True
                 plan.outcome.notes.append(
                     f"its {volume.old.title} has left it, and has a newer backup of {format_time(newest.taken_s)}: "
-                    f"see `zonegw server restore-volume {volume_id}`"
+                    f"see `zonegw server restore-volume {volume.old.id}`"
                 )
+
+    def failed_server_of(self, history: VolumeHistory) -> Outcome | None:
+        """Return the outcome of the server whose newest backup has the volume, if that server has no recovery point."""
+        source = history.last.source
+        is_planned = any(plan.series.server == source.server for plan in self.plans)
+        if is_planned or source.point != self._lineage.series_of(source.server).backups[0].point:
+            return None
+        return next((row for row in self.outcomes if (row.server, row.result) == (source.server, FAILED)), None)
 
     def remaining_volumes(self) -> list[VolumeHistory]:
         """Return the volumes that a night has seen, that are not excluded, and that no server's plan restores or
@@ -162,8 +194,19 @@ class ProjectPoints:
         return [history for history in wanted if accounted.isdisjoint(history.ids)]
 
 
-def _drop_volume(plan: ServerPlan, volume: VolumePlan, note: str) -> None:
+def _share_volume(plan: ServerPlan, volume: VolumePlan, newest: VolumePlan) -> None:
+    """Give the server the `newest` version of its shared volume, which may have another ID since a restore."""
+    old_id = volume.old.id
+    volume.old = structs.replace(volume.old, id=newest.old.id, ancestor=newest.old.ancestor)
+    volume.backup = newest.backup
+    plan.old_volumes = [volume.old if old.id == old_id else old for old in plan.old_volumes]
+    plan.outcome.volumes = [
+        volume.old.row(newest.backup.id) if row["id"] == old_id else row for row in plan.outcome.volumes
+    ]
+
+
+def _drop_volume(plan: ServerPlan, volume: VolumePlan, new_holder: str) -> None:
     plan.volumes.remove(volume)
     plan.old_volumes = [old for old in plan.old_volumes if old.id != volume.old.id]
     plan.outcome.volumes = [row for row in plan.outcome.volumes if row["id"] != volume.old.id]
-    plan.outcome.notes.append(note)
+    plan.outcome.notes.append(f"its {volume.old.title} has moved to server {new_holder}, and is restored with it")

@@ -102,7 +102,8 @@ class ServerPlan:
 
     def lacks_data(self, options: RestoreOptions) -> bool:
         """Return whether the new server will lack its vTPM state, or a volume that was not excluded from backups."""
-        if self.misses_volume:
+        first_choice = self.built_from.description() if self.built_from else None
+        if self.misses_volume or (first_choice and first_choice.has_data_elsewhere()):
             return True
         if options.at_s is None and any(volume.omitted != "excluded" for volume in self.later_volumes):
             return True

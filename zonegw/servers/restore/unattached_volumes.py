@@ -33,14 +33,21 @@ class UnattachedPlan:
     outcome: VolumeOutcome
 
     def check(self, cloud: Cloud, offer: VolumeOffer, placement: VolumePlacement, options: RestoreOptions) -> None:
-        """End the outcome as EXISTS, READY or FAILED. With only a shortage, it is READY with a reason."""
+        """End the outcome as EXISTS, SKIPPED, READY or FAILED. With only a shortage, it is READY with a reason."""
         outcome = self.outcome
         cloud.keystone.check_usable(self.project)
         if existing := offer.find_finished(self.volume.old.id):
             outcome.new_server = existing.id
             outcome.backup = None
             outcome.notes.clear()
-            outcome.end(EXISTS)
+            if existing.id == self.volume.old.id or existing.image_id == self.volume.backup.id:
+                outcome.end(EXISTS)
+            else:
+                time = format_time(self.volume.backup.taken_s)
+                outcome.end(
+                    SKIPPED,
+                    f"volume {existing.id} is not from its backup of {time}: see `zonegw server restore-volume`",
+                )
             return
         outcome.age_s = max(0, int(cloud.now_s() - self.volume.backup.taken_s))
         volumes = [self.volume]
@@ -146,7 +153,8 @@ def name_remaining(points: ProjectPoints, offer: VolumeOffer, options: RestoreOp
         if plan is None or why_volume_left_out(history, options):
             continue
         with suppress(Refused):
-            if offer.find_finished(history.volume.id):
+            existing = offer.find_finished(history.volume.id)
+            if existing and (existing.id == history.volume.id or existing.image_id == history.last.source.id):
                 continue
         plan.misses_volume = True
         plan.outcome.notes.append(

@@ -4,6 +4,7 @@ import math
 from collections.abc import Iterator
 
 from zonegw.servers.adapters.cloud import Cloud
+from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.backup.attached_volumes import why_no_point
 from zonegw.servers.backup.backends import Backends
 from zonegw.servers.backup.temporaries import is_temporary
@@ -13,6 +14,7 @@ from zonegw.servers.restore.quota import reserve
 from zonegw.servers.restore.volume_plan import VolumeOffer, VolumePlacement
 from zonegw.servers.rollback.plan import RollbackPlan
 from zonegw.servers.rollback.progress import TAGS_MAX
+from zonegw.servers.rollback.server import LOCK_REASON
 
 _NOVA_TAGS_MAX = 50
 
@@ -23,23 +25,34 @@ def find_obstacles(cloud: Cloud, plan: RollbackPlan) -> list[str]:
     A server in an unfinished rollback has passed the checks of its state, which the rollback has changed since.
     """
     cloud.keystone.check_usable(plan.server.project)
-    obstacles = [*_of_root_disk(cloud, plan), *_of_overwrites(cloud, plan), *_of_additions(cloud, plan)]
+    obstacles = [*_of_server(cloud, plan), *_of_root_disk(cloud, plan), *_of_devices(plan)]
+    obstacles += [*_of_overwrites(cloud, plan), *_of_additions(cloud, plan)]
     if not plan.server.is_in_rollback:
-        obstacles += [*_of_server(cloud, plan), *_of_saving(cloud, plan), *_of_devices(plan)]
+        obstacles += [*_of_state(cloud, plan), *_of_saving(cloud, plan)]
     return obstacles
+
+
+def has_own_lock(cloud: Cloud, server: Server) -> bool:
+    return server.locked_reason == LOCK_REASON or not cloud.nova.supports("2.73")
 
 
 def _of_server(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
     server = plan.server
-    if server.task or server.status not in ("ACTIVE", "SHUTOFF"):
-        yield f"it is {server.task or server.status}, and must be running or stopped, so that it can be saved"
-    if server.locked:
+    if server.locked and not (server.is_in_rollback and has_own_lock(cloud, server)):
         yield "it is locked: unlock it if its owner agrees"
     if server.flavor.ephemeral:
         yield "Nova would erase its ephemeral disk, which no backup holds"
     boot_has_vtpm = any(volume.is_root and "hw_tpm_version" in volume.image_metadata for volume in plan.volumes)
     if server.has_vtpm or boot_has_vtpm or (plan.target.description and plan.target.description.vtpm):
         yield "Nova can neither rebuild nor shelve a server with a vTPM"
+    if cloud.nova.has_shares(server.id):
+        yield "Nova can neither rebuild nor shelve a server with a share of Manila"
+
+
+def _of_state(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
+    server = plan.server
+    if server.task or server.status not in ("ACTIVE", "SHUTOFF"):
+        yield f"it is {server.task or server.status}, and must be running or stopped, so that it can be saved"
     if len(server.tags) > _NOVA_TAGS_MAX - TAGS_MAX:
         yield f"the rollback needs {TAGS_MAX} of its {_NOVA_TAGS_MAX} tags: remove some"
     for service in cloud.nova.list_compute_services():
@@ -100,7 +113,8 @@ def _of_overwrites(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
             yield f"Cinder records its {volume.title} as smaller than its backup"
         if backends.is_on_nfs(record):
             yield f"its {volume.title} is on NFS, where a snapshot changes the format that an overwrite assumes"
-        if not all(map(is_temporary, cloud.cinder.list_snapshots_of(volume.id))):
+        # In an unfinished rollback, only the overwrite itself checks this, since an undo may need none.
+        if not plan.server.is_in_rollback and not all(map(is_temporary, cloud.cinder.list_snapshots_of(volume.id))):
             yield f"its {volume.title} has snapshots, which some of Cinder's drivers destroy with an overwrite"
 
 
@@ -127,6 +141,6 @@ def _of_additions(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
         return
     offer = VolumeOffer(cloud, plan.server.project)
     missing = offer.match(additions, {}) or VolumePlacement(cloud, plan.server.availability_zone).place(additions)
-    if not plan.server.is_in_rollback:
+    if not plan.server.is_in_rollback:  # a killed run's volume may have taken its quota already
         missing = missing or reserve(offer.free_quota, offer.count_quota(additions))
     yield from (f"a new volume lacks {phrase}" for phrase in missing)

@@ -79,6 +79,12 @@ def plan_rollback(cloud: Cloud, server: Server, options: RestoreOptions, outcome
     outcome.name = server.name
     outcome.age_s = max(0, int(cloud.now_s() - target.backup.taken_s))
     before = _state_before(server, history, target.backup)
+    saved = (backup for backup in history.backups if backup.kind == BEFORE_ROLLBACK and not backup.kept)
+    earlier = next((backup for backup in saved if backup.taken_s > target.backup.taken_s), None)
+    if earlier and not server.is_in_rollback:
+        outcome.notes.append(
+            f"it was rolled back before; its state from before that is at {format_at(earlier.taken_s)}"
+        )
     plan = RollbackPlan(server, target, *_read_volumes(cloud, server, before))
     _pair_volumes(plan, before, cloud.user)
     outcome.volumes = [

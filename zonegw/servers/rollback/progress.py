@@ -31,13 +31,19 @@ class Progress:
     saved: str = ""
     boot: str = ""
 
+    def is_undone_by(self, target: str) -> bool:
+        """Return whether `target` is the saved state, which each disk that the rollback has not touched still has."""
+        return target == self.undo == self.saved
+
     def tags(self) -> list[str]:
         return [f"{ROLLBACK}-{name}:{value}" for name, value in vars(self).items() if value]
 
     @classmethod
     def from_tags(cls, tags: Iterable[str]) -> "Progress | None":
         values = dict(tag.removeprefix(f"{ROLLBACK}-").partition(":")[::2] for tag in tags if tag.startswith(ROLLBACK))
-        return cls(*(values.get(name, "") for name in cls.__annotations__)) if values else None
+        if values.get("status") not in ("ACTIVE", "SHUTOFF"):
+            return None
+        return cls(*(values.get(name, "") for name in cls.__annotations__))
 
 
 def _boot_id(action: Action) -> str:
@@ -49,28 +55,23 @@ def last_boot(actions: Sequence[Action]) -> str:
     return next((_boot_id(action) for action in actions if action.action in _BOOTS), "")
 
 
+def actions_since(boot: str, actions: Sequence[Action]) -> list[Action]:
+    return list(takewhile(lambda action: _boot_id(action) != boot, actions))
+
+
 def boots_since(boot: str, actions: Sequence[Action]) -> list[str]:
     """Return the names of the actions that have booted the guest after `boot`."""
-    later = takewhile(lambda action: _boot_id(action) != boot, actions)
-    return [action.action for action in later if action.action in _BOOTS and not action.message]
+    return [action.action for action in actions_since(boot, actions) if action.action in _BOOTS and not action.message]
 
 
 def is_expected(status: str, progress: Progress, actions: Sequence[Action], *, has_local_root: bool) -> bool:
-    """Return whether a rollback may continue in this status. If it can't save the server, that must be saved
-    already.
-    """
-    if status in ("ACTIVE", "SHUTOFF"):
-        return True
-    boots = boots_since(progress.boot, actions)
-    if has_local_root:
-        return status == "ERROR" and bool(progress.saved) and not boots
+    """Return whether a rollback may continue in this status. A shelved server can't be saved, so it must be already."""
+    if status != SHELVED:
+        return status in ("ACTIVE", "SHUTOFF", "ERROR")
     # An unshelve that finds no host counts as successful. If it had booted the guest, a shelve would follow it.
-    later = [
-        action.action
-        for action in takewhile(lambda action: _boot_id(action) != progress.boot, actions)
-        if not action.message
-    ]
-    return status == SHELVED and bool(progress.saved) and set(boots) <= {"unshelve"} and later.count("shelve") <= 1
+    later = [action.action for action in actions_since(progress.boot, actions) if not action.message]
+    has_run = set(boots_since(progress.boot, actions)) - {"unshelve"} or later.count("shelve") > 1
+    return bool(progress.saved) and not (has_run or has_local_root)
 
 
 class Step(Enum):
@@ -103,9 +104,9 @@ class Situation:
 def next_step(situation: Situation) -> Step:
     """Return what to do next. Nothing is overwritten before it is saved, and the step that boots the guest is last."""
     if situation.status == SHELVED:
-        return Step.CHANGE_RESERVED if situation.needs_shelved else Step.UNSHELVE
-    if situation.status == "ERROR":  # the rollback's own rebuild has failed
-        return Step.REBUILD
+        return Step.CHANGE_RESERVED if situation.needs_shelved or situation.needs_stopped else Step.UNSHELVE
+    if situation.status == "ERROR":  # as after a failed rebuild
+        return Step.STOP
     if situation.is_root_done and not (situation.needs_stopped or situation.needs_shelved):
         return Step.FINISH
     if situation.status == "ACTIVE":

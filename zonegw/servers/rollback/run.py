@@ -19,13 +19,14 @@ from zonegw.servers.model.retention import Policy
 from zonegw.servers.restore.builder import Builder
 from zonegw.servers.restore.downloads import describe_space
 from zonegw.servers.restore.server_plan import READY
-from zonegw.servers.rollback.obstacles import find_obstacles
+from zonegw.servers.rollback.obstacles import find_obstacles, has_own_lock
 from zonegw.servers.rollback.plan import RollbackPlan
 from zonegw.servers.rollback.progress import (
     SHELVED,
     Progress,
     Situation,
     Step,
+    actions_since,
     boots_since,
     is_expected,
     last_boot,
@@ -67,25 +68,26 @@ class Rollback:
         plan.outcome.end(READY, "its rollback has begun, and is not finished" if plan.server.is_in_rollback else "")
 
     def run(self) -> None:
-        self._check()
-        if not self._progress.undo:
-            self._verify(
-                [backup.id for backup in self._plan.images], "no disk was changed, since its backup can't be read"
-            )
-            self._begin()
+        server = self._plan.server
+        is_held = server.is_in_rollback and (not server.locked or has_own_lock(self._cloud, server))
         try:
+            self._check()
+            if not self._progress.undo:
+                self._verify([backup.id for backup in self._plan.images], "its backup can't be read")
+                self._check_unchanged()
+                is_held = True
+                self._record(replace(self._progress, target=self._target.id))
             self._take_steps()
         except ServerError as error:
-            raise self._give_up(error) from error
+            raise self._give_up(error) if is_held else ServerError(f"nothing was changed: {error}") from error
         self._plan.outcome.notes.append(f"to undo the rollback: {self._command(self._progress.undo)}")
         self._plan.outcome.end(ROLLED_BACK)
 
     def _check(self) -> None:
         if obstacles := "; ".join(find_obstacles(self._cloud, self._plan)):
             self._plan.outcome.notes.clear()
-            state = "its rollback can't continue" if self._plan.server.is_in_rollback else "nothing was changed"
             beside = f"zonegw server restore-beside {self._server.id} --at {format_at(self._target.taken_s)}"
-            raise ServerError(f"{state}: {obstacles}. For a copy beside it: {beside}")
+            raise ServerError(f"{obstacles}. For a copy beside it: {beside}")
 
     def _verify(self, image_ids: list[str], problem: str) -> None:
         for image_id in image_ids:
@@ -95,16 +97,14 @@ class Rollback:
             except ServerError as error:
                 raise ServerError(f"{problem}: {error}") from error
 
-    def _begin(self) -> None:
+    def _check_unchanged(self) -> None:
         server = self._server.await_idle()
         planned = self._plan.server
-        if not planned.is_in_rollback and (server.status, server.locked, server.is_in_rollback) != (
-            planned.status,
-            False,
-            False,
-        ):
-            raise ServerError("nothing was changed: another client has changed it meanwhile; repeat the command")
-        self._record(replace(self._progress, target=self._target.id))
+        is_changed = (
+            server.locked or server.is_in_rollback or (server.status, server.flavor) != (planned.status, planned.flavor)
+        )
+        if is_changed and not planned.is_in_rollback:
+            raise ServerError("another client has changed it meanwhile; repeat the command")
 
     def _record(self, progress: Progress) -> None:
         self._server.record(progress)
@@ -114,7 +114,7 @@ class Rollback:
         if not self._server.read().locked:
             self._server.lock()
         for _ in range(_STEPS_MAX):
-            volumes = VolumeChanges(self._builder, self._plan, self._server, self._progress.saved)
+            volumes = VolumeChanges(self._builder, self._plan, self._server, self._progress)
             step = next_step(self._observe(self._server.await_idle(), volumes))
             log.info("next step: %s", step.name.lower().replace("_", " "))
             self._take(step, volumes)
@@ -125,16 +125,20 @@ class Rollback:
     def _observe(self, server: Server, volumes: VolumeChanges) -> Situation:
         progress = self._progress
         has_local_root = self._plan.has_local_root
-        actions = self._nova.list_actions(server.id)
+        actions = self._server.read_actions()
         boots = boots_since(progress.boot, actions)
         if not is_expected(server.status, progress, actions, has_local_root=has_local_root):
             raise ServerError(f"it is {server.status}, which the rollback has not caused: make it run or stop it")
-        is_rebuilt = "rebuild" in boots and server.image is not None and server.image.id == self._target.id
+        rebuild = next((action for action in actions_since(progress.boot, actions) if action.action == "rebuild"), None)
+        if rebuild:
+            has_root = not rebuild.message and server.image is not None and server.image.id == self._target.id
+        else:
+            has_root = progress.is_undone_by(self._target.id)
         return Situation(
             server.status,
             has_local_root,
             is_saved=bool(progress.saved) and not boots,
-            is_root_done=bool(progress.saved) and (is_rebuilt or not has_local_root),
+            is_root_done=bool(progress.saved) and (has_root or not has_local_root),
             needs_stopped=volumes.needs_stopped(),
             needs_shelved=volumes.needs_shelved(),
         )
@@ -170,7 +174,10 @@ class Rollback:
         boot = last_boot(self._nova.list_actions(plan.server.id))
         saved = self._back_up()
         images = {str(row["id"]): str(row["backup"]) for row in saved.volumes if row["backup"]}
-        if not self._progress.undo and any(overwrite.volume.id not in images for overwrite in plan.overwrites):
+        needed = {overwrite.volume.id for overwrite in plan.overwrites}
+        if self._progress.undo:  # a killed run may have detached one
+            needed &= {volume.id for volume in self._server.read().volumes}
+        if needed - images.keys():
             raise ServerError("one of its volumes was detached or excluded meanwhile")
         root = saved.backup or ""
         self._verify(list({root, *images.values()}), "its saved state can't be read")

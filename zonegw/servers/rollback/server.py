@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from zonegw.servers.adapters.client import Token
 from zonegw.servers.adapters.cloud import Cloud
-from zonegw.servers.adapters.nova_records import Server
+from zonegw.servers.adapters.nova_records import Action, Server
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.jobs import poll
 from zonegw.servers.model.description import ROLLBACK
@@ -18,7 +18,7 @@ from zonegw.servers.rollback.progress import Progress
 
 # An action stays open forever if nova-compute has crashed during it.
 _WRAP_UP_MAX_S = 60
-_LOCK_REASON = "an operator is rolling it back"
+LOCK_REASON = "an operator is rolling it back"
 
 
 class LockedServer:
@@ -41,11 +41,30 @@ class LockedServer:
             raise ServerError("it was deleted meanwhile")
         return server
 
+    def read_actions(self) -> list[Action]:
+        """Return the idle server's actions, newest first. A rebuild that a crash has interrupted counts as failed."""
+        actions = self._nova.list_actions(self.id)
+        for action in actions:
+            if action.action == "rebuild" and not action.message:
+                events = self._nova.list_events(self.id, action)
+                if not any(event.event == "compute_rebuild_instance" and event.finish_time for event in events):
+                    action.message = "interrupted"
+        return actions
+
+    def _is_wrapping_up(self) -> bool:
+        """Return whether Nova still works on a rebuild or shelve. It clears the server's task before their end."""
+        last = next(
+            (entry for entry in self._nova.list_actions(self.id) if entry.action not in ("lock", "unlock")), None
+        )
+        if last is None or last.action not in ("rebuild", "shelve"):
+            return False
+        return any(not event.finish_time for event in self._nova.list_events(self.id, last))
+
     def await_idle(self) -> Server:
         """Return the server once Nova has ended its task."""
         busy_s = 0.0
         for waited_s in poll(self._timeout_s):
-            is_acting = self._nova.is_acting_on(self.id)
+            is_acting = self._is_wrapping_up()
             server = self.read()
             if server.task:
                 busy_s = waited_s
@@ -59,7 +78,7 @@ class LockedServer:
         self._nova.set_tags(self.id, others + (progress.tags() if progress else []))
 
     def lock(self) -> None:
-        self._nova.lock_server(self.id, _LOCK_REASON)
+        self._nova.lock_server(self.id, LOCK_REASON)
 
     def request(self, send: Callable[[Token], None]) -> None:
         """Call `send` with a member's token while the server is unlocked."""
@@ -74,7 +93,7 @@ class LockedServer:
     def await_action(self, action: str, *statuses: str) -> None:
         """Wait for the end of an action, and raise ServerError unless it has brought the server into a given status."""
         server = self.await_idle()
-        last = next((entry for entry in self._nova.list_actions(self.id) if entry.action == action), None)
+        last = next((entry for entry in self.read_actions() if entry.action == action), None)
         if server.status not in statuses or (last and last.message):
             raise ServerError(
                 f"Nova could not {action} it, and it is {server.status}: {self._nova.explain_failure(server, action)}"

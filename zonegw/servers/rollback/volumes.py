@@ -1,6 +1,7 @@
 """Overwrites, detaches and attaches the volumes of a rollback.
 
-An overwritten volume gets a mark with the ID of the saved state, so a repeated run knows that it is done.
+A volume gets a mark before it is overwritten, so an undo knows which are untouched. Afterwards the mark has the ID of
+the saved state, so a repeated run knows which are done.
 """
 
 from functools import partial
@@ -9,33 +10,34 @@ from msgspec.structs import replace
 
 from raftreg.model.server_description import DESCRIBED
 from zonegw.servers.adapters.cinder_records import CinderVolume
-from zonegw.servers.errors import ServerError
+from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.jobs import poll
+from zonegw.servers.log import log
 from zonegw.servers.model.volumes import ROLLED_BACK, SOURCE, UNFINISHED, Volume
 from zonegw.servers.restore.builder import Builder
 from zonegw.servers.restore.downloads import describe_space
 from zonegw.servers.restore.volume_plan import VolumePlan
 from zonegw.servers.rollback.plan import Overwrite, RollbackPlan
+from zonegw.servers.rollback.progress import Progress
 from zonegw.servers.rollback.server import LockedServer
 
 # Nova shows no task while it attaches or detaches a volume.
 _ATTACHMENT_MAX_S = 300
+_BEGUN = "begun"
 
 
 class VolumeChanges:
-    """Changes the volumes of one plan. `saved` is the ID of the backup with their present data.
+    """Changes the volumes of one plan, once `progress` has their saved state. Methods raise ServerError."""
 
-    Methods raise ServerError.
-    """
-
-    def __init__(self, builder: Builder, plan: RollbackPlan, server: LockedServer, saved: str) -> None:
+    def __init__(self, builder: Builder, plan: RollbackPlan, server: LockedServer, progress: Progress) -> None:
         self._cinder = builder.cloud.cinder
         self._nova = builder.cloud.nova
         self._timeout_s = builder.timeout_s
         self._creator = builder.volumes(plan.server.project)
         self._plan = plan
         self._server = server
-        self._saved = saved
+        self._saved = progress.saved
+        self._is_undo = progress.is_undone_by(plan.target.backup.id)
 
     # Observing.
 
@@ -43,6 +45,8 @@ class VolumeChanges:
         return {volume.id for volume in self._server.read().volumes}
 
     def _has_data(self, volume: CinderVolume, source: VolumePlan) -> bool:
+        if self._is_undo and ROLLED_BACK not in volume.metadata:
+            return volume.status not in ("downloading", "error")
         return volume.metadata.get(ROLLED_BACK) == self._saved and volume.image_id == source.backup.id
 
     def _is_done(self, overwrite: Overwrite) -> bool:
@@ -80,9 +84,11 @@ class VolumeChanges:
             self._detach(volume)
 
     def change_reserved(self) -> None:
-        """Overwrite the volumes of the shelved server, which stay reserved for it."""
+        """Overwrite the volumes of the shelved server, which stay reserved for it, and detach those to remove."""
         for overwrite in self._plan.overwrites:
             self._overwrite(overwrite, "reserved")
+        for volume in self._plan.removals:
+            self._server.request(partial(self._nova.detach_volume, self._server.id, volume.id))
 
     def remove_marks(self) -> None:
         for volume in map(self._cinder.get_volume, self._attached_ids()):
@@ -111,6 +117,8 @@ class VolumeChanges:
         backup_id = overwrite.source.backup.id
         if not self._has_data(volume, overwrite.source):
             was_downloading = volume.status == "downloading"  # for a killed run
+            if was_downloading:
+                log.info("waiting for Cinder; if it no longer works on volume %s, set its state to `error`", volume.id)
             volume = self._await_download(overwrite.volume)
             if not was_downloading or (volume.status, volume.image_id) != (idle_status, backup_id):
                 volume = self._reimage(overwrite, volume, idle_status)
@@ -123,11 +131,20 @@ class VolumeChanges:
         source = overwrite.source
         if volume.attachments or volume.status not in (idle_status, "error"):
             raise ServerError(f"its {overwrite.volume.title} is {volume.status}, so something else uses it: end that")
-        if ROLLED_BACK in volume.metadata:
-            self._cinder.delete_metadata(volume.id, ROLLED_BACK, token)
+        if snapshots := self._cinder.list_snapshots_of(volume.id):
+            raise ServerError(
+                f"its {overwrite.volume.title} has the new snapshot {snapshots[0].id}, which an overwrite may destroy"
+            )
+        self._cinder.set_metadata(volume.id, {ROLLED_BACK: _BEGUN}, token)
         if volume.status == "error":  # after an overwrite, Cinder returns to the status from before it
             self._cinder.reset_status("volume", volume.id, idle_status)
-        self._cinder.reimage(volume.id, source.backup.id, token)
+        try:
+            self._cinder.reimage(volume.id, source.backup.id, token)
+        except Refused as error:
+            # If Cinder can't look up the image, it leaves the volume `downloading`. With 400, another request may run.
+            if error.status in (403, 404, 500) and self._cinder.get_volume(volume.id).status == "downloading":
+                self._cinder.reset_status("volume", volume.id, "error")
+            raise
         volume = self._await_download(overwrite.volume)
         if (volume.status, volume.image_id) != (idle_status, source.backup.id):
             raise ServerError(
@@ -155,7 +172,8 @@ class VolumeChanges:
             if not is_changing and is_attached == (volume.id in self._attached_ids()):
                 return is_attached
         raise ServerError(
-            f"its {volume.title} stays {record.status}: see `openstack server event list {self._server.id}`"
+            f"its {volume.title} stays {record.status}: see `openstack server event list {self._server.id}`. After a "
+            "failed rebuild, `nova-manage volume_attachment refresh` repairs that"
         )
 
     def _detach(self, volume: Volume) -> None:

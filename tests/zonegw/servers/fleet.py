@@ -64,7 +64,9 @@ class Fleet:
 
     def new_volume(self, source=None):
         volume = (
-            replace(source, id=self.new_id(), ancestor=source.disk_id) if source else Volume(self.new_id(), 1, "data")
+            replace(source, id=self.new_id(), ancestor=source.disk_id, parent=source.id)
+            if source
+            else Volume(self.new_id(), 1, "data")
         )
         self.in_cinder[volume.id] = CinderVolume(volume.id, "in-use", metadata={SOURCE: source.id} if source else {})
         self.volumes[volume.id] = volume

@@ -171,7 +171,7 @@ class MovingFleet(Fleet):
         super().__init__(life, seed, keep=1 + seed % 2, copied=0.8)
         self.guests = [Guest(self.new_id(), [self.new_volume()]) for _ in range(2)]
         self.detached = [self.new_volume()]
-        self.abroad = set()  # the volumes that replace others after a failback
+        self.abroad = set()  # the volumes in ams, which replace their parents
         self.night(self.guests)
 
     def move(self):
@@ -203,7 +203,7 @@ class MovingFleet(Fleet):
                 self.save(abroad := self.restored(guest, "ams"))
                 self.guests[position] = self.restored(abroad, "fra")
                 self.note_deletion(abroad)
-                self.abroad.update(volume.id for volume in (*abroad.volumes, *self.guests[position].volumes))
+                self.abroad.update(volume.id for volume in abroad.volumes)
         settle(self.life)
 
     def check(self):
@@ -223,7 +223,8 @@ class MovingFleet(Fleet):
         copied = {image["uuid"] for image in self.images() if len(image["locations"]) > 1}
         for volume_id, images in self.saved.items():
             disk = self.volumes[volume_id].disk_id
-            versions = {volume_id} | {key for key in self.abroad if self.volumes[key].disk_id == disk}
+            abroad = {key for key in self.abroad if self.volumes[key].parent == volume_id}
+            versions = {volume_id, *abroad, *(key for key, volume in self.volumes.items() if volume.parent in abroad)}
             own_ways = {way for key, way in ways if key in versions}
             assert {*images[-self.policy.last :]} <= self.numbers.keys(), "retention has lost a volume's backup"
             assert own_ways & {"attached", "unattached"} if images[-1] in copied else own_ways - {"left out"}

@@ -298,10 +298,10 @@ def test_only_with_ovn_another_ports_address_pair_is_an_obstacle():
 
 
 @pytest.mark.parametrize(("mac", "is_noted"), [("", False), ("00:00:5E:00:01:07", False), ("02:00:00:00:00:07", True)])
-def test_only_with_ovn_a_foreign_mac_address_in_an_address_pair_is_noted(mac, is_noted):
+def test_only_with_ovn_a_foreign_mac_address_in_an_address_pair_is_an_obstacle(mac, is_noted):
     target, details = planned_with(allowed_address_pairs=[Pair("10.0.0.1", mac)])
-    assert matched(target, details).notes == []
-    assert bool(matched(target, details, has_ovn=True).notes) == is_noted
+    assert matched(target, details).wiring.probably_missing == []
+    assert bool(matched(target, details, has_ovn=True).wiring.probably_missing) == is_noted
 
 
 def test_a_distributed_router_is_noted_only_where_its_snat_port_can_take_the_address():

@@ -130,6 +130,7 @@ def record_of(server: Server, attachment: VolumeAttachment, volume: CinderVolume
     device = attachment.device.removeprefix("/dev/")
     is_root = device and device == server.root_device.removeprefix("/dev/")
     ancestor = volume.metadata.get(DISK_ID, "")
+    parent = volume.metadata.get(SOURCE, "")
     record = Volume(
         id=volume.id,
         size=volume.size,
@@ -147,6 +148,7 @@ def record_of(server: Server, attachment: VolumeAttachment, volume: CinderVolume
         metadata=_recordable(volume.metadata, lambda key: key in _SYSTEM_METADATA),
         image_metadata=_recordable(volume.image_properties, is_of_backup),
         ancestor=ancestor if is_nova_id(ancestor) else None,
+        parent=parent if is_nova_id(parent) else None,
     )
     if is_excluded(volume):
         record.omitted = "excluded"

@@ -149,4 +149,5 @@ def _replaces(first: Sighting, earlier: VolumeHistory) -> bool:
     An earlier version that still exists in the same zone may have other data, and keeps its own history.
     """
     is_gone = earlier.deleted_s() is not None or earlier.last.source.zone != first.source.zone
-    return is_gone and first.volume.ancestor is not None and _order(first) > _order(earlier.last)
+    is_derived = first.volume.ancestor is not None and first.volume.parent in (None, earlier.volume.id)
+    return is_gone and is_derived and _order(first) > _order(earlier.last)

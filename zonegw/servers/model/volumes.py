@@ -51,6 +51,8 @@ class Volume(msgspec.Struct, omit_defaults=True):
     omitted: Literal["encrypted", "excluded", "shared", "failed"] | None = None
     saved_with: str | None = None
     ancestor: str | None = None
+    parent: str | None = None
+    """The volume from which this one was restored directly. Release 0.4.0 records only the first `ancestor`."""
 
     @property
     def is_root(self) -> bool:

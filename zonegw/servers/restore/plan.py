@@ -294,7 +294,7 @@ class Plan:
         missing_in_cinder = volumes.match(plan.volumes, options.names.volume_types)
         match.missing += missing_in_cinder
         match.missing += self._access.missing_access(plan, with_ports=not options.is_drill)
-        shortages = [] if options.is_drill else quota.reserve_server(plan)
+        shortages = [] if options.is_drill else quota.reserve_server(plan) + match.wiring.probably_missing
         if not self._offers.working_hosts:
             shortages.append("a compute host that is up and enabled")
         if plan.volumes and not missing_in_cinder:

@@ -51,15 +51,18 @@ def ovn_binding_obstacles(port: Port, all_ports: Iterable[Port]) -> Iterator[str
                 )
 
 
+def ovn_mac_obstacles(port: Port) -> Iterator[str]:
+    """Yield a missing prerequisite for each address pair whose MAC address only older releases of Neutron accept."""
+    for pair in port.allowed_address_pairs:
+        if not _has_mac_for_ovn(pair, port):
+            yield (
+                f"a Neutron that accepts the MAC address {pair.mac_address} in its address pair {pair.ip_address} "
+                "(with OVN, release 29 doesn't: if the build fails, remove the pair from its new port, and repeat)"
+            )
+
+
 def backend_notes(port: Port, target: Topology, backend: Backend) -> Iterator[str]:
-    """Yield a warning for each address or address pair of an unbound port that the zone's backend may not grant."""
-    if backend.has_ovn:
-        for pair in port.allowed_address_pairs:
-            if not _has_mac_for_ovn(pair, port):
-                yield (
-                    f"its address pair {pair.ip_address} has the MAC address {pair.mac_address}, which recent releases "
-                    "of Neutron refuse with OVN: if the build fails, remove the pair from its new port, and repeat"
-                )
+    """Yield a warning for each address of an unbound port that the zone's backend may not grant."""
     for subnet in target.subnets(port.network_id):
         for address in filter(subnet.has, port.addresses):
             if is_planned(port) and (rival := _rival_for(address, subnet, target, backend)):

@@ -9,7 +9,12 @@ from msgspec.structs import replace
 
 from zonegw.servers.adapters.neutron_records import Backend
 from zonegw.servers.model.topology import FloatingIp, Group, Network, Port, R, Subnet, Topology, ip_version
-from zonegw.servers.restore.networks.backend_limits import adapt_pairs_to_ovn, backend_notes, ovn_binding_obstacles
+from zonegw.servers.restore.networks.backend_limits import (
+    adapt_pairs_to_ovn,
+    backend_notes,
+    ovn_binding_obstacles,
+    ovn_mac_obstacles,
+)
 from zonegw.servers.restore.networks.counterparts import Counterparts, NoCounterpart
 from zonegw.servers.restore.networks.missing_resources import is_planned, plan_counterpart
 
@@ -27,6 +32,8 @@ class Wiring:
     temporary: dict[str, str] = field(default_factory=dict)
     """The temporary addresses, by port ID, of ports that need an address only while Nova checks the request."""
     missing: list[str] = field(default_factory=list)
+    probably_missing: list[str] = field(default_factory=list)
+    """The prerequisites that no API shows. They fail a dry run, and a real run lets Neutron decide."""
     notes: list[str] = field(default_factory=list)
 
     def require_counterpart(self, counterparts: Counterparts, kind: type[R], old_id: str) -> R | None:
@@ -97,6 +104,7 @@ class PortPlanner:
         if self._backend.has_ovn:
             all_ports = self._target.table(Port) | self._assigned_ports
             wiring.missing += ovn_binding_obstacles(port, all_ports.values())
+            wiring.probably_missing += ovn_mac_obstacles(port)
 
     def _take_addresses(self, port: Port) -> None:
         self._taken.update((port.network_id, address) for address in (port.mac_address, *port.addresses))

@@ -31,6 +31,7 @@ def user(cloud):
     cloud.heal()
     for server in tenant.servers():
         delete(tenant.operator, server["id"])
+    volumes.delete_all(tenant)  # an overwritten volume takes its full size, and this Ceph is in memory
 
 
 def back_up(user, name):

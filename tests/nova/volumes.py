@@ -71,6 +71,12 @@ def detach(user, server, volume):
     until("the detach", lambda: volume not in str(user.ask(f"{user.nova.url}/servers/{server}/os-volume_attachments")))
 
 
+def delete_all(user):
+    for volume in listed(user):
+        if volume["status"] == "available":
+            user.cinder(f"volumes/{volume['id']}?cascade=true", method="DELETE")
+
+
 def digest(user, volume, size_gib=1):
     """A hash of all bytes in the first GiB, except for the sector in which a guest counts its records."""
     file = user.cloud.base / f"export-{volume}"

@@ -225,6 +225,7 @@ class MovingFleet(Fleet):
             disk = self.volumes[volume_id].disk_id
             abroad = {key for key in self.abroad if self.volumes[key].parent == volume_id}
             versions = {volume_id, *abroad, *(key for key, volume in self.volumes.items() if volume.parent in abroad)}
+            versions |= {self.volumes[volume_id].parent} & self.abroad  # its server may fall back to its point there
             own_ways = {way for key, way in ways if key in versions}
             assert {*images[-self.policy.last :]} <= self.numbers.keys(), "retention has lost a volume's backup"
             assert own_ways & {"attached", "unattached"} if images[-1] in copied else own_ways - {"left out"}

@@ -1,9 +1,14 @@
 """A rollback in place and its undo, and copies beside the original, with real Nova, Neutron and Cinder."""
 
+import os
 import re
+import subprocess
 
 import pytest
 
+from chaos.checkout import ROOT
+from chaos.cluster.processes import python_command
+from ops.cloud import machine
 from ops.cloud.cloud import OTHER, Plan
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import until
@@ -217,3 +222,30 @@ def test_a_deleted_volume_returns_as_a_new_one_and_the_undo_detaches_it(user):
     user.run(undo_of(row))
     assert [volume["status"] for volume in volumes.listed(user)] == ["available"]
     assert user.server("app")["status"] == "SHUTOFF"
+
+
+def test_unreadable_data_change_nothing_and_an_unfinished_rollback_is_guarded_and_can_be_undone(user):
+    volume = volumes.filled(user)
+    server = user.build("app", block_device_mapping_v2=[disk(volume, tag="data")])
+    rollback = f"rollback app --at {back_up(user, 'app')}"
+    volumes.write(user, volume)
+    console = user.report("app")
+    records = user.records()
+    with user.cloud.store_away(OTHER):
+        assert "nothing was changed: its backup can't be read" in user.run(rollback, 1)["app"]["reason"]
+    assert_equal(records, user.records())
+
+    words = user.operator.server_command(f"{rollback} --project {user.project}")[3:]
+    env = machine.variables() | user.variables() | {"STOP_AT": "os-unset_image_metadata"}
+    with subprocess.Popen(python_command("tests.nova.watched", 0, *words), env=env, cwd=ROOT) as run:
+        os.waitpid(run.pid, os.WUNTRACED)
+        run.kill()
+    assert volumes.shown(user, volume)["status"] == "available"
+    assert volumes.data(user, volume) != records["app"]["volumes"][0]["data"]
+    with pytest.raises(OSError, match="409"):
+        start(user, server)
+    assert "rollback has not finished" in user.run("backup --volumes --min-age 0 --keep 1", 5)["app"]["reason"]
+
+    user.run(f"rollback app --at {user.document('points app')['points'][0]['at']}")
+    assert_equal(records, user.records())
+    assert user.report("app").continues(console)

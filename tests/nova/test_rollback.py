@@ -194,12 +194,15 @@ def test_an_obstacle_is_named_before_any_change_and_copies_leave_the_original_al
     reason = user.run(f"rollback web --at {at}", 1)["web"]["reason"]
     assert all(text in reason for text in ("nothing was changed", "locked", "has snapshots", "restore-beside"))
     beside = from_guide("Restore a copy beside the original", at)
-    ((name, row),) = user.run(beside).items()
+    assert "give another --name" in user.operator.zonegw_server(f"{beside} --project {user.project} --name web", 2)
+    row = user.run(beside)["web"]
     copy = settled(user, row["new_server"])
-    assert (name, copy["addresses"]) == (f"web-{at}", {})
-    assert user.report(name).continues(console)
+    assert (copy["name"], copy["addresses"]) == (f"web-{at}", {})
+    assert user.report(copy["name"]).continues(console)
     assert [record["data"] for record in volumes.records(user, copy)] == [tuesday]
-    assert user.run(beside)[name]["result"] == "there already"
+    assert user.run(beside)["web"]["result"] == "there already"
+    for line in ("points web", "points uploads --volume"):
+        assert at in user.operator.zonegw_server(f"{line} --project {user.project}")
     one_volume = from_guide("Restore one volume", at)
     (row,) = user.document(one_volume)["volumes"]
     assert volumes.data(user, row["new_volume"]) == tuesday

@@ -15,6 +15,7 @@ from zonegw.cli.server.arguments import add_one, add_verb, log_in, options_for_o
 from zonegw.cli.server.report import format_age
 
 if TYPE_CHECKING:
+    from zonegw.servers.adapters.cloud import Cloud
     from zonegw.servers.model.backups import Backup
 
 
@@ -36,16 +37,22 @@ class _Row:
 def add_command(verbs: Commands) -> None:
     add = add_verb(verbs, "points", "list one server's recovery points, with those from before it was restored", _list)
     add_one(add, "server")
+    add("--volume", action="store_true", help="list the backups of the volume with this name or ID instead")
 
 
 def _list(arguments: argparse.Namespace) -> int:
     from zonegw.servers.restore.lookup import find_server_history
 
     cloud = log_in(arguments)
+    if arguments.volume:
+        return _list_of_volume(arguments, cloud)
     history, _ = find_server_history(cloud, options_for_one(arguments, cloud))
     points = sorted(recovery_points(history.backups), key=lambda point: -point.taken_s)
     rows = [_describe(point, cloud.now_s()) for point in points]
-    table = PlainTable("--at", "age", "type", "state", "copies", "volumes")
+    columns = ["--at", "age", "type", "state", "copies"]
+    if any(row.volumes for row in rows):
+        columns.append("volumes")
+    table = PlainTable(*columns)
     names: dict[object, str] = {}
     for row in rows:
         saved: dict[object, str] = {
@@ -53,12 +60,30 @@ def _list(arguments: argparse.Namespace) -> int:
         }
         names = saved | names
         state = row.state if row.server == history.server else f"{row.state}, inherited"
-        table.add_row(row.at, format_age(row.age_s), row.type, state, ", ".join(row.zones), ", ".join(saved.values()))
+        cells = row.at, format_age(row.age_s), row.type, state, ", ".join(row.zones), ", ".join(saved.values())
+        table.add_row(*cells[: len(columns)])
     project = cloud.keystone.project_name(history.project)
     lines = [f"volume {name}: {volume_id}" for volume_id, name in names.items() if name != volume_id]
-    lines.append(f"recovery points of server {history.server} in project {project}: {len(rows)}")
+    noun = "the deleted server" if history.deleted_s() else "server"
+    lines.append(f"recovery points of {noun} {history.server} in project {project}: {len(rows)}")
     document = {"server": history.server, "project": project, "points": list(map(asdict, rows))}
     return show(arguments, document, table, *map(printable, lines))
+
+
+def _list_of_volume(arguments: argparse.Namespace, cloud: Cloud) -> int:
+    from zonegw.servers.model.backups import format_at
+    from zonegw.servers.restore.lookup import find_volume_history
+
+    history = find_volume_history(cloud, options_for_one(arguments, cloud), arguments.name)
+    table = PlainTable("--at", "type", "copies", "server")
+    rows = []
+    for backup in history.backups:
+        at = format_at(backup.taken_s)
+        server = None if backup.server in history.ids else backup.server
+        table.add_row(at, backup.kind, ", ".join(backup.copies), (backup.name() or server) if server else "none")
+        rows.append({"at": at, "type": backup.kind, "zones": backup.copies, "server": server, "images": [backup.id]})
+    summary = printable(f"backups of {history.volume.title}: {len(rows)}")
+    return show(arguments, {"volume": history.volume.id, "points": rows}, table, summary)
 
 
 def _describe(point: RecoveryPoint[Backup], now_s: float) -> _Row:

@@ -1,6 +1,7 @@
 """`zonegw server rollback`: takes one server back to an earlier recovery point, in place."""
 
 import argparse
+import shlex
 
 from zonegw.cli.connection import Commands
 from zonegw.cli.server.arguments import add_one, add_verb, log_in, options_for_one, parse_time, parse_timeout
@@ -41,7 +42,21 @@ def _roll_back(arguments: argparse.Namespace) -> int:
         except ServerError as error:
             outcome.end(FAILED, str(error))
             return print_report(arguments, cloud, [outcome], [outcome])
-        rollback = Rollback(builder, plan)
-        run_with_progress("rollback", [Job(outcome, rollback.predict if arguments.dry_run else rollback.run)], 1, 1)
+        rollback = Rollback(builder, plan, _login_options(arguments))
+        job = Job(outcome, rollback.predict if arguments.dry_run else rollback.run)
+        try:
+            run_with_progress("rollback", [job], 1, 1)
+        except RuntimeError as interruption:
+            state = "Nothing was changed" if arguments.dry_run else "Until then, the server may be stopped and locked"
+            raise RuntimeError(f"{interruption}. {state}") from None
     status = print_report(arguments, cloud, [outcome], [outcome], remarks)
     return status or (EXIT_SKIPPED if plan.is_incomplete else 0)
+
+
+def _login_options(arguments: argparse.Namespace) -> str:
+    values = {
+        "--os-cloud": arguments.os_cloud,
+        "--os-region-name": arguments.os_region_name,
+        "--os-cacert": arguments.os_cacert,
+    }
+    return " ".join(f"{option} {shlex.quote(str(value))}" for option, value in values.items() if value)

@@ -39,8 +39,8 @@ def turn_into_copy(plan: ServerPlan, options: RestoreOptions) -> None:
     """Change a server's plan, so that it builds a copy with only the flavor and the disks of the original."""
     outcome = plan.outcome
     plan.misses_volume = plan.lacks_data(options)
-    outcome.name = options.new_name or _dated(outcome.name, plan.backup)
-    plan.copy_id = _identity(plan.backup.id, outcome.name)
+    plan.copy_name = options.new_name or _dated(outcome.name, plan.backup)
+    plan.copy_id = _identity(plan.backup.id, plan.copy_name)
     plan.volumes = [copy_of_volume(volume, plan.copy_id) for volume in plan.volumes]
     plan.old_volumes = [volume.old for volume in plan.volumes]
     plan.details = None
@@ -51,7 +51,7 @@ def turn_into_copy(plan: ServerPlan, options: RestoreOptions) -> None:
         )
     if options.network:
         outcome.notes.append(
-            "it is not isolated: it gets a new address, and the security group `default` if ports have security"
+            "its copy is not isolated: it gets a new address, and with port security the group `default`"
         )
     else:
-        outcome.notes.append("it has no network: use its console, or `openstack server add network`")
+        outcome.notes.append("its copy has no network: use its console, or `openstack server add network`")

@@ -23,7 +23,8 @@ def only_match(cloud: Cloud, name: str, matches: Sequence[tuple[str, str, T]]) -
     if len(matches) > 1:
         shown = matches[:_NAMESAKES_SHOWN_MAX]
         titles = [f"{key!r:.40} of {cloud.keystone.project_name(project)}" for key, project, _ in shown]
-        raise ConfigError(f"{name!r:.80} may be {listed(titles)}: give an ID, or --project")
+        advice = "give an ID, or --project" if len({project for _, project, _ in matches}) > 1 else "give an ID"
+        raise ConfigError(f"{name!r:.80} may be {listed(titles)}: {advice}")
     return matches[0][2]
 
 
@@ -45,6 +46,8 @@ def find_history(cloud: Cloud, options: RestoreOptions, existing: Server | None)
     (name,) = options.servers
     own, relatives = cloud.gateway.list_with_relatives(options.zone, existing.ancestors if existing else ())
     all_series = by_server(own + relatives, [cloud.project, *options.admin_projects])
+    if not (own or existing):
+        raise ConfigError(f"{cloud.zone} knows no backup from a zone {options.zone!r:.80}: check the login and --from")
     if existing:
         history = Lineage(existing.project, all_series, {existing.id: existing.ancestors}).history(existing.id)
         if not history.backups:

@@ -170,7 +170,13 @@ class Plan:
         self.remarks += unused_option_remarks(options, project_series)
         if plan := ProjectPoints(project_series, [], options, self._can_read).plan_server(history, outcome):
             turn_into_copy(plan, options)
+            for server in self._cloud.nova.list_servers(tenant_id=plan.project):
+                if server.name == plan.copy_name and plan.tag not in server.tags:
+                    raise ConfigError(f"server {server.id} already has the name {server.name!r}: give another --name")
             self._plan_project(plan.project, [plan], VolumeOffer(self._cloud, plan.project))
+            outcome.notes.append(f"its copy's name is {plan.copy_name!r}")
+            if outcome.result == EXISTS and (options.network or options.flavor):
+                outcome.notes.append("--network and --flavor don't change an existing copy: give another --name")
             if plan.misses_volume:
                 self.incomplete.append(outcome)
 

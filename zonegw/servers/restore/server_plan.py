@@ -62,6 +62,7 @@ class ServerPlan:
     """The backup from which an earlier restore has built the server, if it is there already."""
     misses_volume: bool = False
     """Whether a note names a volume, or a newer state of a volume, that the restore doesn't bring back."""
+    copy_name: str | None = None
     copy_id: str | None = None
     """The identity of the new server, if it is a copy beside its original."""
 

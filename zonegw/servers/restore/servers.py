@@ -105,7 +105,9 @@ class Restore:
         tags = _tags_for(plan)
         if dropped := tags[_TAGS_MAX:]:
             notes.append(f"it loses its tags {', '.join(dropped)}: Nova allows only {_TAGS_MAX}")
-        server = NewServer(plan.outcome.name, tags[:_TAGS_MAX], hostname=match.hostname, group=match.server_group)
+        server = NewServer(
+            plan.copy_name or plan.outcome.name, tags[:_TAGS_MAX], hostname=match.hostname, group=match.server_group
+        )
         if plan.description:
             server.metadata = plan.description.metadata
         if plan.details and plan.details.description:

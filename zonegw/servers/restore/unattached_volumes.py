@@ -102,9 +102,8 @@ def choose_backup(
         else:
             problem = "no backup holds it"
         last = history.last.source
-        outcome.end(
-            SKIPPED, f"{problem}; it was last seen on {format_time(last.taken_s)} with {last.name() or last.server}"
-        )
+        holder = "" if last.server in history.ids else f" with server {last.name() or last.server}"
+        outcome.end(SKIPPED, f"{problem}; it was last seen on {format_time(last.taken_s)}{holder}")
         return None
     if chosen is not saved[0]:
         outcome.notes.append(f"its newer backup of {format_time(saved[0].source.taken_s)} can't be read here")

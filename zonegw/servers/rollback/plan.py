@@ -67,7 +67,8 @@ def find_server(cloud: Cloud, options: RestoreOptions) -> Server:
     server = find_existing(cloud, options)
     if server is None:
         raise ConfigError(
-            f"{cloud.zone} has no server {options.servers[0]!r:.80}; `zonegw server restore` brings back a deleted one"
+            f"{cloud.zone} has no server {options.servers[0]!r:.80}: log in to its own zone. "
+            "If it is deleted, use `zonegw server restore`"
         )
     return server
 
@@ -77,6 +78,7 @@ def plan_rollback(cloud: Cloud, server: Server, options: RestoreOptions, outcome
     history, _ = find_history(cloud, options, server)
     target = _choose_target(history, replace(options, servers=[server.id]), cloud.zone, outcome)
     outcome.name = server.name
+    outcome.notes.insert(0, f"it gets the disks of {format_time(target.backup.taken_s)}")
     outcome.age_s = max(0, int(cloud.now_s() - target.backup.taken_s))
     before = _state_before(server, history, target.backup)
     saved = (backup for backup in history.backups if backup.kind == BEFORE_ROLLBACK and not backup.kept)

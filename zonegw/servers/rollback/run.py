@@ -41,13 +41,17 @@ _STEPS_MAX = 20
 
 
 class Rollback:
-    """Carries out the plan of one rollback, or finishes it after a killed run. Methods raise ServerError."""
+    """Carries out the plan of one rollback, or finishes it after a killed run. Methods raise ServerError.
 
-    def __init__(self, builder: Builder, plan: RollbackPlan) -> None:
+    `login` has the operator's login options, for the commands in messages.
+    """
+
+    def __init__(self, builder: Builder, plan: RollbackPlan, login: str) -> None:
         self._builder = builder
         self._cloud = builder.cloud
         self._nova = builder.cloud.nova
         self._plan = plan
+        self._login = login
         self._target = plan.target.backup
         self._server = LockedServer(builder.cloud, plan.server, builder.timeout_s)
         self._progress = Progress.from_tags(plan.server.tags) or Progress(plan.server.status, self._target.id)
@@ -87,7 +91,7 @@ class Rollback:
         if obstacles := "; ".join(find_obstacles(self._cloud, self._plan)):
             self._plan.outcome.notes.clear()
             beside = f"zonegw server restore-beside {self._server.id} --at {format_at(self._target.taken_s)}"
-            raise ServerError(f"{obstacles}. For a copy beside it: {beside}")
+            raise ServerError(f"{obstacles}. For a copy beside it: {beside} {self._login}".strip())
 
     def _verify(self, image_ids: list[str], problem: str) -> None:
         for image_id in image_ids:
@@ -229,11 +233,11 @@ class Rollback:
 
     def _command(self, root_id: str) -> str:
         """Return the command that rolls the server back to the recovery point with this root disk."""
-        time_of_point = "TIME, with the time of its point `before-rollback`"
+        time_of_point = "TIME_OF_BEFORE_ROLLBACK"
         with suppress(Refused):
             if image := self._cloud.gateway.find_image(root_id):
                 time_of_point = format_at(backup_claimed_by(image.properties).taken_s)
-        return f"zonegw server rollback {self._server.id} --at {time_of_point}"
+        return f"zonegw server rollback {self._server.id} --at {time_of_point} {self._login}".strip()
 
     def _give_up(self, error: ServerError) -> ServerError:
         """Return the error to report, with the state that is left. A server with unchanged disks is released first."""

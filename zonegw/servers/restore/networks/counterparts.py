@@ -56,6 +56,8 @@ class Counterparts:
             return matches[0]
         if matches:
             raise NoCounterpart(f"the choice among {len(matches)} {old.kind}s {name or old.name!r}")
+        if name and name == old.name:
+            raise NoCounterpart(f"{old.kind} {name!r}")
         if name:
             raise NoCounterpart(f"{old.kind} {name!r} (the map's choice for {old.name or old.id!r})")
         raise NoCounterpart(old.title + self._hint(old), is_creatable=not (old.owner or _is_public(old)))

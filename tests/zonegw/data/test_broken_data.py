@@ -160,7 +160,8 @@ async def test_a_failing_disk_and_a_full_one_lead_to_different_errors(
     failures = [OSError(errno.EIO, os.strerror(errno.EIO))]
 
     def broken(handle: int) -> None:
-        if failures:  # the kernel reports the error once
+        is_upload = sync == "fdatasync" or os.fstat(handle).st_size == len(BLOB)  # the store's probe calls fsync too
+        if failures and is_upload:  # the kernel reports the error once
             raise failures.pop()
 
     image = await zone.create(name="n", **FORMATS)

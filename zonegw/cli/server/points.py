@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class _Row:
-    """One recovery point. `at` is its value for --at, and `zones` have a copy of each of its `images`."""
+    """A recovery point's line in the output. `at` is its value for --at, and `zones` hold all its `images`."""
 
     at: str
     age_s: int

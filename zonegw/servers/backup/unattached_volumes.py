@@ -48,7 +48,7 @@ class UnattachedBackup:
         self._outcome = outcome
 
     def run(self) -> None:
-        """End the outcome, or raise ServerError."""
+        """Back up the volume and rotate its backups, with retries after an interference. Raises ServerError."""
         for _ in range(_ATTEMPTS_MAX - 1):
             try:
                 return self._attempt()

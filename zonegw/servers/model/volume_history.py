@@ -39,7 +39,7 @@ class Sighting:
 
 @dataclass(frozen=True)
 class VolumeHistory:
-    """The sightings of one volume, newest first."""
+    """All backups and nightly records of one volume, across its servers and restores, newest first."""
 
     sightings: list[Sighting]
 

@@ -33,7 +33,7 @@ class UnattachedPlan:
     outcome: VolumeOutcome
 
     def check(self, cloud: Cloud, offer: VolumeOffer, placement: VolumePlacement, options: RestoreOptions) -> None:
-        """End the outcome as EXISTS, SKIPPED, READY or FAILED. With only a shortage, it is READY with a reason."""
+        """Decide whether the volume must and can be restored here. With only a shortage, it is READY with a reason."""
         outcome = self.outcome
         cloud.keystone.check_usable(self.project)
         if existing := offer.find_finished(self.volume.old.id):

@@ -21,7 +21,7 @@ from zonegw.servers.rollback.progress import Progress
 
 @dataclass(frozen=True)
 class Overwrite:
-    """A volume of the server, as it was before the rollback, and the backup that it gets."""
+    """The plan to overwrite one of the server's volumes with the backup in `source`."""
 
     volume: Volume
     source: VolumePlan

@@ -57,7 +57,7 @@ class Rollback:
         self._progress = Progress.from_tags(plan.server.tags) or Progress(plan.server.status, self._target.id)
 
     def predict(self) -> None:
-        """End the outcome of a dry run."""
+        """Check for obstacles, and report what the rollback would do, without changing anything."""
         self._check()
         plan = self._plan
         notes = plan.outcome.notes

@@ -104,7 +104,7 @@ class LockedServer:
         self.await_action("stop", "SHUTOFF")
 
     def release(self, status: str) -> None:
-        """Start or stop the server, so that it has `status` again, unlock it, and remove the rollback's tags."""
+        """Hand the server back to its tenant: unlocked, in its former `status`, and without the rollback's tags."""
         present = self.await_idle().status
         self._nova.unlock_server(self.id)
         if (present, status) == ("SHUTOFF", "ACTIVE"):

@@ -1,7 +1,7 @@
 """Errors of a zone gateway. `zonegw.api.refusals` turns each GatewayError into an HTTP response.
 
 GatewayError
- +- BadRequest 400 · Unauthenticated 401 · Forbidden 403 · NotFound 404 · Conflict 409
+ +- BadRequest (with DataDiscarded) 400 · Unauthenticated 401 · Forbidden 403 · NotFound 404 · Conflict 409
  +- BodyTooLarge, QuotaExceeded 413 · UnsupportedMediaType 415 · RangeUnsatisfiable 416
  +- Unavailable 503 (Retry-After) +- Degraded: needs the registry, which can't be reached
  |                                +- NotLeader, NoQuorum: the group of gateways has another leader, or none
@@ -57,6 +57,10 @@ class BadRequest(GatewayError):
 
     code = "bad_request"
     http_status = 400
+
+
+class DataDiscarded(BadRequest):
+    """Uploaded data have the wrong size, and the image's creator checks for that (`server_disks.DISK_CHECKED`)."""
 
 
 class Unauthenticated(GatewayError):

@@ -38,6 +38,12 @@ DISK_DEVICE = "server_disk_device"
 """The image property that identifies the device whose measured size is in DISK_BYTES, so that the next backup of that
 device needs no measurement. Only backups of measured volumes have it.
 """
+DISK_CHECKED = "server_disk_checked"
+"""The image property that is `true` if the image's creator checks whether the upload has activated it.
+
+An upload of the wrong size then gets status 202 instead of 400, and its data are discarded all the same. After an error
+status, Cinder's Ceph driver keeps the volume open, so that it can't be deleted.
+"""
 QUIESCED = "server_quiesced"
 """The root disk's property that is `true` if the guest's file systems were frozen for the snapshots, else `false`."""
 SHARES = "server_shares"
@@ -81,7 +87,7 @@ def without_inherited(properties: dict[str, str], image_name: str | None) -> dic
     size = size_in(properties)
     if size is None or properties[DISK_BYTES] == stated_size(size, image_name or ""):
         return properties
-    inherited = {*DEFAULTS, DISK_DEVICE}
+    inherited = {*DEFAULTS, DISK_DEVICE, DISK_CHECKED}
     if server_description.time_in(properties.get(POINT), properties.get("instance_uuid")):  # else Nova has set these
         inherited |= {"instance_uuid", "image_type", "backup_type"}
     return {name: value for name, value in properties.items() if name not in inherited}

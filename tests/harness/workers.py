@@ -18,7 +18,17 @@ SHARING = ("tests/cloud/", "tests/clients/", "tests/zonegw/stores/")
 # The cases of this test would keep one process busy for half an hour.
 SPREAD = "tests/zonegw/copies/test_recoveries.py::test_no_sequence_"
 # The longest tests come first, so that all processes end at about the same time.
-FIRST = ("tests/nova/", *SHARING, "chaos/", "tests/contract/", "tests/system/", "tests/ops/", "tests/zonegw/group/")
+_LONGEST = ("networks", "rollback", "volume", "500_servers", "ordinary_servers", "command", "restore_faults")
+FIRST = (
+    *(f"tests/nova/test_{name}" for name in _LONGEST),
+    "tests/nova/",
+    *SHARING,
+    "chaos/",
+    "tests/contract/",
+    "tests/system/",
+    "tests/ops/",
+    "tests/zonegw/group/",
+)
 GRACE_MAX_S = 60
 # A reason to skip that begins so names nothing that could be installed. Only slow tests may depend on more than Linux.
 NO_LINUX = "only Linux "

@@ -241,7 +241,6 @@ class Balancer(socketserver.BaseRequestHandler):
 def test_a_retry_of_cinder_after_a_balancer_s_503_leaves_no_truncated_backup(cloud):
     _, user = tenants(cloud)
     user.build("db", imageRef="", block_device_mapping_v2=[disk(user.add_volume(IMAGE), boot_index=0)])
-    log = cloud.logs / f"{user.zone}-cinder-volume.log"
     links, gateway = cloud.cluster.links, cloud.cluster.zones[user.zone].url.removeprefix("http://")
 
     def lead_to(address):
@@ -260,5 +259,6 @@ def test_a_retry_of_cinder_after_a_balancer_s_503_leaves_no_truncated_backup(clo
             balancer.is_armed = True
     first, retry, second = balancer.uploads
     assert first == retry != second
-    assert f"server_disk_bytes states {GIB}" in log.read_text()
+    (image,) = re.findall("[0-9a-f-]{36}", str(retry))
+    assert 0 < user.operator.ask(f"http://{gateway}/zonegw/v1/backups/{image}/refused-size")["size"] < GIB
     assert [(image["status"], image["size"]) for image in volumes.backups(user)] == [("active", GIB)]

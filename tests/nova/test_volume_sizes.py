@@ -80,8 +80,10 @@ def adopted(user, size):
     return volume
 
 
-def count_failed_uploads(cloud):
-    return (cloud.logs / f"{HOME}-cinder-volume.log").read_text().count("Upload volume to image encountered an error")
+def count_uploads(cloud):
+    log = (cloud.logs / f"{HOME}-cinder-volume.log").read_text()
+    assert "Upload volume to image encountered an error" not in log, "the Ceph driver would keep the volume open"
+    return log.count("Copy volume to image completed successfully")
 
 
 def test_smaller_and_larger_devices_are_measured_once_and_restored_with_all_their_data(cloud):
@@ -95,11 +97,12 @@ def test_smaller_and_larger_devices_are_measured_once_and_restored_with_all_thei
     home.run("backup --volumes")
     assert [image["size"] for image in volumes.backups(home)] == sizes
 
-    failed = count_failed_uploads(cloud)
+    uploads = count_uploads(cloud)
+    assert uploads > len(sizes)
     fill_end(home, smaller, sizes[1])
     home.back_up_to(other, "--volumes --min-age 0")
     volumes.wait_safe(home)
-    assert count_failed_uploads(cloud) == failed > 0
+    assert count_uploads(cloud) == uploads + len(sizes)
     assert all(f"{HOME}.backups" in image["stores"] for image in volumes.backups(home))
     assert cloud.ceph.rbd("ls", "images") == in_ceph
     assert volumes.everything(home.operator) == before

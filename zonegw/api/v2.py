@@ -9,6 +9,7 @@ from urllib.parse import urlencode
 import orjson
 from aiohttp import web
 
+from raftreg.listeners.request_log import note
 from zonegw.access.identity import Identity
 from zonegw.api.cached_pages import CachedPages, RenderedPage
 from zonegw.api.context import (
@@ -38,7 +39,7 @@ from zonegw.config.limits import Limits
 from zonegw.data.image_data import ImageData
 from zonegw.data.store_names import StoreNames
 from zonegw.database.image_cache import encode_cached
-from zonegw.errors import NotFound, UnsupportedMediaType
+from zonegw.errors import DataDiscarded, NotFound, UnsupportedMediaType
 from zonegw.images.images import Images
 from zonegw.images.pages import read_page
 from zonegw.images.query import parse_query
@@ -196,9 +197,12 @@ class ImagesV2:
         if content_type(request) != OCTETS:
             raise UnsupportedMediaType(f"send image data as {OCTETS}, not {content_type(request)}")
         upload = parse_upload(request, store=request.headers.get(STORE_HEADER))
-        await self.data.upload(
-            upload, receive_upload(request, self.limits), admitted_callback(request), client_tokens(request)
-        )
+        body = receive_upload(request, self.limits)
+        try:
+            await self.data.upload(upload, body, admitted_callback(request), client_tokens(request))
+        except DataDiscarded as error:
+            note(request, reason=str(error))
+            return web.Response(status=202)
         return web.Response(status=204)
 
     async def download(self, request: web.Request) -> web.StreamResponse:

@@ -16,7 +16,7 @@ from raftreg.model import server_disks
 from zonegw.blobs.ledger.attempts import Attempt
 from zonegw.config.limits import GIB
 from zonegw.data.inspection import SECTOR_BYTES
-from zonegw.errors import BadRequest, Conflict
+from zonegw.errors import BadRequest, Conflict, DataDiscarded
 from zonegw.records import Image
 
 # The part of a first attempt that later ones are compared with. An upload holds so much for its inspection anyway.
@@ -84,7 +84,8 @@ def incomplete(why: str) -> BadRequest:
 def check_stated_size(image: Image, size: int | None) -> None:
     """Raise BadRequest if the image's properties state a data size other than `size`."""
     if (stated := server_disks.size_in(image["properties"])) not in (None, size):
-        raise BadRequest(
+        refusal = DataDiscarded if image["properties"].get(server_disks.DISK_CHECKED) == "true" else BadRequest
+        raise refusal(
             f"The data have {size} bytes, but the image's property {server_disks.DISK_BYTES} states {stated}. A client "
             "may have repeated a failed upload without rewinding its file. Send the whole disk, or create an image "
             "with another name for other data"

@@ -93,3 +93,12 @@ async def test_the_sizes_of_a_refused_upload_outlive_its_image_but_a_truncated_q
             assert (await zone.get(await refuse(DATA, "raw", chunked), user="root"))["size"] == len(DATA)
             assert (await zone.get(await refuse(qcow2, "qcow2", chunked), user="root"))["virtual_size"] == virtual_size
             assert await zone.status("GET", await refuse(qcow2[512:] + DATA, "qcow2", chunked), user="root") == 404
+
+
+async def test_a_creator_that_checks_its_image_gets_no_error_status_for_discarded_data(tmp_path):
+    async with running(tmp_path) as zone:
+        for data, status, state in ((DATA[512:], 202, "queued"), (DATA * 2, 202, "queued"), (DATA, 204, "active")):
+            image = await zone.create(**volume(server_disk_checked="true"))
+            assert (await send(zone, image, data))[0] == status
+            assert (await zone.get(image["self"]))["status"] == state
+        assert "server_disk_checked" not in await zone.create(**volume(name="mine", server_disk_checked="true"))

@@ -214,6 +214,8 @@ class Temporaries:
             return
         match next_removal(record, self._cloud.cinder.now_s()):
             case Removal.DELETE:
+                if isinstance(record, CinderVolume):  # a killed run may leave an image whose data were discarded
+                    self._delete_queued(self._images_of(record))
                 self._cloud.cinder.delete(temporary.kind, record.id)
             case Removal.FORCE_DELETE:
                 self._cloud.cinder.force_delete(temporary.kind, record.id)
@@ -235,10 +237,13 @@ class Temporaries:
             return
         log.warning("cancelling the abandoned upload of the temporary volume %s, which sends no data", clone.id)
         # The image goes first: an upload that begins late must not store what a half-deleted clone returns.
+        self._delete_queued(images)
+        self._cloud.cinder.force_delete("volume", clone.id)
+
+    def _delete_queued(self, images: list[Image]) -> None:
         for image in images:
             if image.status == "queued":
                 self._cloud.gateway.delete_image(image.id)
-        self._cloud.cinder.force_delete("volume", clone.id)
 
 
 class TimedOut(ServerError):

@@ -138,6 +138,7 @@ class VolumeUpload:
         name = point.name(self._volume)
         properties = point.properties(self._volume) | {
             server_disks.DISK_BYTES: server_disks.stated_size(size_bytes, name),
+            server_disks.DISK_CHECKED: "true",
             "owner": point.server.project,
             "instance_uuid": point.server.id,
             "image_type": "backup",
@@ -155,7 +156,10 @@ class VolumeUpload:
             return _Result(is_stored=True)
         self._gateway.delete_image(image_id)
         point.images.pop()
-        return _Result(is_stored=False, refused=self._gateway.find_refused_size(image_id))
+        refused = self._gateway.find_refused_size(image_id)
+        if refused:
+            log.info("the gateway has discarded image %s: it has %d bytes, not %d", image_id, refused.size, size_bytes)
+        return _Result(is_stored=False, refused=refused)
 
     def _check_properties(self, image_id: str, properties: dict[str, str]) -> None:
         """Raise ServerError if Cinder has dropped a property of the new image."""

@@ -20,7 +20,8 @@ ROLLED_BACK = "zonegw_rolled_back"
 """The metadata key that marks the volumes which an unfinished rollback has overwritten."""
 
 _OF_BACKUP = re.compile(
-    r"server_(\d+|more_\d+|name|described|image|deleted|disk|disk_id|disk_bytes|disk_device|point|partial|quiesced|shares)"
+    r"server_(\d+|more_\d+|name|described|image|deleted|disk|disk_id|disk_bytes|disk_device|disk_checked"
+    r"|point|partial|quiesced|shares)"
     r"|server_volume_(\d+|deleted_\w+)|instance_uuid|image_type|backup_type|os_glance.*"
 )
 

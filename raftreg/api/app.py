@@ -35,6 +35,7 @@ from raftreg.api.metrics import base_image_metrics, prefixed_metrics
 from raftreg.api.openapi import OpenApi
 from raftreg.api.projects import Projects
 from raftreg.api.relay import Relay
+from raftreg.api.restrictions import Restrictions
 from raftreg.api.retirement import Retirement
 from raftreg.api.rules import Rules
 from raftreg.api.servers import Servers
@@ -94,6 +95,7 @@ def build_app(
         Joins(context),
         Level(context, levels),
         Retirement(context),
+        Restrictions(context),
         Certificates(context),
         OpenApi(context),
         Status(context, checks),

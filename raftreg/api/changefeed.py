@@ -11,7 +11,7 @@ import asyncio
 import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import groupby
 from typing import Any, Protocol
 
@@ -19,13 +19,14 @@ from raftreg import errors
 from raftreg.api.compressed import compress_messages
 from raftreg.config import Limits
 from raftreg.listeners.shares import Shares
+from raftreg.model.restrictions import RestrictedZone
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import ALL, ZONE_LEVEL, FeedFilter
 from raftreg.protocol.wire import Cursor
-from raftreg.state import queries
+from raftreg.state import queries, zone_rights
 from raftreg.state.encoding.index_definitions import audience
 from raftreg.state.encoding.tables import View
-from raftreg.state.schema import Audience, Change
+from raftreg.state.schema import Audience, Change, MetadefChange
 from raftreg.state.zones.sessions import SESSION_OPS
 
 
@@ -66,6 +67,8 @@ class _Change:
     after: Audience | None = None
     author: str | None = None
     is_routine: bool = False  # left out of a quiet feed
+    metadef_before: dict[str, Any] | None = None  # a namespace's owner and visibility
+    metadef_after: dict[str, Any] | None = None
 
     @property
     def size(self) -> int:
@@ -77,6 +80,8 @@ class _Change:
             return b""
         if self.kind == "project":
             return self.whole if wanted.shows_project(self.project) else b""
+        if self.kind == "metadef" and wanted.restricted and not wanted.restricted.may_read_metadef(self.metadef_after):
+            return self.gone if wanted.restricted.may_read_metadef(self.metadef_before) else b""
         if self.kind != "image" or not wanted.images_are_narrowed:
             return self.whole
         if self.after is not None and wanted.shows(self.after):
@@ -211,16 +216,18 @@ class Feed:
         wanted: FeedFilter = ALL,
         own: str | None = None,
         compresses: bool = False,
+        zone: str | None = None,
     ) -> None:
         """Stream changes and heartbeats to one consumer until `close`. `write` waits while its buffer is full.
 
         When an image leaves the filter, the message is {"type": "gone", "cursor", "number", "uuid", "version"}. When
         changes are compacted before the consumer has read them, the last message is {"type": "error", "error"}.
-        Raises TooManyRequests, and the errors of `write`.
+        A restriction of the consumer's `zone` applies as soon as this peer has it. Raises TooManyRequests, and the
+        errors of `write`.
         """
         self.admit(caller)
         self._slots.take(caller)
-        consumer = _Consumer(self, after.revision, as_msgpack, wanted, own)
+        consumer = _Consumer(self, after.revision, as_msgpack, wanted, own, zone)
         self._consumers.add(consumer)
         if not wanted.quiet:
             self._prompt.add(consumer)
@@ -238,6 +245,9 @@ class Feed:
     @property
     def closing(self) -> bool:
         return self._closing
+
+    def restricted_zone(self, zone: str | None) -> RestrictedZone | None:
+        return zone_rights.restricted_zone(self._reads.view(), zone) if zone else None
 
     def chunk(
         self, after: int, *, as_msgpack: bool, wanted: FeedFilter = ALL, own: str | None = None
@@ -307,6 +317,8 @@ class Feed:
 
     def _encode_change(self, record: Change, as_msgpack: bool) -> _Change:
         cursor = f"{self._epoch}.{record['revision']}"
+        if record["kind"] == "metadef":
+            return _encode_metadef_change(record, cursor, as_msgpack)
         before = record.pop("before", None) if record["kind"] == "image" else None
         whole = _encode({"type": "change", "cursor": cursor, **record}, as_msgpack)
         if record["kind"] == "project":
@@ -348,8 +360,11 @@ class Feed:
 class _Consumer:
     """One connection that follows the feed. `wakeup` is set when there may be something to send."""
 
-    def __init__(self, feed: Feed, revision: int, as_msgpack: bool, wanted: FeedFilter, own: str | None) -> None:
+    def __init__(
+        self, feed: Feed, revision: int, as_msgpack: bool, wanted: FeedFilter, own: str | None, zone: str | None
+    ) -> None:
         self._own = own
+        self._zone = zone
         self._feed = feed
         self._revision = revision
         self._as_msgpack = as_msgpack
@@ -364,6 +379,11 @@ class _Consumer:
         behind = True
         while not feed.closing:
             self.wakeup.clear()
+            if (
+                self._revision < feed.newest
+                and (restricted := feed.restricted_zone(self._zone)) is not self._wanted.restricted
+            ):
+                self._wanted = replace(self._wanted, restricted=restricted)
             data, self._revision = feed.chunk(self._revision, as_msgpack=as_msgpack, wanted=self._wanted, own=self._own)
             if compresses:
                 data = compress_messages(data)
@@ -383,6 +403,16 @@ class _Consumer:
                 # Let other tasks run, even if the socket's buffer never fills up.
                 async with feed.catching_up:
                     await asyncio.sleep(0)
+
+
+def _encode_metadef_change(record: MetadefChange, cursor: str, as_msgpack: bool) -> _Change:
+    """Encode the change of a namespace. A restricted zone that may no longer read it gets a delete."""
+    before = record.pop("before", None)
+    metadef = record["metadef"]
+    after = {name: metadef["definition"].get(name) for name in ("owner", "visibility")} if metadef else None
+    message = {"type": "change", "cursor": cursor, **record}
+    gone = _encode(message | {"metadef": None, "actor": {}}, as_msgpack)
+    return _Change(_encode(message, as_msgpack), "metadef", gone, metadef_before=before, metadef_after=after)
 
 
 def _encode(message: dict[str, Any], as_msgpack: bool) -> bytes:

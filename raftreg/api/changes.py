@@ -128,6 +128,7 @@ class Changes(Handlers):
                 heartbeat_s=heartbeat_s,
                 wanted=wanted,
                 own=own,
+                zone=context.caller(request).actor.get("zone"),
                 compresses=as_msgpack and wants_compression(request),
             )
         except TimeoutError:
@@ -157,6 +158,7 @@ class Changes(Handlers):
         wanted = self._filter(request)
         known = self._filter(request, "known_")
         view = await context.view(request)
+        wanted = replace(wanted, restricted=context.restricted_zone(request))
 
         def is_wanted(image: Image) -> bool:
             return wanted.shows(image) and (known == ALL or not known.shows(image))

@@ -17,6 +17,7 @@ from raftreg.config import PeerConfig, is_loopback
 from raftreg.console import page
 from raftreg.console.overview import Overview
 from raftreg.console.servers import ServerSummary
+from raftreg.model.restrictions import projects_of
 from raftreg.peer.census import BaseImages, Census
 from raftreg.protocol import wire
 from raftreg.state import queries
@@ -153,6 +154,7 @@ class Console:
             "live": zone["live"],
             "since": zone["since"],
             "retired": "retired" in zone,
+            "restricted_to": projects_of(zone),
             "silent_s": silent_s,
             "report": report and msgspec.structs.asdict(report),
             "problem": health_report_of(view, zone["zone"])["problem"],

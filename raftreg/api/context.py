@@ -30,10 +30,11 @@ from raftreg.listeners import pace, transports
 from raftreg.listeners.decoding import Decoding, read_if_complete
 from raftreg.listeners.request_log import note, notes_of, request_id
 from raftreg.listeners.shares import Shares
+from raftreg.model.restrictions import RestrictedZone
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.peer.proposer import weight_of
 from raftreg.protocol import wire
-from raftreg.state import commands, queries
+from raftreg.state import commands, queries, zone_rights
 from raftreg.state.encoding.tables import View
 from raftreg.state.schema import Actor, Command, Image, Ok, Result
 from raftreg.state.validators.values import Invalid
@@ -105,6 +106,7 @@ class Caller:
     subject: Subject
     actor: Actor
     issued_us: int = 0
+    route: str = rights.UNKNOWN
 
     @property
     def is_operator(self) -> bool:
@@ -195,8 +197,9 @@ class Context:
             actor["request_id"] = request_id(request)
         self._refuse_revoked(caller.subject, caller.issued_us)
         rights.check_route(caller.subject, route, request.match_info)
+        caller.route = route
         request._state[CALLER] = caller
-        self._refuse_retired(caller)
+        self._check_zone(caller)
 
     def refuse_revoked(self, request: web.Request) -> None:
         """Check the caller's certificate again, and raise CertificateRevoked if it was revoked since `admit`."""
@@ -208,7 +211,8 @@ class Context:
         if revocation is not None and self.config.api_tls:
             raise errors.CertificateRevoked(f"{revocation}; an operator can issue a new one")
 
-    def _refuse_retired(self, caller: Caller) -> None:
+    def _check_zone(self, caller: Caller) -> None:
+        """Raise GatewayRetired if the caller's zone is retired, and Forbidden if its restriction closes the route."""
         name = caller.actor.get("zone")
         zone = None if name is None else queries.get_zone(self.reads.view(), name)
         if zone is not None and "retired" in zone:
@@ -217,6 +221,13 @@ class Context:
                 "only this gateway has with `zonegw queue export DIR`",
                 zone=name,
             )
+        if zone and "restriction" in zone and (restricted := zone_rights.restricted_zone(self.reads.view(), name)):
+            rights.check_restricted_route(restricted, caller.route)
+
+    def restricted_zone(self, request: web.Request) -> RestrictedZone | None:
+        """Return the present rights of the caller's zone if that is restricted. They are valid until the next await."""
+        name = self.caller(request).actor.get("zone")
+        return zone_rights.restricted_zone(self.reads.view(), name) if name else None
 
     def caller(self, request: web.Request) -> Caller:
         """Return the sender of an admitted request."""
@@ -399,6 +410,8 @@ class Context:
         """
         subject = self.caller(request).subject
         self.refuse_revoked(request)  # the body may have taken long to arrive
+        if restricted := self.restricted_zone(request):
+            rights.check_restricted_route(restricted, self.caller(request).route)
         try:
             proposed = [commands.validate(command) for command in unchecked]
         except Invalid as invalid:
@@ -418,6 +431,8 @@ class Context:
             raise
         self.metrics.answered.inc(len(proposed))
         _note_results(request, results)
+        if restricted := self.restricted_zone(request):
+            return [_without_hidden_image(result, restricted) for result in results]
         return results
 
     def _reserve_queue_slots(self, caller: str, proposed: Sequence[Command]) -> AbstractContextManager[None]:
@@ -446,7 +461,7 @@ class Context:
         await self.reads.barrier(consistency, staleness)
         # This peer may have lagged when it admitted the request. A retired zone must not read that its data belong to
         # no image: it would remove them.
-        self._refuse_retired(self.caller(request))
+        self._check_zone(self.caller(request))
         return self.reads.view()
 
     def page_rows(self, request: web.Request) -> int:
@@ -500,6 +515,16 @@ class Handlers:
 
     def __init__(self, context: Context) -> None:
         self._context = context
+
+
+def _without_hidden_image(result: Any, zone: RestrictedZone) -> Any:
+    """Return a command's result without an image that the zone may no longer read. A retry gets the current image."""
+    ok = result.get("ok", {})
+    if "result" in ok:
+        return {"ok": ok | {"result": _without_hidden_image(ok["result"], zone)}}
+    if ok.get("image") and not zone.may_read(ok["image"]):
+        return {"ok": ok | {"image": None}}
+    return result
 
 
 def _note_results(request: web.Request, results: Sequence[Any]) -> None:

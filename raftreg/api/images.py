@@ -16,9 +16,11 @@ from raftreg.api.archive import Archive
 from raftreg.api.bodies import Body
 from raftreg.api.context import Caller, Context, Document, fill_page, wants_msgpack
 from raftreg.api.parameters import flag_parameter, number_parameter, refuse_unknown
+from raftreg.model.restrictions import RestrictedZone
 from raftreg.protocol import wire
 from raftreg.state import queries
 from raftreg.state.encoding.image_rows import unpack_image
+from raftreg.state.encoding.tables import View
 from raftreg.state.history import archived, image_history
 from raftreg.state.idempotency import SCOPE
 from raftreg.state.images import listing
@@ -111,6 +113,8 @@ class Images:
         """Respond with the image that the path names: {"image": image}."""
         ref = reference(request)
         view = await self._context.view(request)
+        if (zone := self._context.restricted_zone(request)) and _is_hidden(view, ref, zone):
+            _require_image(None, ref)
         row = queries.live_row(view, ref) if len(ref) == 1 else None
         if row and len(row) <= _CACHED_ROW_BYTES_MAX:
             as_msgpack = wants_msgpack(request)
@@ -298,6 +302,14 @@ def _require_image(image: Image | DeletedImage | None, ref: ImageRef) -> Image:
     if "deleted" in image:
         raise errors.ImageDeleted(f"the image with {named} was deleted{_holders_note(image['holders'])}", **image)
     raise errors.BadRequest(f"{named} are not the same image", code="image_mismatch")
+
+
+def _is_hidden(view: View, ref: ImageRef, zone: RestrictedZone) -> bool:
+    """Return whether an image must look unknown to a restricted zone. It learns of a deletion only by the UUID."""
+    image = queries.get_image(view, ref)
+    if image is None or "deleted" in image:
+        return "number" in ref
+    return not zone.may_read(image)
 
 
 def _holders_note(holders: list[str]) -> str:

@@ -10,8 +10,11 @@ from raftreg import errors
 from raftreg.api.bodies import Body
 from raftreg.api.context import Handlers
 from raftreg.api.parameters import number_parameter
+from raftreg.model.restrictions import RestrictedZone
 from raftreg.protocol import wire
 from raftreg.state import queries
+from raftreg.state.encoding.tables import View
+from raftreg.state.schema import Metadef
 from raftreg.state.validators.definitions import NAME_CHARS_MAX
 
 # A page of the largest namespaces has 3 MiB.
@@ -48,7 +51,10 @@ class Metadefs(Handlers):
         if after is not None:
             _check(after)
         view = await self._context.view(request)
-        page, following = queries.list_metadefs(view, after, rows_max)
+        if zone := self._context.restricted_zone(request):
+            page, following = _readable_page(view, after, rows_max, zone)
+        else:
+            page, following = queries.list_metadefs(view, after, rows_max)
         found = {metadef["namespace"]: metadef for metadef in page}
         return self._context.respond(request, {"metadefs": found, "next": following})
 
@@ -57,7 +63,8 @@ class Metadefs(Handlers):
         name = _name(request)
         view = await self._context.view(request)
         metadef = queries.get_metadef(view, name)
-        if metadef is None:
+        zone = self._context.restricted_zone(request)
+        if metadef is None or (zone and not zone.may_read_metadef(metadef["definition"])):
             raise errors.NotFound(f"there is no namespace {name!r}", code="metadef_not_found")
         return self._context.respond(request, {"metadef": metadef})
 
@@ -75,6 +82,19 @@ class Metadefs(Handlers):
         if base_revision is not None:
             command["base_revision"] = base_revision
         return await self._context.write(request, command)
+
+
+def _readable_page(
+    view: View, after: str | None, rows_max: int, zone: RestrictedZone
+) -> tuple[list[Metadef], str | None]:
+    """Return a page of the namespaces that a restricted zone may read, and a next `after` that names no hidden one."""
+    page: list[Metadef] = []
+    while len(page) < rows_max:
+        metadefs, after = queries.list_metadefs(view, after, rows_max - len(page))
+        page += (metadef for metadef in metadefs if zone.may_read_metadef(metadef["definition"]))
+        if after is None:
+            break
+    return page, after
 
 
 def _name(request: web.Request) -> str:

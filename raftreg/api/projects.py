@@ -41,6 +41,8 @@ class Projects(Handlers):
         """Respond with a project's usage and quota: {"project"}. The usage is 0 for a project that owns nothing."""
         name = _name(request)
         view = await self._context.view(request)
+        if (zone := self._context.restricted_zone(request)) and name not in zone.projects:
+            raise errors.Forbidden(zone.refusal(f"act for project {name}"))
         return self._context.respond(request, {"project": queries.get_project(view, name)})
 
     async def set_quota(self, request: web.Request) -> web.Response:

@@ -13,6 +13,7 @@ from typing import Any, Literal
 from raftreg import errors
 from raftreg.console import page
 from raftreg.credentials.certificates import Subject
+from raftreg.model.restrictions import RestrictedZone
 from raftreg.protocol import wire
 
 Scope = Literal["yes", "own", "metadata"]
@@ -33,8 +34,8 @@ _AUDITORS: Rights = {"operator": "yes", "client": "yes"}
 _JOINER: Rights = {"joiner": "own"}
 _WRITERS: Rights = {"operator": "yes", "gateway": "own", "client": "metadata"}
 _GATEWAY: Rights = {"operator": "yes", "gateway": "own"}
-# The CA's signature authorizes a revocation. Gateways resend the revocations that a restore has lost.
-_SIGNED: Rights = {"operator": "yes", "gateway": "yes"}
+# Gateways resend what a restore has lost. A revocation has the CA's signature, and a restriction can only get narrower.
+_LOST_IN_RESTORE: Rights = {"operator": "yes", "gateway": "yes"}
 _INTERNAL: Rights = {}
 """The empty rights of a command that only the leader itself may propose."""
 
@@ -114,7 +115,9 @@ ROUTES: Mapping[str, Rights] = {
     f"POST {_V1}/forgotten-servers": _OPERATOR,
     f"GET {_V1}/zones/{{zone}}/retirement": _OPERATOR,
     f"POST {_V1}/zones/{{zone}}/retirement": _OPERATOR,
-    f"POST {_V1}/revocations": _SIGNED,
+    f"PUT {_V1}/zones/{{zone}}/restriction": _OPERATOR,
+    f"POST {_V1}/revocations": _LOST_IN_RESTORE,
+    f"POST {_V1}/zones/{{zone}}/restriction/recovery": _LOST_IN_RESTORE,
     f"POST {_V1}/compact": _OPERATOR,
     f"POST {_V1}/leader/transfer": _OPERATOR,
     f"POST {_V1}/level/raise": _OPERATOR,
@@ -125,6 +128,46 @@ ROUTES: Mapping[str, Rights] = {
     f"DELETE {_V1}/voters/{{voter}}": _OPERATOR,
     f"POST {_V1}/voters/{{voter}}/promote": _OPERATOR,
 }
+RESTRICTED_ROUTES = {
+    "GET /healthcheck",
+    f"GET {_V1}/images/{{image}}",
+    f"POST {_V1}/images/fates",
+    f"POST {_V1}/images/by-data",
+    f"GET {_V1}/changes",
+    f"GET {_V1}/bootstrap",
+    f"GET {_V1}/projects/{{project}}",
+    f"GET {_V1}/metadefs",
+    f"GET {_V1}/metadefs/{{namespace}}",
+    f"GET {_V1}/voters",
+    f"GET {_V1}/revocations",
+    f"POST {_V1}/revocations",
+    f"POST {_V1}/renewal",
+    f"GET {_V1}/directory",
+    f"GET {_V1}/zones",
+    f"PUT {_V1}/zones/{{zone}}",
+    f"PUT {_V1}/zones/{{zone}}/gateways/{{gateway}}",
+    f"POST {_V1}/zones/{{zone}}/heartbeat",
+    f"GET {_V1}/zones/{{zone}}/heartbeat",
+    f"POST {_V1}/zones/{{zone}}/deletions",
+    f"POST {_V1}/zones/{{zone}}/standings",
+    f"POST {_V1}/zones/{{zone}}/offers",
+    f"GET {_V1}/zones/{{zone}}/kept",
+    f"PUT {_V1}/zones/{{zone}}/doubts",
+    f"POST {_V1}/zones/{{zone}}/drills",
+    f"POST {_V1}/zones/{{zone}}/findings",
+    f"PUT {_V1}/zones/{{zone}}/places",
+    f"POST {_V1}/zones/{{zone}}/prefetched",
+    f"PUT {_V1}/zones/{{zone}}/holdings",
+    f"POST {_V1}/zones/{{zone}}/restriction/recovery",
+    f"POST {_V1}/blocks",
+    f"POST {_V1}/blocks/seal",
+    f"POST {_V1}/sessions",
+    f"POST {_V1}/sessions/{{session}}/operations",
+}
+"""The only routes for the gateways of a restricted zone. Their handlers filter by `Context.restricted_zone`, and apply
+checks their commands (`raftreg.state.zone_rights`).
+"""
+
 COMMANDS: Mapping[str, Rights] = {
     "create_image": _WRITERS,
     "update_image": _WRITERS,
@@ -154,7 +197,9 @@ COMMANDS: Mapping[str, Rights] = {
     "set_rule": _OPERATOR,
     "forget_servers": _OPERATOR,
     "retire_zone": _OPERATOR,
-    "revoke_certificates": _SIGNED,
+    "restrict_zone": _OPERATOR,
+    "revoke_certificates": _LOST_IN_RESTORE,
+    "recover_restriction": _LOST_IN_RESTORE,
     "compact_changes": _OPERATOR,
     "raise_level": _OPERATOR,
     "set_zone_lease": _INTERNAL,
@@ -186,6 +231,12 @@ def check_route(subject: Subject, route: str, path: Mapping[str, str]) -> None:
     scope = _scope(subject, ROUTES.get(route.replace("HEAD ", "GET ", 1), _INTERNAL), "this request")
     if scope == "own":
         _check_own(subject, path)
+
+
+def check_restricted_route(zone: RestrictedZone, route: str) -> None:
+    """Raise Forbidden if the route is closed to the gateways of restricted zones."""
+    if route != UNKNOWN and route.replace("HEAD ", "GET ", 1) not in RESTRICTED_ROUTES:
+        raise errors.Forbidden(zone.refusal(f"send {route}"))
 
 
 def check_command(subject: Subject, command: Mapping[str, Any]) -> None:

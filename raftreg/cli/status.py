@@ -11,7 +11,7 @@ from rich.table import Table
 
 from raftreg import config, errors
 from raftreg.backup import newest
-from raftreg.cli import level
+from raftreg.cli import level, restriction
 from raftreg.cli.connection import (
     DONE,
     FAILED,
@@ -22,10 +22,11 @@ from raftreg.cli.connection import (
     format_time,
     print_json,
 )
-from raftreg.cli.unreachable_zones import UnreachableZones, describe_unreachable, find_unreachable
+from raftreg.cli.unreachable_zones import describe_unreachable, find_unreachable
 from raftreg.client.client import Client
 from raftreg.service.capacity import forecast
 from raftreg.service.printing import print_table
+from raftreg.state.schema import Zone
 
 _EXAMPLES = """\
   raftreg status
@@ -71,7 +72,8 @@ def add(commands: Commands) -> None:
 
 
 def _status(arguments: argparse.Namespace) -> int:
-    answers, away = call_registry(arguments, _query_peers_and_zones)
+    answers, zones = call_registry(arguments, _query_peers_and_zones)
+    away = None if zones is None else find_unreachable(zones)
     has_backup = newest.has_recent(answer for answer in answers.values() if not _failed(answer))
     if arguments.json:
         cluster_fields = {"zones_away": away, "recent_backup": has_backup}
@@ -85,20 +87,22 @@ def _status(arguments: argparse.Namespace) -> int:
             print(line)
         if has_backup is False:
             print(_NO_BACKUP)
+        for line in restriction.summarize(zones or {}):
+            print(line)
         for line in ["it is unknown which zones are unreachable"] if away is None else describe_unreachable(away):
             print(line)
     advise_if_unreachable(arguments, answers)
     return DONE if any(not _failed(answer) and answer["leader"] for answer in answers.values()) else FAILED
 
 
-async def _query_peers_and_zones(registry: Client) -> tuple[dict[str, Any], UnreachableZones | None]:
-    """Return the status of all peers, and the unreachable zones. The zones are None without a leader or on an error."""
+async def _query_peers_and_zones(registry: Client) -> tuple[dict[str, Any], dict[str, Zone] | None]:
+    """Return the status of all peers, and all zones. The zones are None without a leader or on an error."""
     answers = await _query_peers(registry)
     if not any(not _failed(answer) and answer["leader"] for answer in answers.values()):
         return answers, None
     try:
         async with asyncio.timeout(registry.paths.extend_deadline(_ZONES_WAIT_S)):
-            return answers, find_unreachable(await registry.zones(consistency="stale"))
+            return answers, await registry.zones(consistency="stale")
     except (errors.RegistryError, TimeoutError):
         return answers, None
 

@@ -1,4 +1,4 @@
-"""`raftreg zone`: lists, registers and retires zones."""
+"""`raftreg zone`: lists, registers, restricts and retires zones."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from raftreg import errors
-from raftreg.cli import level, retirement
+from raftreg.cli import level, restriction, retirement
 from raftreg.cli.connection import (
     DONE,
     Commands,
@@ -29,6 +29,8 @@ _EXAMPLES = """\
   raftreg zone list
   raftreg zone show fra --json
   raftreg zone add fra --zone-endpoint https://images.fra.example.org:9292
+  raftreg zone restrict fra --project 3f1c9a --project 77b0e2
+  raftreg zone unrestrict fra
   raftreg zone retire fra --new-home ams --dry-run
   raftreg zone retire fra --new-home ams
 """
@@ -36,7 +38,7 @@ _COLUMNS = ("zone", "live", "since", "gateways", "endpoint", "retired")
 
 
 def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "zone", "show, register and retire zones", _EXAMPLES)
+    verbs = add_noun(commands, "zone", "show, register, restrict and retire zones", _EXAMPLES)
     add_command(
         verbs,
         "list",
@@ -66,6 +68,7 @@ def add(commands: Commands) -> None:
         help="a capability of the zone; may be repeated; replaces all existing capabilities",
     )
     add_key(adding)
+    restriction.add(verbs)
     retirement.add(verbs)
 
 
@@ -79,6 +82,8 @@ def _list(arguments: argparse.Namespace) -> int:
             None if levels is None else {member["name"] for member in levels["members"] if member["kind"] == "gateway"}
         )
         print_table(rows_table(_COLUMNS, (_readable(zone, live_gateways) for zone in zones.values())))
+        for line in restriction.summarize(zones):
+            print(line)
         with suppress(errors.LevelNotInForce, errors.NotFound):  # NotFound comes from an older registry
             if lacking := call_registry(arguments, lambda client: client.distribution(names=0))["lacking"]:
                 print(f"zones that lack base images: {len(lacking)}; see `raftreg image distribution`")
@@ -102,8 +107,12 @@ def _add(arguments: argparse.Namespace) -> int:
 
 
 def _print(arguments: argparse.Namespace, zone: Zone) -> int:
-    table = fields_table({**zone, "since": format_time(zone["since"]), "retired": _retired(zone)})
-    return print_result(arguments, zone, table)
+    readable = {
+        "since": format_time(zone["since"]),
+        "retired": _retired(zone),
+        "restriction": restriction.describe(zone),
+    }
+    return print_result(arguments, zone, fields_table({**zone, **readable}))
 
 
 def _readable(zone: Zone, live_gateways: set[str] | None) -> dict[str, Any]:

@@ -23,6 +23,7 @@ from raftreg.state.schema import (
     Session,
     SessionOpened,
     Zone,
+    ZoneRestricted,
 )
 
 
@@ -82,6 +83,22 @@ class ZoneRequests(Requests):
         answer = await self.request("GET", path_of("zones", zone))
         found: Zone = answer["zone"]
         return found
+
+    async def restrict_zone(self, zone: str, projects: list[str] | None, *, force: bool = False) -> ZoneRestricted:
+        """Restrict a zone to these project IDs, or lift its restriction with None. For operators.
+
+        Raises NotFound, LevelNotInForce, and Conflict while a gateway may be too old to enforce the list. `force`
+        accepts unreachable gateways whose release is unknown.
+        """
+        body = {"projects": projects, "force": force}
+        return cast(
+            ZoneRestricted, await self.request("PUT", path_of("zones", zone, "restriction"), body=body, safe=True)
+        )
+
+    async def recover_restriction(self, zone: str, projects: list[str]) -> None:
+        """Narrow a zone's list of projects again, after a restore has lost it. For gateways. Raises Forbidden."""
+        path = path_of("zones", zone, "restriction", "recovery")
+        await self.request("POST", path, body={"projects": projects}, safe=True)
 
     async def retire_zone(self, zone: str, new_home: str, *, force: bool = False) -> Zone:
         """Take one step of a zone's retirement and return the zone. Repeat it until `retired.next_number` is None.

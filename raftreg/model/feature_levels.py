@@ -36,3 +36,5 @@ PARTIAL_POINTS = 7
 """The level from which a recovery point that lacks a failed disk replaces no last copy of a complete one."""
 LINEAGE = 7
 """The level from which the server report links each restored server to the servers that it came from."""
+RESTRICTIONS = 7
+"""The level from which an operator can restrict a zone to a list of projects."""

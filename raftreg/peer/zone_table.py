@@ -18,8 +18,8 @@ _DIGEST_BYTES = 32
 
 
 class ZoneTable:
-    """Caches the decoded zone rows, and the zone *directory* for gateways: each zone's gateways and whether it is
-    retired.
+    """Caches the decoded zone rows, and the zone *directory* for gateways: each zone's gateways, its restriction, and
+    whether it is retired.
     """
 
     def __init__(self, view: Callable[[], View]) -> None:
@@ -43,7 +43,7 @@ class ZoneTable:
         return self._rows
 
     def digest(self) -> str:
-        """Return a digest of all zones' names, gateways and retired flags (see `directory`). It is the same at all
+        """Return a digest of the content of `directory`. It is the same at all
         peers with the same revision, and leases don't change it.
         """
         self.rows()
@@ -51,7 +51,7 @@ class ZoneTable:
 
     def directory(self) -> bytes:
         """Return the zone directory as Zstandard-compressed msgpack: {"zones": [{"zone", "version", "gateways",
-        "retired"}]}. `version` is a version at which the zone had this content, not necessarily the latest.
+        "retired", "restriction"}]}. `version` is any version at which the zone had this content.
         """
         self.rows()
         if self._compressed is None:
@@ -83,7 +83,12 @@ class ZoneTable:
 
 
 def _entry(zone: Zone) -> dict[str, object]:
-    return {"zone": zone["zone"], "gateways": zone["gateways"], **({"retired": True} if "retired" in zone else {})}
+    entry: dict[str, object] = {"zone": zone["zone"], "gateways": zone["gateways"]}
+    if "retired" in zone:
+        entry["retired"] = True
+    if "restriction" in zone:
+        entry["restriction"] = zone["restriction"]
+    return entry
 
 
 def _hash(zone: Zone) -> int:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from raftreg import errors
+from raftreg.model.restrictions import RestrictedZone
 from raftreg.state.encoding.index_definitions import zones_of
 from raftreg.state.validators.image_rules import MEMBER_CHARS_MAX, VISIBILITIES
 
@@ -28,6 +29,7 @@ EVERY_ZONE = "*"
 Gateways look it up through the `selection` route.
 """
 
+_KINDS_OF_RESTRICTED = ("image", "zone", "epoch", "project", "level", "metadef", "revocation")
 _SEEN_BY_ALL = ("community", "public")
 
 
@@ -55,12 +57,16 @@ class FeedFilter:
     replica_zone: str | None = None
     zone: str | None = None
     quiet: bool = False
+    restricted: RestrictedZone | None = None
+    """The rights of a restricted consumer, which narrow all of the above. The registry takes them from its state."""
 
     @property
     def images_are_narrowed(self) -> bool:
-        return bool(self.tenants or self.visibilities or self.zone)
+        return bool(self.tenants or self.visibilities or self.zone or self.restricted)
 
     def wants(self, kind: str) -> bool:
+        if self.restricted and kind not in _KINDS_OF_RESTRICTED:
+            return False
         return not self.kinds or kind in self.kinds
 
     def shows(self, image: Mapping[str, Any]) -> bool:
@@ -68,7 +74,7 @@ class FeedFilter:
 
         A consumer that narrows its filter uses this to find the images to drop.
         """
-        if not self.wants("image"):
+        if not self.wants("image") or (self.restricted and not self.restricted.may_read(image)):
             return False
         visibility = image["visibility"]
         if self.visibilities and visibility not in self.visibilities:
@@ -82,6 +88,8 @@ class FeedFilter:
         return visibility == "shared" and ("ownerless" in image or not self.tenants.isdisjoint(image["members"]))
 
     def shows_project(self, project: str) -> bool:
+        if self.restricted and project not in self.restricted.projects:
+            return False
         return not (self.tenants or self.zone) or project in self.tenants
 
     def to_query(self, prefix: str = "") -> dict[str, list[str]]:

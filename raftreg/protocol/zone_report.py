@@ -58,6 +58,8 @@ class ZoneReport(msgspec.Struct, kw_only=True, omit_defaults=True, frozen=True):
     link_received_bytes_per_s: _Rate | None = None
     drain_estimate_s: _Seconds | None = None
     queue_oldest_s: _Seconds | None = None
+    older_gateways: _Count = 0
+    """The number of gateways in the group that are too old to enforce the restrictions of zones."""
 
 
 def from_query(query: Mapping[str, str]) -> ZoneReport | None:

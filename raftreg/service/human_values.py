@@ -96,3 +96,9 @@ def size_in_words(size: int) -> str:
     prefix = _PREFIXES[power - 1]
     decimal, binary = (round(size / base**power, 2) for base in (1000, 1024))
     return f"{decimal:g} {prefix.replace('K', 'k')}B ({binary:g} {prefix}iB)"
+
+
+def first_names(names: list[str], shown_max: int = 10) -> str:
+    """Join names for a message, and only count those beyond the first `shown_max`."""
+    more = f" and {len(names) - shown_max} more" if len(names) > shown_max else ""
+    return ", ".join(names[:shown_max]) + more

@@ -44,15 +44,22 @@ The limit applies once to all authenticated callers together, and once to all ot
 
 Level = Literal["debug", "info", "warning", "error"]
 Format = Literal["text", "json"]
-Outcome = Literal["read", "changed", "refused", "failed"]
+Outcome = Literal["read", "served", "changed", "refused", "failed"]
 """How a request has ended, as the request log reports it.
 
 `refused` means that it was invalid or not allowed; `failed`, that it could not be carried out or its transfer broke.
+`served` means that another zone gets image data; that line is written before the transfer.
 """
 
 _STDERR = 2
 REQUESTS = logging.getLogger("request")
-_LEVELS = {"read": logging.DEBUG, "changed": logging.INFO, "refused": logging.WARNING, "failed": logging.WARNING}
+_LEVELS = {
+    "read": logging.DEBUG,
+    "served": logging.INFO,
+    "changed": logging.INFO,
+    "refused": logging.WARNING,
+    "failed": logging.WARNING,
+}
 # The log fields that identify a caller. The empty tuple stands for all callers that have no count of their own.
 _Caller = tuple[tuple[str, object], ...]
 
@@ -63,7 +70,8 @@ class LogRules:
 
     level: Level = "info"
     """Log level. With "info", each request that changed something has a line; so does each refused or failed one, up to
-    a rate limit. "warning" leaves out the changes, "debug" adds the reads.
+    a rate limit. A gateway also logs each read by another zone. "warning" leaves out these reads and the changes;
+    "debug" adds all other reads.
     """
     format: Format = "text"
     """Format of the log lines. With "json", each line is a JSON object, for a log collector."""

@@ -78,6 +78,7 @@ from raftreg.state.validators.values import (
     uuid,
 )
 from raftreg.state.zones.registration import register_gateway, register_zone, set_zone_lease
+from raftreg.state.zones.restrictions import recover_restriction, restrict_zone
 from raftreg.state.zones.retirement import retire_zone
 from raftreg.state.zones.revocations import revoke_certificates
 from raftreg.state.zones.sessions import open_session, session_operation
@@ -385,6 +386,20 @@ COMMANDS: dict[str, CommandSpec] = {
         level=2,
         fields={"zone": identifier, "new_home": identifier, "force": boolean},
         required=("zone", "new_home"),
+    ),
+    "restrict_zone": CommandSpec(
+        schema.RestrictZone,
+        restrict_zone,
+        level=feature_levels.RESTRICTIONS,
+        fields={"zone": identifier, "projects": or_null(fields.check_projects)},
+        required=("zone", "projects"),
+    ),
+    "recover_restriction": CommandSpec(
+        schema.RecoverRestriction,
+        recover_restriction,
+        level=feature_levels.RESTRICTIONS,
+        fields={"zone": identifier, "projects": fields.check_projects},
+        required=("zone", "projects"),
     ),
     "revoke_certificates": CommandSpec(
         schema.RevokeCertificates,

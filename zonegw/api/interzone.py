@@ -15,9 +15,10 @@ from aiohttp.typedefs import Handler
 
 from raftreg.listeners.admission import Admission
 from raftreg.listeners.pace import incoming, read_body
-from raftreg.listeners.request_log import given_id, note
+from raftreg.listeners.request_log import given_id, note, notes_of
 from raftreg.listeners.responses import ResponseSender
 from raftreg.listeners.shares import Shares
+from raftreg.service import logs
 from zonegw.api.data_response import send_data
 from zonegw.api.file_response import requested_range, send_pieces
 from zonegw.blobs import keys
@@ -38,8 +39,9 @@ from zonegw.blobs.remote.ranges import Range
 from zonegw.blobs.steps import Body, in_steps
 from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.orders import Orders
+from zonegw.copies.remote_reads import RemoteReads
 from zonegw.copies.remote_uploads import RemoteUploads
-from zonegw.database import zone_end
+from zonegw.database import restrictions, zone_end
 from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, DataUnavailable, Forbidden, GatewayError, ZoneRetired
 from zonegw.fair_queue import FairQueue
@@ -48,13 +50,22 @@ from zonegw.stores.interface import is_key
 # The bytes that each stream holds in memory, once before and once after compression.
 _PIECE_BYTES = 512 << 10
 CALLER = web.RequestKey("caller", str)
+RESTRICTED_ROUTES = {
+    f"GET {READY_PATH}",
+    f"GET {DATA_PATH}/{{key}}",
+    f"GET {CHUNKS_PATH}/{{key}}",
+    f"GET {CHUNKS_PATH}/{{key}}/{{start}}",
+    f"POST {RANGES_PATH}/{{key}}",
+    f"DELETE {DATA_PATH}/{{key}}",
+}
+"""The only routes for restricted zones. Reads check the image, and a DELETE withdraws only the caller's own upload."""
 
 
 def build_interzone_app(
     routes: list[web.RouteDef], answers: ResponseSender, zone: str, zone_rows: Callable[[], Txn]
 ) -> web.Application:
     """Build the application that serves `routes` to other zones. It admits only gateway certificates, and refuses
-    requests from or to a retired zone.
+    requests from or to a retired zone. A restricted zone gets only RESTRICTED_ROUTES.
     """
 
     @web.middleware
@@ -63,14 +74,19 @@ def build_interzone_app(
         return await handler(request)
 
     @web.middleware
-    async def no_retired_zone(request: web.Request, handler: Handler) -> web.StreamResponse:
+    async def check_zone(request: web.Request, handler: Handler) -> web.StreamResponse:
         if zone_end.is_retired(zone_rows()):
             raise ZoneRetired(zone)
         if request[CALLER] in zone_end.retired_zones(zone_rows()):
             raise Forbidden(f"zone {request[CALLER]} is retired: its gateways may not read or upload image data")
+        resource = request.match_info.route.resource
+        if resource is not None and (route := f"{request.method} {resource.canonical}") not in RESTRICTED_ROUTES:
+            restricted = restrictions.restricted_zone(zone_rows(), request[CALLER])
+            if restricted:
+                raise Forbidden(restricted.refusal(f"send {route}"))
         return await handler(request)
 
-    app = Admission("interzone", answers).application(in_turn, _gateways_only, _errors_as_text, no_retired_zone)
+    app = Admission("interzone", answers).application(in_turn, _gateways_only, _errors_as_text, check_zone)
     app.add_routes(routes)
     return app
 
@@ -113,13 +129,14 @@ class InterzoneHandlers:
     uploads.
     """
 
-    def __init__(self, blobs: Blobs, uploads: RemoteUploads, orders: Orders) -> None:
+    def __init__(self, blobs: Blobs, uploads: RemoteUploads, orders: Orders, reads: RemoteReads) -> None:
         link = blobs.machine.link
         limits = blobs.machine.link.limits
         self._own_stores = blobs.own_stores
         self._reader = blobs.reader
         self._uploads = uploads
         self._orders = orders
+        self._reads = reads
         self._traffic = link.client.traffic
         self._bandwidth = link.bandwidth
         self._limits = limits
@@ -145,11 +162,16 @@ class InterzoneHandlers:
         return web.Response(body=orjson.dumps(body), content_type="application/json")
 
     async def _data(self, request: web.Request) -> Data:
+        """Open the requested data if the calling zone may read them, and log the read before any byte is sent."""
         key = request.match_info["key"]
-        data = await self._reader.open_for_other_zone(key) if keys.is_valid(key) else None
-        if data is None:
-            raise web.HTTPNotFound(text="this zone has no image data under this key")
-        return data
+        if keys.is_valid(key):
+            note(request, zone=request[CALLER])
+            note(request, image=await self._reads.authorize(request[CALLER], key))
+            if (data := await self._reader.open_for_other_zone(key)) is not None:
+                fields = {**notes_of(request), "client": request.remote, "path": request.path, "size": data.size}
+                logs.log_request("served", "read by another zone", fields)
+                return data
+        raise web.HTTPNotFound(text="this zone has no image data under this key")
 
     async def read(self, request: web.Request) -> web.StreamResponse:
         """Respond with a key's data, or with one byte range of them.

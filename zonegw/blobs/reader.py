@@ -120,6 +120,11 @@ class Reader:
             raise problem
         return data
 
+    def owner_of(self, key: str) -> str | None:
+        """Return the UUID of the image that owns the stored data under a key that another zone requests, or None."""
+        known = self._ledger_key(key)
+        return owners.owner(self._store.committed(), known) if known else None
+
     def _ledger_key(self, key: str) -> str:
         """Return the key under which the ledger records the requested data; "" for an unknown object of another
         service.

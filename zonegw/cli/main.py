@@ -234,6 +234,8 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
         "feed position": document["feed_position"],
         "catalogue": f"{document['catalogue_images']} images",
     }
+    if document.get("restricted_to") is not None:
+        rows["restricted to"] = ", ".join(document["restricted_to"]) or "no project"
     if document.get("learnt_projects") is not None:
         rows["learnt projects"] = str(document["learnt_projects"])
     if copy := document.get("bulk_copy"):

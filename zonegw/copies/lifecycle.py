@@ -16,7 +16,7 @@ from zonegw.blobs.ledger.reclaim import Reclaim
 from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.prefetch import Prefetch
 from zonegw.copies.replicator import Replicator
-from zonegw.database import former_names, key_users, prefetched, replicas, rotation
+from zonegw.database import former_names, key_users, prefetched, replicas, restrictions, rotation
 from zonegw.database.catalogue import key_of
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
@@ -263,6 +263,10 @@ class DataLifecycle:
         Either a resync did not find the image, or it belongs to a tenant that this zone does not serve.
         """
         self._unseen.image_missing(txn, image, in_new_epoch=in_new_epoch)
+        has_copy = any(location["status"] == "active" for location in image["locations"])
+        may_be_lost = not has_copy or (in_new_epoch and self._catalogue.shows(image))
+        if image["size"] and may_be_lost and restrictions.restricted_zone(txn, self._zone):
+            restrictions.spare_cached(txn, image["uuid"])
         txn.after_commit(partial(self.prefetch.image_changed, image))
 
     def resynced(self, *, in_new_epoch: bool) -> None:

@@ -15,7 +15,7 @@ from zonegw.blobs.remote.expected import is_plain_key
 from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.builds import Place, Target
 from zonegw.copies.copier import Copier
-from zonegw.database import former_names
+from zonegw.database import former_names, restrictions
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.subsystem import Database
 from zonegw.records import Image
@@ -64,7 +64,7 @@ class Pins:
 
         This drops the pins that the prefetch settings no longer want, and the data of deleted images, except earlier
         builds of public images that are still retained. The data of an image that is merely missing stay, because a
-        resync may restore it.
+        resync may restore it. A restricted zone drops these too, unless they may be the last copy.
         """
         due = []
         self._stored_at = {uuid: time for uuid, time in self._stored_at.items() if self._cached.is_pinned(uuid)}
@@ -80,6 +80,8 @@ class Pins:
                     self._reconcile_entry(known, image, Target(Place.PIN) if uuid in predecessors else target_of(image))
                     if self.is_due(image):
                         due.append(uuid)
+                elif restrictions.forbids_cached(read, uuid):
+                    self._cache.forget(uuid, [])
                 elif known.pinned == POLICY:
                     self._cache.unpin(uuid)
         return due

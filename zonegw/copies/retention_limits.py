@@ -108,6 +108,9 @@ class RetentionLimits:
         if time.monotonic() - self._quotas_cleared_at > _QUOTAS_S:
             self._registry_quotas = {}
             self._quotas_cleared_at = time.monotonic()
+        restricted = self._registry.restricted
+        if restricted and project not in restricted.projects:  # the registry doesn't reveal that quota
+            self._registry_quotas[project] = None
         if project not in self._registry_quotas:
             quota = (await self._registry.project(project))["bytes_max"]
             self._registry_quotas[project] = quota

@@ -13,6 +13,7 @@ from zonegw.copies.holdings import HeldImages
 from zonegw.copies.lifecycle import DataLifecycle
 from zonegw.copies.lost_data import LostData
 from zonegw.copies.orders import Orders
+from zonegw.copies.remote_reads import RemoteReads
 from zonegw.copies.remote_uploads import RemoteUploads
 from zonegw.copies.retention_limits import RetentionLimits
 from zonegw.copies.rollouts import Rollouts
@@ -51,6 +52,7 @@ class Copies(Subsystem):
         self.copier = Copier(images, blobs.ingest, blobs.reader, copying)
         self.kept_bounds = RetentionLimits(db, blobs, images.quotas, sync.uplink)
         self.remote_uploads = RemoteUploads(db, blobs, sync.uplink)
+        self.remote_reads = RemoteReads(db, blobs, sync.uplink)
         self.orders = Orders(self.copier, self.remote_uploads)
         self.conversion = Conversion(images, blobs.ingest, blobs.ledger.arrivals, blobs.reader)
         self.lost_data = LostData(

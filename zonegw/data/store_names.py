@@ -6,10 +6,11 @@ from bisect import bisect_left
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from raftreg.model.restrictions import RestrictedZone
 from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
-from zonegw.errors import BadRequest, DataUnavailable
+from zonegw.errors import BadRequest, DataUnavailable, Forbidden
 from zonegw.records import Location
 from zonegw.stores.interface import DEFAULT_STORE, DataStore, Target
 
@@ -21,10 +22,19 @@ HEADER_ZONES_MAX = 250
 class StoreNames:
     """Lists, validates and resolves the names under which the API shows the data stores of all zones.
 
-    `zones()` returns the sorted names of the zones whose gateways serve image data.
+    `zones()` returns the sorted names of the zones whose gateways serve image data, and `restricted()` this zone's
+    rights if it is restricted.
     """
 
-    def __init__(self, own: OwnStores, zones: Callable[[], list[str]], others: InterzoneClient, limits: Limits) -> None:
+    def __init__(
+        self,
+        own: OwnStores,
+        zones: Callable[[], list[str]],
+        others: InterzoneClient,
+        limits: Limits,
+        restricted: Callable[[], RestrictedZone | None] = lambda: None,
+    ) -> None:
+        self._restricted = restricted
         self._own = own
         self._zones = zones
         self._others = others
@@ -73,6 +83,17 @@ class StoreNames:
         if self._remote_target(name) is None:
             raise BadRequest(f"there is no store {name!r:.80}; there are: {', '.join(self.names())}")
         return name
+
+    def writable_names(self) -> list[str]:
+        """Return the API names of the stores into which this zone may write: only its own if it is restricted."""
+        return self._here() if self._restricted() else self.names()
+
+    def choose_writable(self, name: str | None) -> str:
+        """Return the store for new data as `choose` does. Raises Forbidden if this zone may not write into it."""
+        chosen = self.choose(name)
+        if not self.is_own(chosen) and (restricted := self._restricted()):
+            raise Forbidden(restricted.refusal(f"write into the store {chosen} of another zone"))
+        return chosen
 
     def default_for(self, properties: Mapping[str, str]) -> str:
         """Return the API name of the store that takes an image with these properties if the client chose no store."""

@@ -7,6 +7,7 @@ from zonegw.data.late_hashes import LateHashes
 from zonegw.data.store_names import StoreNames
 from zonegw.data.undelete import Undelete
 from zonegw.data.upload_steps import UploadSteps
+from zonegw.database import restrictions
 from zonegw.database.subsystem import Database
 from zonegw.images.images import Images
 from zonegw.key_manager.signatures import Certificates
@@ -27,7 +28,13 @@ class DataUseCases(Subsystem):
         own = blobs.own_stores
         ledger = blobs.ledger
         self._db = db
-        self.stores = StoreNames(own, zones.with_endpoints, blobs.machine.link.client, config.limits)
+        self.stores = StoreNames(
+            own,
+            zones.with_endpoints,
+            blobs.machine.link.client,
+            config.limits,
+            lambda: restrictions.restricted_zone(db.store.committed(), config.zone),
+        )
         self.image_data = ImageData(images, blobs, self.stores, config.inspection, certificates)
         self.undelete = Undelete(images, ledger.trash, blobs.deletions, own, ledger.garbage)
         self.backups = Backups(images, ledger.trash, blobs.machine.link.client.reaches)

@@ -9,6 +9,8 @@ marker.u, UUID        -> slot
 marker.n, number      -> slot
 """
 
+from collections.abc import Callable
+from itertools import islice
 from typing import Any, cast
 
 from zonegw.database.listing import SORT_CODES
@@ -32,14 +34,29 @@ def remember(txn: Txn, image: Image) -> None:
     count = _row(txn, _COUNT, int) or 0
     slot = count % MARKERS_MAX
     if (oldest := _row(txn, _SLOT + u64(slot), dict)) is not None:
-        for key in _keys(oldest):
-            if _row(txn, key, int) == slot:
-                txn.delete("meta", key)
+        _unlink(txn, oldest, slot)
     kept = {name: cast("dict[str, Any]", image)[name] for name in _MARKER_FIELDS}
     txn.put_row("meta", _SLOT + u64(slot), kept | {"members": dict.fromkeys(image["members"])})
     for key in _keys(image):
         txn.put_row("meta", key, slot)
     txn.put_row("meta", _COUNT, count + 1)
+
+
+def forget_others(txn: Txn, is_kept: Callable[[Marker], bool], after: bytes, rows: int) -> bytes | None:
+    """Delete those of the next `rows` markers that `is_kept` rejects. Return where to continue, or None at the end."""
+    keys = [key for key, _ in islice(txn.scan("meta", after or _SLOT, _SLOT + u64(MARKERS_MAX)), rows)]
+    for key in keys:
+        if (marker := _row(txn, key, dict)) is not None and not is_kept(marker):
+            _unlink(txn, marker, int.from_bytes(key.removeprefix(_SLOT)))
+            txn.delete("meta", key)
+    return keys[-1] + b"\x00" if len(keys) == rows else None
+
+
+def _unlink(txn: Txn, marker: Marker, slot: int) -> None:
+    """Delete the rows that lead from the marker's UUID and number to its slot."""
+    for key in _keys(marker):
+        if _row(txn, key, int) == slot:
+            txn.delete("meta", key)
 
 
 def find(txn: Txn, name: str | int) -> Marker | None:

@@ -112,7 +112,7 @@ class Listeners:
     def interzone_routes(self, role: Role) -> Routes:
         blobs = role.blobs
         copies = role.copies
-        return InterzoneHandlers(blobs, copies.remote_uploads, copies.orders).routes()
+        return InterzoneHandlers(blobs, copies.remote_uploads, copies.orders, copies.remote_reads).routes()
 
     def operator_routes(self, role: Role, others: OtherGateways | None = None) -> Routes:
         store = role.store

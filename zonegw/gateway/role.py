@@ -19,7 +19,7 @@ from zonegw.config.gateway import Config
 from zonegw.copies.lifecycle import DataLifecycle
 from zonegw.copies.subsystem import Copies
 from zonegw.data.subsystem import DataUseCases
-from zonegw.database import adoption, usage
+from zonegw.database import adoption, restrictions, usage
 from zonegw.database.catalogue import POSITION_ROW
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import DamagedRow, Store, Txn
@@ -151,6 +151,8 @@ class Role:
             if table == "meta":
                 if key == POSITION_ROW:
                     self.sync.feed.position_moved()
+                elif key == restrictions.CATALOGUE_ROW:
+                    self.copies.prefetch.scan()
             elif table in ("catalogue", "overlay"):
                 self.copies.prefetch.follow(str(UUID(bytes=key)))
             else:

@@ -30,7 +30,7 @@ from zonegw.group import tokens
 from zonegw.group.control import JOINS_PATH
 from zonegw.group.copies import COPIES_PATH, SIZE_HEADER, ReplicatedStores
 from zonegw.group.leader import STEPS_PATH
-from zonegw.group.peers import ENFORCES_WITHDRAWALS, SETTINGS_PATH, TAKES_STEPS
+from zonegw.group.peers import ENFORCES_RESTRICTIONS, ENFORCES_WITHDRAWALS, SETTINGS_PATH, TAKES_STEPS
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
 from zonegw.group.routing import misdirected
@@ -129,7 +129,8 @@ class PeerHandlers:
         return web.Response(body=orjson.dumps(self._status.document()))
 
     async def settings(self, request: web.Request) -> web.Response:
-        return web.Response(body=orjson.dumps(self._status.settings() | {TAKES_STEPS: "1", ENFORCES_WITHDRAWALS: "1"}))
+        features = dict.fromkeys((TAKES_STEPS, ENFORCES_WITHDRAWALS, ENFORCES_RESTRICTIONS), "1")
+        return web.Response(body=orjson.dumps(self._status.settings() | features))
 
     async def join(self, request: web.Request) -> web.Response:
         return web.Response(body=self._invitation(request.match_info["join"], request.headers.get(HEADER_CLAIM)))

@@ -36,6 +36,8 @@ SETTINGS_PATH = "/settings"
 TAKES_STEPS = "steps"
 # A gateway reports this among its settings if its release refuses withdrawn images (`zonegw.database.withdrawals`).
 ENFORCES_WITHDRAWALS = "withdrawals"
+# A gateway reports this among its settings if its release checks the reads of restricted zones.
+ENFORCES_RESTRICTIONS = "restrictions"
 # The interval between two probes, and the shorter interval for a gateway that has not responded yet.
 _PROBE_EVERY_S = 2.0
 _PROBE_AGAIN_S = 0.1
@@ -234,6 +236,11 @@ class Peers:
         Release 922449c does not: it needs whole uploads to be forwarded to the leader.
         """
         return all(map(self.takes_steps.get, self.linked()))
+
+    def unaware_of_restrictions(self) -> list[str]:
+        """Return the other gateways whose release, at their last response, serves any data to a restricted zone."""
+        known = (name for name in self.others() if name in self._settings)
+        return [name for name in known if ENFORCES_RESTRICTIONS not in self._settings[name]]
 
     async def find_unaware_of_withdrawals(self) -> list[str]:
         """Return the other gateways that may ignore an operator's withdrawal of an image: unreachable or older

@@ -11,6 +11,7 @@ from raftreg.listeners.monitoring import Check, failing_if
 from raftreg.peer.readiness import votes
 from raftreg.service.age_clock import age_now
 from zonegw.config.gateway import Config
+from zonegw.database import restrictions
 from zonegw.database.zone_end import RETIRED
 from zonegw.errors import Unavailable
 from zonegw.gateway.status import DEGRADED, check_from, readiness
@@ -216,9 +217,12 @@ class GroupStatus:
         role = self._roles.current
         report = self._reports.document
         document = role.status.document()
-        group = self._replica.status() | {"leads": role.leads}
-        problems = filter(None, [self._replica.problem(), *self._peers.problems(self.settings())])
-        errors = document["errors"] | {"group": "; ".join(problems)}
+        older = self._peers.unaware_of_restrictions()
+        group = self._replica.status() | {"leads": role.leads, "older_gateways": len(older)}
+        problems = [self._replica.problem(), *self._peers.problems(self.settings())]
+        if older and restrictions.zones(role.store.committed()):
+            problems.append(f"upgrade {', '.join(older)}: that release serves any image data to restricted zones")
+        errors = document["errors"] | {"group": "; ".join(filter(None, problems))}
         document |= {"state": self.state, "staleness_s": self.staleness_s(), "group": group, "copies_missing": None}
         if role.leads:
             document["copies_missing"] = self._repair.missing

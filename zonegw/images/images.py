@@ -131,6 +131,7 @@ class Images(ImageWrites):
         """
         with self.store.transaction() as txn:
             image = self.writable(txn, request.who, uuid, "delete_image")
+            self.check_restriction(txn, image, None)
             if image["protected"]:
                 raise Forbidden(f"Image {uuid} is protected and cannot be deleted.")
             is_rotated = rotation.record_deleted(txn, self.catalogue, image)
@@ -217,6 +218,7 @@ class Images(ImageWrites):
         self.policy.require("add_image", who, image | {"visibility": requested})
         self._authorize_visibility(who, image, requested)
         if not self.catalogue.shows(image):
+            self.check_restriction(self.store.read(), None, image)  # for its more helpful message
             raise Forbidden(f"This zone doesn't serve project {image['owner']}: create the image in another zone")
         self._check_protected(who, (), properties, ())
 

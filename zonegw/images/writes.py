@@ -5,7 +5,7 @@ for the registry. A client's write to an image of another zone is acknowledged o
 and is refused while the registry is unreachable.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol, cast
 
@@ -15,10 +15,10 @@ from zonegw.access.ownership import require_owner
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.predecessors import Predecessors
 from zonegw.config.limits import WIDE_LEVEL
-from zonegw.database import level, overlay, prefetched, rotation
+from zonegw.database import level, overlay, prefetched, restrictions, rotation
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
-from zonegw.errors import Conflict, Degraded, OutcomeUnknown, Unavailable
+from zonegw.errors import Conflict, Degraded, Forbidden, OutcomeUnknown, Unavailable
 from zonegw.images.activity import Activity
 from zonegw.images.events import Events
 from zonegw.images.quotas import Quotas
@@ -159,6 +159,16 @@ class ImageWrites(ImageReads):
         if not overlay.same_create(before, image):
             raise Conflict(f"image {image['uuid']} was replaced by another image with the same ID during the upload")
 
+    def check_restriction(self, txn: Txn, before: Image | None, after: Mapping[str, Any] | None) -> None:
+        """Raise Forbidden if this zone is restricted, and the registry would therefore refuse a write.
+
+        `before` is None for a create, and `after` for a delete.
+        """
+        if restricted := restrictions.restricted_zone(txn, self.zone):
+            after = after and {"members": {}, "locations": [], **after}
+            if message := restricted.write_refusal(before, after):
+                raise Forbidden(message)
+
     def check_numbers(self, txn: Txn) -> None:
         """Check that this zone has a free image number. Raises Unavailable."""
         if not self.ids.on_hand(txn):
@@ -195,6 +205,7 @@ class ImageWrites(ImageReads):
         """
         if self.catalogue.is_used(txn, uuid):
             raise Conflict(f"Image ID {uuid} already exists!")
+        self.check_restriction(txn, None, attributes)
         self.quotas.check_create(txn, attributes["owner"])
         self.queue.check_share(txn, request.who.project)
         self.queue.check_bytes_share(txn, request.who.project, self.store.room_bytes)
@@ -275,6 +286,7 @@ class ImageWrites(ImageReads):
         if undeleted is not None:
             command["undeleted"] = undeleted
         after = overlay.patched(image, cast("UpdatePatch", overlay.patch_of(0, 0, command)))
+        self.check_restriction(txn, image, after)
         check_growth(image, after, is_wide=self.is_wide(txn))
         if self.catalogue.count_undecided(txn, image["uuid"]) >= self.limits.image_writes_max:
             raise Unavailable(

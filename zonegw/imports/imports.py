@@ -268,7 +268,10 @@ class Imports:
         `all_stores`, BadRequest if a target already has the image.
         """
         try:
-            names = self._stores.names() if wanted.all_stores else [self._stores.choose(s) for s in wanted.stores]
+            if wanted.all_stores:
+                names = self._stores.writable_names()
+            else:
+                names = [self._stores.choose_writable(name) for name in wanted.stores]
         except BadRequest as error:
             raise Conflict(error.message) from None  # Nova takes 400 for "another node has begun the copy"
         # A client copies a backup in order to use it, so the copy doesn't belong in the store for backups.

@@ -19,7 +19,7 @@ from raftreg.service.age_clock import age_now
 from raftreg.service.backoff import Backoff
 from raftreg.wan.idle_timeout import IdleTimeout
 from zonegw.config.tenants import Tenants
-from zonegw.database import metadefs
+from zonegw.database import markers, metadefs
 from zonegw.database.store import Txn, uuid_text
 from zonegw.database.subsystem import Database
 from zonegw.errors import Degraded, FeedGone, RegistryAway, RegistryRefused, StorageFull
@@ -32,6 +32,7 @@ from zonegw.sync.intake import DataLifecycle, Intake
 from zonegw.sync.last_contact import LastContact, machine_clocks
 from zonegw.sync.learning import Learning
 from zonegw.sync.own_changes import OwnChanges
+from zonegw.sync.own_restriction import OwnRestriction
 from zonegw.sync.pauses import Pauses
 from zonegw.sync.tenant_set import TenantSet
 from zonegw.sync.uplink import Uplink
@@ -85,6 +86,7 @@ class FeedConsumer:
         self._own = own
         self._pauses = pauses
         self._learning = learning
+        self._restriction = OwnRestriction(db.store, source, db.config.zone)
         self._copy = BulkCopy(db, source.bulk, intake, data, self._wait_to_resume)
         self._catch_up = CatchUp(db.store, db.catalogue, source, intake, data.image_missing)
         clock = age_now if db.clock is time.monotonic else db.clock
@@ -221,12 +223,13 @@ class FeedConsumer:
         """Read from the registry the images that the catalogue lacks before it can follow the changefeed: all images,
         only the changed images, or none.
         """
+        self._resync |= self._restriction.needs_bootstrap()
         if start := await self._copy.complete(self._is_copy_wanted):
             await self._finish_resync(start, {})
         while self._has_lost:
             await self._fetch_lost()
         if self._has_gap:
-            is_enough = not self._resync and self._tenants.wants_all and self._tenants.holds_all(self._store.read())
+            is_enough = not self._resync and self._wants_all and self._tenants.holds_all(self._store.read())
             start = await self._catch_up.run(self._wait_to_resume) if is_enough else None
             if start:
                 await self._finish_resync(start, {})
@@ -277,8 +280,12 @@ class FeedConsumer:
             self._has_lost = True
             raise
 
+    @property
+    def _wants_all(self) -> bool:
+        return self._tenants.wants_all and not self._source.restricted
+
     def _is_copy_wanted(self, start: Position) -> bool:
-        return self._tenants.wants_all and (self._session.entered_at() or start)[0] == start[0]
+        return self._wants_all and (self._session.entered_at() or start)[0] == start[0]
 
     async def _learn(self, position: Position | None) -> None:
         if position is not None:
@@ -295,6 +302,7 @@ class FeedConsumer:
         Returns True if it was closed for the on-demand loading of projects (`Learning.has_work`).
         """
         await self._history.verify()
+        self._restriction.adopt()
         self._learning.decide()
         await self._make_complete()
         if not metadefs.are_complete(self._store.read()):
@@ -334,6 +342,8 @@ class FeedConsumer:
             finally:
                 self._idle = None
             if message is None or self._resync or self._has_lost:
+                break
+            if message["type"] == "heartbeat" and self._restriction.has_changed():
                 break
             if filling:
                 filling = self._fill(message)
@@ -437,19 +447,23 @@ class FeedConsumer:
                     "while its images were read"
                 )
             self._check_start(start)
+            if self._restriction.has_changed():
+                raise RegistryAway("this zone's list of projects has changed, so its images will be read again")
             self._intake.store_images(chunk["images"], start[1])
             self.last_error = None
             await self._store.durable()
         if start is None:
             raise RegistryAway("the registry's response to the bootstrap was empty, and had no feed position")
         await self._run_in_batches(self._forget_unseen, learn_at=start)  # long, if the zone has held all images
+        if restricted := self._source.restricted:
+            await self._run_in_batches(partial(markers.forget_others, is_kept=restricted.may_read))
         return await self._finish_resync(start, quarantined)
 
     async def _try_bulk_copy(self, start: Position, images: int) -> bool:
         """Fill the catalogue by a bulk copy if it is empty and the registry has many images. Return whether that was
         done.
         """
-        if not self._copy.is_worthwhile(images):
+        if self._source.restricted or not self._copy.is_worthwhile(images):
             return False
         self._check_start(start)
         self.last_error = None
@@ -470,6 +484,8 @@ class FeedConsumer:
             self._catalogue.begin_epoch(txn, start)
             self._catalogue.advance(txn, start)
             self._tenants.done(txn)
+            if not self._resync:  # else another bootstrap follows
+                self._restriction.record_bootstrap(txn)
             bulk_copy.end(txn)
             metadefs.begin_bootstrap(txn)
             self._intake.quarantine.end_resync(txn, quarantined)

@@ -86,7 +86,7 @@ class Learning:
         return self._is_possible() != self.is_on or (self.is_on and bool(self._new or self._parts))
 
     def _is_possible(self) -> bool:
-        return self._config.learn_tenants and self._level() >= ZONE_LEVEL
+        return self._config.learn_tenants and self._level() >= ZONE_LEVEL and not self._uplink.restricted
 
     def _level(self) -> int:
         return self._uplink.level or level.in_force(self._store.committed())
@@ -94,7 +94,8 @@ class Learning:
     def decide(self) -> None:
         """Switch on-demand loading of projects on if it is configured and the registry's feature level supports it.
 
-        Below that level the catalogue holds all images. Raises RegistryAway if the level is not known yet.
+        Below that level the catalogue holds all images, and in a restricted zone all that it may read. Raises
+        RegistryAway if the level is not known yet.
         """
         if not self._config.learn_tenants:
             return
@@ -104,7 +105,7 @@ class Learning:
         self._tenants.want(frozenset([learnt_projects.MARK] if self.is_on else []))
         if self.is_on:
             self._add(list(self._config.tenants))
-        else:
+        elif not self._uplink.restricted:
             logger.warning("registry.learn_tenants needs `raftreg level raise`; until then this zone holds all images")
         self._follow_new()
 

@@ -144,6 +144,11 @@ class RegistryCalls:
 
     # This zone's reports.
 
+    async def recover_restriction(self, zone: str, projects: list[str]) -> None:
+        """Resend a zone's list of projects to a restored registry that has lost it."""
+        with translated_errors():
+            await self._client.recover_restriction(zone, projects)
+
     async def set_places(
         self, places: Mapping[str, list[str] | None], others: list[str]
     ) -> dict[str, dict[str, Place]]:

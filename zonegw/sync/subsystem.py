@@ -7,7 +7,7 @@ from uuid import UUID
 
 from raftreg.credentials.holder import CertificateHolder
 from zonegw.blobs.subsystem import Blobs
-from zonegw.database import level
+from zonegw.database import level, restrictions
 from zonegw.database.subsystem import Database
 from zonegw.metrics import GatewayMetrics
 from zonegw.subsystem import Problems, Subsystem, Tasks
@@ -58,6 +58,7 @@ class Sync(Subsystem):
         self._holder = holder
         self.zones = Zones(store, uplink, limits, config.gateway)
         uplink.expect_zones(self.zones.count())
+        uplink.on_position(self.zones.check_epoch)
         self.retirement = Retirement(store, uplink, limits, db.now_us)
         self.revocations = Revocations(store, uplink, holder, limits) if holder else None
         self._link_monitor = LinkMonitor(db, uplink, blobs.machine.link.client)
@@ -99,6 +100,7 @@ class Sync(Subsystem):
         read = self._db.store.committed()
         return {
             "staleness_s": self.feed.staleness_s(),
+            "restricted_to": restrictions.get(read, self._db.config.zone)["projects"],
             "feed_resyncs": self.feed.resyncs,
             "bulk_copy": bulk_copy.document(read),
             "heartbeat_unanswered_s": self.uplink.unanswered_s(),
@@ -122,5 +124,6 @@ class Sync(Subsystem):
             "drain": drain,
             "feed": feed,
             "ids": self.sessions.grant_error,
+            "restrictions": self.zones.restrictions.problem,
             "link": self._link_monitor.problem(),
         }

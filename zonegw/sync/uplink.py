@@ -22,6 +22,7 @@ from raftreg.client.relays import Directory
 from raftreg.credentials.holder import CertificateHolder
 from raftreg.credentials.revocations import Revocation
 from raftreg.model.feature_levels import FEATURE_LEVEL
+from raftreg.model.restrictions import RestrictedZone
 from raftreg.protocol import cloud_size, wire
 from raftreg.protocol.zone_report import BYTES_MAX, ERRORS_CHARS_MAX, FIGURE_MAX, STORES_CHARS_MAX, ZoneReport
 from raftreg.service.age_clock import age_now
@@ -38,6 +39,7 @@ from zonegw.records import (
     Image,
     Position,
 )
+from zonegw.sync import registry_images
 from zonegw.sync.bulk_reads import BulkReads, OnFailure
 from zonegw.sync.registry_calls import RegistryCalls, parse_position, translated_errors
 from zonegw.sync.takeover import Takeover
@@ -51,6 +53,7 @@ _REASON_S = 0.5
 
 _REPORTED = ("staleness_s", "queue_depth", "queue_oldest_s", "parked", "runway_s", "ids_on_hand", "unregistered_images")
 LINK_FIGURES = ("link_round_trip_s", "link_sent_bytes_per_s", "link_received_bytes_per_s", "drain_estimate_s")
+_REPORTED_OF_GROUP = ("voters", "voters_connected", "older_gateways")
 _REPORTED_BYTES = ("dedup_uploaded_bytes", "dedup_stored_bytes", "copied_image_bytes", "copied_link_bytes")
 
 StatusSource = Callable[[], dict[str, Any]]
@@ -101,7 +104,7 @@ def _report(status: StatusSource, every_s: float, stores: list[str]) -> ZoneRepo
             if (value := document.get(name)) is not None
         }
         figures |= {name: min(max(document.get(name, 0), 0), BYTES_MAX) for name in _REPORTED_BYTES}
-        group = {name: document["group"][name] for name in ("voters", "voters_connected") if "group" in document}
+        group = {name: document["group"][name] for name in _REPORTED_OF_GROUP if name in document.get("group", ())}
         names = ",".join(document["errors"])[:ERRORS_CHARS_MAX]
         offered = ",".join(stores)
         if len(offered) <= STORES_CHARS_MAX:  # a truncated list would get valid rules refused
@@ -418,6 +421,8 @@ class Uplink(RegistryCalls):
         with translated_errors():
             async for chunk in self._client.bootstrap(wanted=self._wanted, on_failure=on_failure):
                 images = cast("list[Image]", chunk["images"])
+                if self.restricted:
+                    images = [image for image in images if not self._is_forbidden(image)]
                 yield {"images": images, "start": parse_position(chunk["start"]), "total": chunk.get("total", 0)}
 
     def feed_progress(self) -> object:
@@ -432,6 +437,18 @@ class Uplink(RegistryCalls):
         """
         zone = None if learnt is None else self._config.zone
         self._wanted = replace(self._wanted, tenants=learnt or frozenset(), zone=zone)
+
+    @property
+    def restricted(self) -> RestrictedZone | None:
+        """The rights by which this zone filters the registry's images, or None if it is unrestricted."""
+        return self._wanted.restricted
+
+    def restrict(self, restricted: RestrictedZone | None) -> None:
+        """Filter the registry's images by this zone's rights from now on. A restored registry may have lost them."""
+        self._wanted = replace(self._wanted, restricted=restricted)
+
+    def _is_forbidden(self, image: Any) -> bool:
+        return self.restricted is not None and registry_images.is_valid(image) and not self.restricted.may_read(image)
 
     def shows(self, image: Access) -> bool:
         """Return whether the changefeed includes the image, as it does for the zone's tenants and for replicas in this
@@ -463,7 +480,12 @@ class Uplink(RegistryCalls):
                     raise errors.GatewayRetired(f"zone {self._config.zone} is retired")
                 if message.get("kind") == "revocation":
                     self._report_revocation(message)
-                yield cast("FeedMessage", message | {"position": parse_position(message["cursor"])})
+                position = parse_position(message["cursor"])
+                if self._wanted.restricted and self._is_forbidden(message.get("image")):
+                    if message["type"] == "change":
+                        yield cast("FeedMessage", {"type": "gone", "uuid": message.get("uuid"), "position": position})
+                    continue
+                yield cast("FeedMessage", message | {"position": position})
 
 
 def _describe_failed_heartbeat(error: Exception) -> str:

@@ -22,6 +22,8 @@ from zonegw.database import zone_end
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import DamagedRow, Store, Txn
 from zonegw.errors import RegistryAway, RegistryRefused, StorageFull
+from zonegw.records import Position
+from zonegw.sync.restrictions import Restrictions, RestrictionsLink
 
 logger = logging.getLogger(__name__)
 
@@ -36,7 +38,7 @@ current.
 """
 
 
-class Source(Protocol):
+class Source(RestrictionsLink, Protocol):
     """The part of the uplink that fetches the registry's list of zones."""
 
     async def directory(self, known: str | None) -> Directory: ...
@@ -57,7 +59,8 @@ def known_zones(txn: Txn) -> dict[str, list[str]]:
 def _hash_of_rows(txn: Txn) -> bytes:
     """Return a hash of the stored zone rows, to detect that the changefeed or an older release has changed them."""
     retired = msgspec.msgpack.encode(zone_end.retired_zones(txn))
-    return hashlib.sha256(retired + (txn.get("meta", _KEY) or b"")).digest()
+    # The prefix invalidates the digest of a release that ignored the restrictions in the list.
+    return hashlib.sha256(b"restrictions" + retired + (txn.get("meta", _KEY) or b"")).digest()
 
 
 class Zones:
@@ -69,6 +72,8 @@ class Zones:
         self._serving: tuple[object, list[str]] = None, []
         self._store = store
         self._source = source
+        self.restrictions = Restrictions(store, source)
+        self._epoch = 0
         self._limits = limits
         self._refresh_requested = asyncio.Event()
         # The list and the feed can overtake each other. These zones came from the feed since the list was last
@@ -101,6 +106,7 @@ class Zones:
         digest, listed = await self._source.directory(digest if stored_hash == _hash_of_rows(read) else None)
         if listed is None:
             return
+        await self.restrictions.update(listed)
         self._listed_versions = {name: _version(zone) for name, zone in listed.items()}
         known: dict[str, list[str]] = {}
         retired = []
@@ -112,13 +118,14 @@ class Zones:
                 self._warn_of_other_gateways(name, zone.get("gateways") or {})
         newer = {name: urls for name, (version, urls) in self._taken.items() if not self._is_listed(name, version)}
         is_as_listed = all(known.get(name) == urls for name, urls in newer.items())
+        is_settled = is_as_listed and not self.restrictions.problem
         known |= newer
         retired.sort()
         with self._store.transaction() as txn:
             if (known, retired) != (txn.row("meta", _KEY), zone_end.retired_zones(txn)):
                 txn.put_row("meta", _KEY, known)
                 zone_end.set_retired_zones(txn, retired)
-            txn.put_row("meta", _DIGEST_KEY, (digest if is_as_listed else None, _hash_of_rows(txn)))
+            txn.put_row("meta", _DIGEST_KEY, (digest if is_settled else None, _hash_of_rows(txn)))
         await self._store.durable()
 
     def _warn_of_other_gateways(self, zone: str, gateways: dict[str, Any]) -> None:
@@ -148,6 +155,8 @@ class Zones:
             name = msgspec.convert(zone["zone"], str)
             endpoints = _endpoints(zone)
             self._taken[name] = _version(zone), endpoints
+            if self.restrictions.is_outdated(txn, zone):
+                self.refresh_soon()
             if self._is_listed(name, _version(zone)):
                 return
             known = known_zones(txn)
@@ -159,6 +168,12 @@ class Zones:
 
     def _is_listed(self, name: str, version: int) -> bool:
         return 0 < version <= self._listed_versions.get(name, 0)
+
+    def check_epoch(self, position: Position, _age_s: float) -> None:
+        """Fetch the zone list at once if a heartbeat shows a restore, which may have lost restrictions."""
+        if self._epoch not in (0, position[0]):
+            self.refresh_soon()
+        self._epoch = position[0]
 
     def refresh_soon(self) -> None:
         """Schedule a fetch of the full zone list, for cases in which the changefeed doesn't suffice."""
@@ -172,7 +187,7 @@ class Zones:
                 await self.refresh()
                 for _ in range(FEED_TRUSTED_PERIODS):
                     await self._wait(self._limits.zones_refresh_s)
-                    if self._refresh_requested.is_set() or not feed_is_current():
+                    if self._refresh_requested.is_set() or not feed_is_current() or self.restrictions.problem:
                         break
             except (RegistryAway, RegistryRefused, StorageFull):
                 await asyncio.sleep(self._limits.retry_delay_max_s)

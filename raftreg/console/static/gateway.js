@@ -78,9 +78,15 @@ function withStatus(board, status) {
     groups: [
       { title: "Gateways", cards },
       { title: "Link", cards: [linkCard(status)] },
+      ...(status.restricted_to ? [{ title: "Restriction", cards: [restrictionCard(status.restricted_to)] }] : []),
     ],
     parked,
   };
+}
+
+function restrictionCard(projects) {
+  const note = projects.join(", ");
+  return { name: counted(projects.length, "project"), badge: "restricted", tone: "good", note, facts: [], problems: [] };
 }
 
 function linkCard(status) {

@@ -113,7 +113,7 @@ function peerCard({ name, kind, connected, lag, status, failure }, leader) {
   };
 }
 
-function zoneCard({ zone, live, since, retired, silent_s: silent, report, problem }) {
+function zoneCard({ zone, live, since, retired, restricted_to: projects, silent_s: silent, report, problem }) {
   const card = { name: zone, facts: [], problems: [] };
   if (retired) return { ...card, badge: "retired", tone: "idle" };
   if (report) {
@@ -125,6 +125,7 @@ function zoneCard({ zone, live, since, retired, silent_s: silent, report, proble
       ...linkFacts(report),
     ];
   }
+  if (projects) card.facts.push(["Restricted to", counted(projects.length, "project")]);
   const lateInS = (report?.every_s ?? LATE_S) + lateAfterS(report) - silent;
   if (!live || lateInS < 0) {
     const how = live ? `No heartbeat for ${duration(silent)}` : `Its lease expired at ${moment(since / 1000)}`;

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, cast
 
+from raftreg.model.restrictions import RestrictedZone
+from raftreg.state import zone_rights
 from raftreg.state.context import Context, Refused
 from raftreg.state.copies import replication
 from raftreg.state.encoding.tables import image_key, pack, tombstone_key, uuid_key
@@ -44,6 +46,8 @@ def offer_copy(ctx: Context, command: OfferCopy) -> CopyOffered:
     offered = _image_of(command)
     copy: CopyRef = {"uuid": offered["uuid"], "number": offered["number"], "created_at": offered["created_at"]}
     number, image, tombstone = standing.find(ctx.view, copy)
+    if sender := zone_rights.restricted_sender(ctx, command):
+        _check_restricted(sender, offered, image, tombstone)
     if image is not None:
         _add_to(ctx, command, image, offered)
     elif number is not None:
@@ -51,6 +55,21 @@ def offer_copy(ctx: Context, command: OfferCopy) -> CopyOffered:
     if not number:
         number = _register(ctx, command, offered)
     return {"number": number, "revision": ctx.head.revision}
+
+
+def _check_restricted(sender: RestrictedZone, offered: Image, image: Image | None, tombstone: Tombstone | None) -> None:
+    """Refuse an offer by which a restricted zone would claim a replica or a retained copy of another project's
+    image.
+    """
+    if image is not None:
+        zone_rights.check_readable(sender, image)
+        is_allowed = sender.controls(image) or sender.is_replica_zone(image) or "replication" not in offered
+    else:
+        zone_rights.check_write(sender, None, offered)
+        zone_rights.check_server(sender, None, offered)
+        is_allowed = tombstone is None or sender.controls(tombstone)
+    if not is_allowed:
+        raise Refused("forbidden", sender.refusal("register this copy of another project's image again"))
 
 
 def _image_of(command: OfferCopy) -> Image:

@@ -8,6 +8,7 @@ ordinary location.
 from __future__ import annotations
 
 from raftreg.model import public_images
+from raftreg.state import zone_rights
 from raftreg.state.context import Context, Refused
 from raftreg.state.images import image_lookup, image_writes, locations
 from raftreg.state.schema import Image, Location, NewLocation, Reported, SetPrefetched
@@ -21,6 +22,8 @@ def set_prefetched(ctx: Context, command: SetPrefetched) -> Reported:
     given = command["location"]
     require_zone(ctx, zone)
     packed, before = image_lookup.find_image(ctx, {"uuid": command["uuid"]}, None)
+    if given is not None and (sender := zone_rights.restricted_sender(ctx, command)):
+        zone_rights.check_readable(sender, before)
     old = next((copy for copy in before["locations"] if copy["zone"] == zone and "prefetched" in copy), None)
     new = None if given is None else _checked_location(ctx, before, zone, given)
     if new == old or (old is None and not _can_add_location(before, zone)):

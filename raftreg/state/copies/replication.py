@@ -12,6 +12,7 @@ from functools import lru_cache
 from itertools import chain, islice
 
 from raftreg.model import recovery_points
+from raftreg.state import zone_rights
 from raftreg.state.context import Context
 from raftreg.state.copies import places
 from raftreg.state.encoding.image_rows import unpack_image
@@ -214,8 +215,14 @@ def _candidates(view: View, rule: Rule, image: Image, holders: dict[str, bool], 
         yield from (zone for zone in present if zone == home or zone in named)
         yield from sorted(named, key=lambda zone: hash16(pack([home, image["owner"], zone])))
     else:
-        yield from present
-        yield from _ring(view, home or "")
+        yield from (zone for zone in present if zone == home or zone in planned or _serves_owner(view, zone, image))
+        yield from (zone for zone in _ring(view, home or "") if _serves_owner(view, zone, image))
+
+
+def _serves_owner(view: View, zone: str, image: Image) -> bool:
+    """Return whether a rule that names no zones may choose `zone`. A restricted zone gets only its projects' images."""
+    restricted = zone_rights.restricted_zone(view, zone)
+    return restricted is None or image["owner"] in restricted.projects
 
 
 def _unique(zones: Iterable[str]) -> Iterator[str]:
@@ -260,8 +267,10 @@ def zone_changed(ctx: Context, zone: Zone) -> None:
     copies_max = max((rule["copies"] for rule in rules if "to_zones" not in rule), default=0)
     if not rules:
         return
-    serving = islice(_ring(ctx.view, ""), copies_max + 1)
-    if "retired" in zone or 0 < len(list(serving)) <= copies_max:
+    unrestricted = (name for name in _ring(ctx.view, "") if not zone_rights.restricted_zone(ctx.view, name))
+    serving = list(islice(unrestricted, copies_max + 1))
+    is_candidate = bool(serving) or (copies_max > 0 and "restriction" in zone)
+    if "retired" in zone or (is_candidate and len(serving) <= copies_max):
         begin_pass(ctx)
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, cast
 
+from raftreg.state import zone_rights
 from raftreg.state.context import Context, Refused
 from raftreg.state.copies import replication
 from raftreg.state.copies.deletions import holders
@@ -124,6 +125,25 @@ def _new_image(ctx: Context, command: CreateImage, home_zone: str | None) -> Ima
 # -- checks of update and delete ----------------------------------------------------------------------------------
 
 
+def _find_changeable(ctx: Context, command: UpdateImage | DeleteImage, session: Session | None) -> tuple[bytes, Image]:
+    """Return the row and the image that a command names. Refuse a restricted zone that may not send it for that image.
+
+    The result of an update is checked when it is saved.
+    """
+    ref = command["image"]
+    sender = zone_rights.restricted_sender(ctx, command)
+    if sender is None:
+        return find_image(ctx, ref, session)
+    if "uuid" not in ref and "sequence" not in ref:  # the refusals would reveal the UUIDs of deleted images
+        raise Refused("forbidden", sender.refusal("name an image by its number alone"))
+    packed, image = find_image(ctx, ref, session)
+    zone_rights.check_readable(sender, image)
+    concerns_own_part = any(command.get(name) for name in ("add_locations", "remove_locations", "set_members"))
+    if "undeleted" in command or not concerns_own_part:
+        zone_rights.check_write(sender, image, None)  # it needs full control, like a delete
+    return packed, image
+
+
 def check_home_zone(ctx: Context, command: UpdateImage | DeleteImage, image: Image) -> None:
     """Refuse a write from another zone while the image's home zone is unreachable, since it may have conflicting
     writes.
@@ -158,7 +178,7 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
     `attribute_versions`. The first change in a new epoch records the version before it as `epoch_version`.
     """
     own_changes = pipelining.require_applied(ctx, command, session)
-    packed, image = find_image(ctx, command["image"], session)
+    packed, image = _find_changeable(ctx, command, session)
     if command.get("late_hashes"):
         hashed, names = late_hashes.with_late_hashes(image, command)
         save_changed(ctx, command, packed, image, hashed, names, keeps_date=True)
@@ -376,7 +396,7 @@ def _formats(image: Image) -> tuple[str | None, str | None]:
 def delete_image(ctx: Context, command: DeleteImage, session: Session | None = None) -> ImageRemoved:
     """Replace an image by a tombstone. A delete overrides concurrent changes, so `base_version` is ignored."""
     pipelining.require_applied(ctx, command, session)
-    _, image = find_image(ctx, command["image"], session)
+    _, image = _find_changeable(ctx, command, session)
     check_home_zone(ctx, command, image)
     if image["protected"]:
         raise Refused("protected", f"image {image['number']} is protected; unprotect it first", number=image["number"])

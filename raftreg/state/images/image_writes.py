@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from raftreg.state import zone_rights
 from raftreg.state.context import Context, Refused
 from raftreg.state.copies import replication
 from raftreg.state.encoding import image_rows
@@ -41,7 +42,7 @@ def save_new(
     `like` is an earlier version of the image that the registry has lost. With it, `backup_of` and `replication` carry
     over from that version, and the caller must have checked the number.
     """
-    _set_derived_fields(ctx, command, like, image)
+    _authorize_and_derive(ctx, command, None, image, like)
     charged = updated_usage(ctx, None, image, by_quota=command["op"] == "create_image")
     if number is not None and like is None:
         check_claim(ctx, command, number, session)
@@ -86,7 +87,7 @@ def save_changed(
     is given, `backup_of` and `replication` carry over from that image instead of `before`. With `like`, and for imports
     from Glance, quotas are not enforced, and no later update conflicts with this change.
     """
-    _set_derived_fields(ctx, command, like or before, image)
+    _authorize_and_derive(ctx, command, before, image, like or before)
     is_import = command["op"] in IMPORT_OPS or like is not None
     charged = updated_usage(ctx, before, image, by_quota=not is_import)
     if image["revision"] <= ctx.epoch()["revision"]:
@@ -180,6 +181,18 @@ def record_change(
         ctx.record("image", command, {**fields, "deleted": True})
     else:
         ctx.record("image", command, fields, "image", packed)
+
+
+def _authorize_and_derive(
+    ctx: Context, command: Command, before: Image | None, image: Image, like: Image | None
+) -> None:
+    """Refuse a write that the restriction of the sender's zone forbids, and set the derived fields from `like`."""
+    sender = zone_rights.restricted_sender(ctx, command)
+    if sender:
+        zone_rights.check_write(sender, before, image)
+    _set_derived_fields(ctx, command, like, image)
+    if sender:
+        zone_rights.check_server(sender, before, image)
 
 
 def _set_derived_fields(ctx: Context, command: Command, before: Image | None, image: Image) -> None:

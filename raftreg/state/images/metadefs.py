@@ -5,6 +5,7 @@ A namespace is one row with all that is in it, so that a change of any part is o
 
 from __future__ import annotations
 
+from raftreg.model import feature_levels
 from raftreg.state.context import Context, Refused
 from raftreg.state.encoding.tables import METADEFS, metadef_key, pack, prefix_end
 from raftreg.state.schema import Metadef, MetadefSet, SetMetadef
@@ -27,9 +28,12 @@ def set_metadef(ctx: Context, command: SetMetadef) -> MetadefSet:
     if old is None and ctx.view.count(METADEFS, prefix_end(METADEFS)) >= METADEFS_MAX:
         raise Refused("too_many_metadefs", f"there are {METADEFS_MAX} namespaces, which is the most: delete one")
     revision = ctx.next_revision()
+    fields: dict[str, object] = {"namespace": name}
+    if old is not None and ctx.head.level >= feature_levels.RESTRICTIONS:
+        fields["before"] = {field: old["definition"].get(field) for field in ("owner", "visibility")}
     if definition is None:
         ctx.delete(metadef_key(name))
-        ctx.record("metadef", command, {"namespace": name, "metadef": None})
+        ctx.record("metadef", command, {**fields, "metadef": None})
         return {"namespace": name, "changed": True, "revision": revision}
     new: Metadef = {
         "namespace": name,
@@ -40,5 +44,5 @@ def set_metadef(ctx: Context, command: SetMetadef) -> MetadefSet:
     }
     packed = pack(new)
     ctx.put(metadef_key(name), packed)
-    ctx.record("metadef", command, {"namespace": name}, "metadef", packed)
+    ctx.record("metadef", command, fields, "metadef", packed)
     return {"namespace": name, "changed": True, "revision": revision}

@@ -244,6 +244,22 @@ class RetireZone(_Command):
     force: NotRequired[bool]
 
 
+class RestrictZone(_Command):
+    """The command that replaces the list of projects to which a zone is restricted. None lifts the restriction."""
+
+    op: Literal["restrict_zone"]
+    zone: str
+    projects: list[str] | None
+
+
+class RecoverRestriction(_Command):
+    """The command with which a gateway narrows a zone's list of projects again, after a restore has lost that list."""
+
+    op: Literal["recover_restriction"]
+    zone: str
+    projects: list[str]
+
+
 class RevokeCertificates(_Command, Revocation):
     """The command that records a revocation of certificates."""
 
@@ -455,6 +471,8 @@ Command = (
     | RegisterGateway
     | SetZoneLease
     | RetireZone
+    | RestrictZone
+    | RecoverRestriction
     | RevokeCertificates
     | CompactChanges
     | AddArchiveFile

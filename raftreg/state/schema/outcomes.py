@@ -124,6 +124,15 @@ class ZoneWritten(_Revised):
 
 
 @final
+class ZoneRestricted(_Revised):
+    """The result of a change of a zone's restriction. The API adds `warnings` about zones that don't enforce it yet."""
+
+    zone: Zone
+    changed: bool
+    warnings: NotRequired[list[str]]
+
+
+@final
 class ZoneRetiring(_Revised):
     """The result of one step of a zone's retirement. With `more`, images are left, and the command must be repeated."""
 
@@ -244,6 +253,7 @@ Ok = (
     | OperationApplied
     | ZoneWritten
     | ZoneRetiring
+    | ZoneRestricted
     | CertificatesRevoked
     | ChangesCompacted
     | ArchiveChanged
@@ -402,6 +412,8 @@ class MetadefChange(_Change):
     kind: Literal["metadef"]
     namespace: str
     metadef: Metadef | None
+    before: NotRequired[dict[str, str | None]]
+    """The former `owner` and `visibility`, by which the feed filters the change. Consumers don't get this field."""
 
 
 class RevocationChange(_Change):

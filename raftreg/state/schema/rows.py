@@ -11,6 +11,7 @@ from raftreg.model.images import (
     Location,
     Visibility,
 )
+from raftreg.model.restrictions import Restriction
 
 Fenced = Literal["diverged", "superseded", "retired", "revoked"]
 Capability = str | int | bool | None
@@ -210,6 +211,11 @@ class Zone(TypedDict):
     since: int
     gateways: dict[str, ZoneGateway]
     retired: NotRequired[Retirement]
+    restriction: NotRequired[Restriction]
+    level: NotRequired[int]
+    """The feature level in force when the zone's lease last expired, from level 7 on. Its gateways support that
+    level.
+    """
 
 
 class LostImage(TypedDict):

@@ -12,7 +12,7 @@ from itertools import islice, takewhile
 from raftreg.model import feature_levels, recovery_points
 from raftreg.model.recovery_points import disk_of, holders, order, server_of, zone_of
 from raftreg.model.server_description import is_partial
-from raftreg.state import queries
+from raftreg.state import queries, zone_rights
 from raftreg.state.context import Context, Refused
 from raftreg.state.copies import places, replication
 from raftreg.state.encoding.image_rows import unpack_image
@@ -373,7 +373,10 @@ def report_servers(ctx: Context, command: ReportServers) -> DoubtsSet:
     zone = command["zone"]
     changed = False
     require_zone(ctx, zone)
+    sender = zone_rights.restricted_sender(ctx, command)
     for reported in command["findings"]:
+        if sender and reported["project"] not in sender.projects:
+            continue  # a refusal would also hold up the findings of the zone's own projects
         row = rows.read(ctx.view, rows.key_of((reported["server"], reported["project"])))
         finding: ZoneFinding = {**reported, "zone": zone}
         if finding == row.finding:
@@ -404,6 +407,8 @@ def record_drill(ctx: Context, command: RecordDrill) -> DrillRecorded:
     row = None if server is None else rows.read(ctx.view, rows.key_of(server))
     if server is None or row is None or not row.place:
         raise Refused("server_not_found", f"image {uuid} is deleted, or is no backup of a server in the report")
+    if (sender := zone_rights.restricted_sender(ctx, command)) and server[1] not in sender.projects:
+        raise Refused("forbidden", sender.refusal("record drills of other projects' servers"))
     row.drill = Drill(
         ctx.time_us // 1_000_000, command["zone"], bytes.fromhex(uuid.replace("-", "")), command["failure"]
     )

@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, get_args
 
-from raftreg.model import findings, public_images
+from raftreg.model import findings, public_images, restrictions
 from raftreg.model.recovery_points import DISK_FORM, ORDER_FORM
 from raftreg.state.limits import (
     ACTOR_CHARS_MAX,
@@ -205,3 +205,10 @@ def check_capabilities(value: Any, name: str) -> None:
 
 
 check_sequences = _list_of(integer(1), "a sequence number", FOLLOWS_MAX)
+
+
+def check_projects(value: Any, name: str) -> None:
+    """Validate the list of project IDs to which a zone is restricted."""
+    check_list(value, name, restrictions.PROJECTS_MAX)
+    for project in value:
+        text(NAME_CHARS_MAX, empty=False)(project, f"each of {name}")

@@ -5,6 +5,7 @@ The leader keeps heartbeats in memory; only changes of a lease are commands.
 
 from __future__ import annotations
 
+from raftreg.model import feature_levels
 from raftreg.state.context import Context, Refused
 from raftreg.state.copies.replication import zone_changed
 from raftreg.state.encoding.tables import gateway_key, pack, zone_key
@@ -43,7 +44,7 @@ def save_gateway(ctx: Context, row: Gateway) -> None:
 def register_zone(ctx: Context, command: RegisterZone) -> ZoneWritten:
     """Register a zone, or change its endpoint and capabilities. Repeating it changes nothing."""
     refuse_retired(ctx, command["zone"])
-    zone = _zone_or_new(ctx, command["zone"])
+    zone = zone_or_new(ctx, command["zone"])
     endpoint = command.get("endpoint")
     capabilities = command.get("capabilities")
     if endpoint is None:
@@ -78,7 +79,7 @@ def ensure_gateway(ctx: Context, command: Command, gateway: str, zone: str, endp
         if row["zone"] != zone:
             raise Refused("gateway_elsewhere", f"gateway {gateway} belongs to zone {row['zone']}", zone=row["zone"])
         return row
-    home = _zone_or_new(ctx, zone)
+    home = zone_or_new(ctx, zone)
     if len(home["gateways"]) >= GATEWAYS_PER_ZONE_MAX:
         raise Refused("too_many_gateways", f"zone {zone} has {GATEWAYS_PER_ZONE_MAX} gateways, which is the most")
     home["gateways"][gateway] = {"endpoint": endpoint}
@@ -107,10 +108,12 @@ def set_zone_lease(ctx: Context, command: SetZoneLease) -> ZoneWritten:
     refuse_retired(ctx, command["zone"])
     zone["live"] = command["live"]
     zone["since"] = ctx.time_us
+    if not zone["live"] and ctx.head.level >= feature_levels.RESTRICTIONS:
+        zone["level"] = ctx.head.level
     return save_zone(ctx, command, zone)
 
 
-def _zone_or_new(ctx: Context, zone: str) -> Zone:
+def zone_or_new(ctx: Context, zone: str) -> Zone:
     """Return the zone's row, or a new one if the zone is not registered. A new row has version 0 until it is saved."""
     row = zone_row(ctx, zone)
     if row is None:

@@ -11,6 +11,8 @@ stay as they are: queries leave a retired zone out of their `holders`.
 
 from __future__ import annotations
 
+from raftreg.model.restrictions import projects_of
+from raftreg.state import zone_rights
 from raftreg.state.context import Context, Refused
 from raftreg.state.encoding.image_rows import unpack_image
 from raftreg.state.encoding.tables import IMAGES, View, holdings_key, image_key, pack, prefix_end, zone_key
@@ -62,6 +64,12 @@ def check(view: View, name: str, new_home: str) -> Zone:
         )
     if is_retired(view, new_home):
         raise Refused("zone_retired", f"the new home {new_home} is retired; name another zone", zone=new_home)
+    heir = zone_rights.restricted_zone(view, new_home)
+    projects = projects_of(zone)
+    if heir and "retired" not in zone and (projects is None or not heir.projects.issuperset(projects)):
+        raise Refused(
+            "invalid", f"the new home {new_home} is restricted, and lacks projects of {name}; name another zone"
+        )
     return zone
 
 

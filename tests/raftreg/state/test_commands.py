@@ -65,6 +65,8 @@ GOOD: list[dict[str, Any]] = [
     {"op": "register_gateway", "zone": "fra", "gateway": "gw1", "endpoint": None},
     {"op": "set_zone_lease", "zone": "fra", "live": True, "if_version": 1},
     {"op": "retire_zone", "zone": "fra", "new_home": "ams", "force": True},
+    {"op": "restrict_zone", "zone": "fra", "projects": ["demo"]},
+    {"op": "recover_restriction", "zone": "fra", "projects": ["demo"]},
     {"op": "set_rule", "name": "r", "rule": {"to_zones": ["ams"], "copies": 2, "properties": {"a": "b"}}},
     {"op": "apply_rules"},
     {"op": "forget_servers", "servers": [{"server": "web", "project": None}]},

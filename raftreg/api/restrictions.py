@@ -1,0 +1,131 @@
+"""The routes that restrict a zone to a list of projects, and the check that all zones can enforce the list."""
+
+from collections.abc import Iterator
+from typing import Any
+
+from aiohttp import web
+
+from raftreg import errors
+from raftreg.api.bodies import Body
+from raftreg.api.context import LEADER_DEADLINE, Handlers
+from raftreg.model import feature_levels
+from raftreg.model.restrictions import projects_of
+from raftreg.peer.leases import LeaseKeeper
+from raftreg.peer.levels import admit
+from raftreg.protocol import wire
+from raftreg.service.human_values import first_names
+from raftreg.state import commands, queries
+from raftreg.state.copies import replication
+from raftreg.state.encoding.tables import View
+from raftreg.state.schema import Zone
+from raftreg.state.validators.values import Invalid
+
+
+class RestrictionBody(Body):
+    """The body that sets a zone's projects, or lifts its restriction with None.
+
+    `force` accepts unreachable gateways whose release is unknown.
+    """
+
+    projects: list[Any] | None
+    force: bool | None = None
+
+
+class RecoveryBody(Body):
+    projects: list[Any]
+
+
+class Restrictions(Handlers):
+    """Handlers of /registry/v1/zones/{zone}/restriction."""
+
+    def routes(self) -> list[web.RouteDef]:
+        path = f"{wire.PREFIX}/zones/{{zone}}/restriction"
+        return [web.put(path, self.replace), web.post(f"{path}/recovery", self.recover)]
+
+    async def replace(self, request: web.Request) -> web.Response:
+        """Replace or lift a zone's list of projects, and respond with {"zone", "changed", "warnings"}. Idempotent."""
+        context = self._context
+        name = request.match_info["zone"]
+        body = await context.body(request, RestrictionBody)
+        try:
+            command = commands.validate({"op": "restrict_zone", "zone": name, "projects": body.projects})
+        except Invalid as invalid:
+            raise errors.BadRequest(str(invalid)) from None
+        # Only the leader has the heartbeats.
+        if (leader := await context.leadership.wait_for_leader(LEADER_DEADLINE.get())) != context.peer_name:
+            raise errors.NotLeader(leader)
+        view = await context.view(request)
+        admit(view, [command])
+        zone = queries.get_zone(view, name)
+        warnings: list[str] = []
+        if zone is not None and body.projects is not None:
+            old = projects_of(zone)
+            is_narrower = old is None or not {*old} <= {*body.projects}
+            warnings += _check_gateways(context.leases, is_narrower=is_narrower, is_forced=bool(body.force))
+            warnings += _remarks(view, zone, body.projects, is_narrower=is_narrower)
+        done = await context.propose(request, command)
+        return context.respond(request, {**done, "warnings": warnings})
+
+    async def recover(self, request: web.Request) -> web.Response:
+        """Narrow a zone's list again after a restore has lost it, and respond with {"zone", "changed"}. Idempotent."""
+        body = await self._context.body(request, RecoveryBody)
+        command = {"op": "recover_restriction", "zone": request.match_info["zone"], "projects": body.projects}
+        return await self._context.write(request, command)
+
+
+def _check_gateways(leases: LeaseKeeper, *, is_narrower: bool, is_forced: bool) -> Iterator[str]:
+    """Yield warnings about the zones that may not enforce a list. Raises Conflict if they forbid a narrower list.
+
+    The feature level is not enough: it was raised without the zones that were unreachable, and without the followers of
+    groups. Both still serve image data.
+    """
+    levels = leases.levels()
+    too_old = []
+    unknown = []
+    unreachable = []
+    for name, zone in sorted(leases.zones.rows().items()):
+        if not any(gateway["endpoint"] for gateway in zone["gateways"].values()):
+            continue
+        _, report = leases.last_heartbeat(name)
+        lacks_gateway = report is not None and report.voters != report.voters_connected
+        if report is not None and report.older_gateways:
+            too_old.append(name)
+        elif not zone["live"] and zone.get("level", 0) >= feature_levels.RESTRICTIONS:
+            unreachable.append(name)
+        elif lacks_gateway or not any(map(levels.get, zone["gateways"])):
+            unknown.append(name)
+    if too_old:
+        problem = f"these zones have gateways that are too old to enforce a restriction: {first_names(too_old)}"
+        if is_narrower:
+            raise errors.Conflict(f"{problem}. Upgrade them first")
+        yield problem
+    if unknown:
+        problem = f"these zones have unreachable gateways that may be too old to enforce a restriction: {first_names(unknown)}"
+        if is_narrower and not is_forced:
+            raise errors.Conflict(f"{problem}. Upgrade and connect them, or accept that with --force")
+        yield problem
+    if unreachable:
+        yield f"these zones are unreachable, and enforce their last list until they reconnect: {first_names(unreachable)}"
+
+
+def _remarks(view: View, zone: Zone, projects: list[str], *, is_narrower: bool) -> Iterator[str]:
+    """Yield warnings about likely mistakes in a zone's new list, and about what the zone still has of other
+    projects.
+    """
+    name = zone["zone"]
+    old = projects_of(zone) or []
+    if empty := [
+        project for project in projects if project not in old and not queries.get_project(view, project)["images"]
+    ]:
+        yield f"these projects own no image, so check that they are IDs and not names: {first_names(empty)}"
+    if removed := [project for project in old if project not in projects]:
+        yield f"the new list replaces the old one, so {name} loses these projects: {first_names(removed)}"
+    for rule_name, rule in replication.rules_of(view).items():
+        targets = (replication.successor_zone(view, target) for target in rule.get("to_zones", ()))
+        if name in targets and ("projects" not in rule or not {*rule["projects"]} <= {*projects}):
+            yield f"rule {rule_name} may still copy images of other projects to {name}"
+    if is_narrower and zone["gateways"]:
+        yield (
+            f"{name} has already run: its data stores keep what they hold of other projects, and removed metadata can "
+            "be recovered from its disks. See docs/guide/edges.md#narrow-a-list"
+        )

@@ -1,0 +1,82 @@
+"""`raftreg zone restrict` and `unrestrict`: set and lift the list of projects that a zone may serve."""
+
+import argparse
+import re
+from collections.abc import Mapping
+
+from raftreg.cli.connection import DONE, Commands, add_command, call_registry, print_json, print_warnings
+from raftreg.model.restrictions import projects_of
+from raftreg.service.human_values import first_names
+from raftreg.state.schema import Zone
+
+_DESCRIPTION = """\
+Restrict a zone to a list of projects, so that a stolen gateway exposes no others. The list replaces the previous one.
+
+The zone then reads only public and community images, those that its projects own or are members of, and those that a
+rule copies there. It changes only its projects' images, and publishes none. The registry and all other zones enforce
+this. Restrict a zone before its gateway first starts: `raftreg zone add` registers it.
+
+It needs feature level 7 (`raftreg level raise`). See docs/guide/edges.md.
+"""
+
+
+def add(verbs: Commands) -> None:
+    restrict = add_command(verbs, "restrict", "restrict a zone to a list of projects", _set, description=_DESCRIPTION)
+    restrict.add_argument("zone", metavar="ZONE", help="the zone's name")
+    restrict.add_argument(
+        "--project",
+        action="append",
+        required=True,
+        type=_project_id,
+        metavar="ID",
+        help="the ID of a project, as `raftreg project list` shows it; repeat it for each project",
+    )
+    restrict.add_argument(
+        "--force", action="store_true", help="accept unreachable gateways that may be too old to enforce the list"
+    )
+    unrestrict = add_command(verbs, "unrestrict", "give a restricted zone access to all projects again", _set)
+    unrestrict.add_argument("zone", metavar="ZONE", help="the zone's name")
+    unrestrict.set_defaults(project=None, force=False)
+
+
+def _project_id(text: str) -> str:
+    if not re.fullmatch(r"[^\s,]+", text):
+        raise argparse.ArgumentTypeError(f"{text!r} is not one project ID: repeat --project for each project")
+    return text
+
+
+def _set(arguments: argparse.Namespace) -> int:
+    done = call_registry(
+        arguments, lambda client: client.restrict_zone(arguments.zone, arguments.project, force=arguments.force)
+    )
+    if arguments.json:
+        print_json(done)
+        return DONE
+    state = "not restricted" if arguments.project is None else f"restricted to {describe(done['zone'])}"
+    print(f"zone {arguments.zone} is {state}{'' if done['changed'] else ', as before'}")
+    print_warnings(done["warnings"])
+    return DONE
+
+
+def describe(zone: Zone) -> str | None:
+    """Return the projects of a restricted zone as text, or None for an unrestricted zone."""
+    projects = projects_of(zone)
+    if projects is None:
+        return None
+    origin = " (recovered from a gateway after a restore)" if "recovered" in zone["restriction"] else ""
+    return (", ".join(projects) or "no project") + origin
+
+
+def summarize(zones: Mapping[str, Zone]) -> list[str]:
+    """Return the lines of `raftreg status` about restricted zones."""
+    restricted = [name for name, zone in zones.items() if projects_of(zone) is not None and "retired" not in zone]
+    recovered = [name for name in restricted if "recovered" in zones[name]["restriction"]]
+    lines = []
+    if restricted:
+        lines.append(f"restricted zones: {first_names(restricted)}; `raftreg zone show ZONE` lists the projects")
+    if recovered:
+        lines.append(
+            f"gateways have recovered the restrictions of {first_names(recovered)} after a restore: check the lists, and "
+            "confirm them with `raftreg zone restrict`"
+        )
+    return lines

@@ -6,6 +6,7 @@ import msgspec
 
 from zonegw.servers.adapters.gateway import Image
 from zonegw.servers.adapters.nova_records import Server
+from zonegw.servers.backup.free_text import TextFilter
 from zonegw.servers.backup.new_point import NewPoint
 from zonegw.servers.backup.rotation import OwnBackups
 from zonegw.servers.backup.server_settings import describe
@@ -43,7 +44,9 @@ def nova_server(**fields):
 
 
 def properties(shown, at_s=MONDAY_S):
-    return properties_of(shown["id"], shown["name"], describe(typed(shown), "demo", {"private"}), at_s)
+    return properties_of(
+        shown["id"], shown["name"], TextFilter().description(describe(typed(shown), "demo", {"private"})), at_s
+    )
 
 
 def backup(day=0, shown=None, **fields):

@@ -40,6 +40,8 @@ def add_command(verbs: Commands) -> None:
     )
     text = "skip servers with this tag, like those tagged zonegw-no-backup, unless given as SERVER; may be repeated"
     add("--exclude-tag", action="extend", type=lambda tags: tags.split(","), default=[], metavar="TAG", help=text)
+    text = "omit descriptions, lock reasons, and all metadata and tags that are not needed to boot or choose a server"
+    add("--omit-free-text", action="store_true", help=f"{text}; default: omit only what looks like a secret")
     text = "a label for the backups; each type is rotated separately; default: scheduled"
     add("--type", default="scheduled", type=parse_word, metavar="WORD", help=text)
     text = f"keep each server's last N backups of this type; default: {KEPT}, unless another keep option is given"
@@ -94,6 +96,7 @@ def _backup(arguments: argparse.Namespace) -> int:
         is_dry=arguments.dry_run,
         volumes=arguments.volumes or arguments.unattached_volumes,
         unattached_volumes=arguments.unattached_volumes,
+        omits_free_text=arguments.omit_free_text,
     )
     run = BackupRun(cloud, options)
     with run.posting():

@@ -9,6 +9,7 @@ server_backup     the backup of one server: observes it, and takes the next step
 next_step         chooses that step from named states
 hosts             compute hosts that are down, stuck or bare metal
 server_settings   reads the description and details that a backup records
+free_text         keeps secrets, or all free text, out of those records
 new_point         the names and properties of a new recovery point's images
 rotation          finds the command's own backups, and those to delete
 

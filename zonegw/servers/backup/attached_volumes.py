@@ -11,7 +11,6 @@ from zonegw.servers.backup.backends import Backends
 from zonegw.servers.backup.options import NO_BACKUP
 from zonegw.servers.errors import Interference, Refused
 from zonegw.servers.model.backups import is_nova_id
-from zonegw.servers.model.description import is_secret
 from zonegw.servers.model.volumes import (
     DISK_ID,
     ROLLED_BACK,
@@ -126,7 +125,7 @@ class AttachedVolumes:
 
 
 def record_of(server: Server, attachment: VolumeAttachment, volume: CinderVolume) -> Volume:
-    """Return what a backup records of an attached volume."""
+    """Return the record of an attached volume. It may contain secrets, which `NewPoint` omits from a backup."""
     device = attachment.device.removeprefix("/dev/")
     is_root = device and device == server.root_device.removeprefix("/dev/")
     ancestor = volume.metadata.get(DISK_ID, "")
@@ -162,7 +161,7 @@ def is_excluded(volume: CinderVolume) -> bool:
 
 
 def _recordable(metadata: Mapping[str, str], is_left_out: Callable[[str], bool]) -> dict[str, str]:
-    return {key: value for key, value in metadata.items() if not (is_left_out(key) or is_secret(key, value))}
+    return {key: value for key, value in metadata.items() if not is_left_out(key)}
 
 
 def why_no_point(server: Server, volumes: Sequence[Volume]) -> str | None:

@@ -165,6 +165,8 @@ class DeletedServers:
             description = Description(Flavor("", 0, 0, 0))  # only images of its volumes are left
         if selection.servers or not description or not series.has_nova_id():
             return False
+        if any(map(description.may_have_had, selection.excluded_tags)):
+            return False
         name = series.name() or ""
         server = Server(
             series.server, "DELETED", series.project, name, tags=description.tags, metadata=description.metadata

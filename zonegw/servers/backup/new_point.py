@@ -7,6 +7,7 @@ from raftreg.model import server_description, server_disks
 from raftreg.model.server_description import BUILT_FROM, DESCRIBED, NAME, PARTIAL
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import Server
+from zonegw.servers.backup.free_text import TextFilter
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.model.description import Description, properties_of
 from zonegw.servers.model.details import UNATTACHED_FORMAT, Details, fitting_pieces
@@ -32,10 +33,12 @@ class NewPoint:
         details: Details,
         *,
         saves_root: bool = True,
+        text_filter: TextFilter | None = None,
     ) -> None:
         self._cloud = cloud
         self._description = description
         self._details = details
+        self._text_filter = text_filter or TextFilter()
         self.server = server
         self.has_server = not description.unattached
         self.kind = kind
@@ -74,7 +77,7 @@ class NewPoint:
 
     def _root_properties(self) -> dict[str, str]:
         server = self.server
-        pieces, notes = fitting_pieces(self._details)
+        pieces, notes = fitting_pieces(self._text_filter.details(self._details))
         if self.volumes and not pieces:
             raise ServerError("the list of its volumes is too large for a backup: shorten their names")
         self.notes += [note for note in notes if note not in self.notes]
@@ -84,7 +87,9 @@ class NewPoint:
             server_disks.QUIESCED: str(self.is_quiesced).lower(),
             server_disks.SHARES: shares_of(self.volumes),
             BUILT_FROM: server.image.id if server.image and self.has_local_root else "",
-            **properties_of(server.id, server.name, self._description, self._cloud.now_s()),
+            **properties_of(
+                server.id, server.name, self._text_filter.description(self._description), self._cloud.now_s()
+            ),
             **pieces,
         }
 

@@ -72,6 +72,7 @@ class BackupOptions:
     is_dry: bool
     volumes: bool = False
     unattached_volumes: bool = False
+    omits_free_text: bool = False
 
     def has_expired(self, deleted_s: float | None, now_s: float) -> bool:
         """Return whether --expire-deleted has passed since `deleted_s`, by the gateway's `now_s` and the local

@@ -18,6 +18,7 @@ from zonegw.servers.backup.attached_volumes import AttachedVolumes
 from zonegw.servers.backup.backends import Backends
 from zonegw.servers.backup.deleted_servers import GONE
 from zonegw.servers.backup.findings import lacks_of
+from zonegw.servers.backup.free_text import TextFilter
 from zonegw.servers.backup.hosts import Hosts
 from zonegw.servers.backup.new_point import NewPoint
 from zonegw.servers.backup.next_step import (
@@ -62,6 +63,7 @@ class ServerBackups:
         self.current_since_s = cloud.now_s() - options.min_age_s
         self.hosts = Hosts(cloud.nova)
         self.settings = SettingsReader(cloud)
+        self.text_filter = TextFilter(options.omits_free_text, options.selection)
         self.backends = Backends(cloud.cinder)
         self.attached = AttachedVolumes(cloud, self.backends, self._gets_backup)
         self.retention = VolumeRetention(cloud, options, all_series)
@@ -264,7 +266,15 @@ class _Attempt:
             details.volumes = self._volumes
         description.vtpm = "vtpm" in self._outcome.lacks
         description.keep = self._policy.recorded
-        point = NewPoint(self._cloud, server, self._options.selection.kind, description, details, saves_root=saves_root)
+        point = NewPoint(
+            self._cloud,
+            server,
+            self._options.selection.kind,
+            description,
+            details,
+            saves_root=saves_root,
+            text_filter=self._shared.text_filter,
+        )
 
         def is_needed() -> bool:
             return self._read_backups(server).images.keys() <= self._backups.images.keys()

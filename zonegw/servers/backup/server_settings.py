@@ -1,4 +1,7 @@
-"""Reads the settings that a backup records of its server: the description and the details."""
+"""Reads the settings that a backup records of its server: the description and the details.
+
+They may contain secrets, which `NewPoint` omits when it encodes them.
+"""
 
 import threading
 import time
@@ -12,7 +15,7 @@ from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.gateway import Image
 from zonegw.servers.adapters.inventory import Inventory
 from zonegw.servers.adapters.nova_records import Server
-from zonegw.servers.model.description import Description, Flavor, description_in, is_own_tag, is_secret
+from zonegw.servers.model.description import Description, Flavor, description_in, is_own_tag
 from zonegw.servers.model.description import Network as DescribedNetwork
 from zonegw.servers.model.details import Details, KeyPair, details_in
 from zonegw.servers.model.topology import Group, Network, Port, Resource, Router, ServerGroup, Topology
@@ -85,7 +88,6 @@ def describe(server: Server, project_name: str, own_networks: set[str]) -> Descr
                 floating_ips.append(address.ip)
             else:
                 interfaces.setdefault((network, address.mac), []).append(address.ip)
-    secrets = [key for key, value in server.metadata.items() if is_secret(key, value)]
     flavor = server.flavor
     return Description(
         Flavor(flavor.name, flavor.vcpus, flavor.ram, flavor.disk, flavor.ephemeral),
@@ -94,12 +96,11 @@ def describe(server: Server, project_name: str, own_networks: set[str]) -> Descr
         floating=floating_ips,
         groups=sorted({group.name for group in server.security_groups}),
         key=server.key_name,
-        metadata={key: value for key, value in server.metadata.items() if key not in secrets},
+        metadata=server.metadata,
         tags=[tag for tag in server.tags if not is_own_tag(tag)],
         volumes=[volume.id for volume in server.volumes],
         stopped=server.status in ("SHUTOFF", "SUSPENDED", "PAUSED"),
         config_drive=bool(server.config_drive),
-        left_out=[f"metadata {key}" for key in secrets],
         ancestors=server.ancestors,
         restored_s=int(seconds_of(server.created)) if server.ancestors and server.created else 0,
     )

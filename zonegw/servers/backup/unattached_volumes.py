@@ -97,7 +97,14 @@ class UnattachedBackup:
         )
         stand_in = Server(record.id, "SHUTOFF", self._project, record.label)
         details = Details(volumes=[record], only_volumes=True)
-        new = NewPoint(self._cloud, stand_in, self._options.selection.kind, description, details)
+        new = NewPoint(
+            self._cloud,
+            stand_in,
+            self._options.selection.kind,
+            description,
+            details,
+            text_filter=self._shared.text_filter,
+        )
 
         def is_needed() -> bool:
             return self._read_backups().images.keys() <= earlier.images.keys()

@@ -19,6 +19,7 @@ from zonegw.servers.backup.new_point import NewPoint
 from zonegw.servers.backup.temporaries import Workspace
 from zonegw.servers.errors import Interference, Refused, ServerError
 from zonegw.servers.log import log
+from zonegw.servers.model.secret_forms import has_secret
 from zonegw.servers.model.volumes import GIB, Volume
 
 # Cinder's own retries don't rewind, so the gateway refuses them. Each of these attempts has a new image.
@@ -54,8 +55,8 @@ class VolumeUpload:
     def run(self) -> str:
         """Add the volume's finished image to the recovery point, and return the clone's ID. Raises ServerError."""
         clone = self._wait_until_available(self._create_clone())
-        for key in clone.image_properties:
-            if not _GUEST_PROPERTY.fullmatch(key):
+        for key, value in clone.image_properties.items():
+            if not _GUEST_PROPERTY.fullmatch(key) or has_secret(f"{key}={value}"):
                 self._cinder.unset_image_metadata(clone.id, key)
         size_bytes = self._expected_size(clone)
         sent_bytes = self._store(clone, size_bytes)

@@ -5,5 +5,6 @@ description  the basic settings that each backup records: flavor, addresses, tag
 details      the compressed extension of the description: ports, volumes and the project's topology
 topology     networks, routers, groups and ports, as the details record them
 volumes      a volume, as the details record it
+secret_forms recognises the usual forms of secrets in free text
 retention    which recovery points are kept, and why
 """

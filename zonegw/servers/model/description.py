@@ -6,7 +6,6 @@ right may depend on it. `raftreg.model.server_description` defines the propertie
 """
 
 import json
-import re
 from collections.abc import Mapping
 
 import msgspec
@@ -26,8 +25,6 @@ ROLLBACK = "zonegw-rollback"
 """The prefix of the tags of a server whose rollback has not finished."""
 
 PIECE_CHARS = 255
-# Cloudbase-init, for example, reads the administrator's password from the metadata.
-_SECRET = re.compile(r"(?i)pass|pwd|secret|token|credential|(private|api|access).?key|user.?data")
 
 
 class Flavor(msgspec.Struct, array_like=True, frozen=True):
@@ -80,15 +77,18 @@ class Description(msgspec.Struct, omit_defaults=True):
     """The creation time of a server that has ancestors."""
     unattached: bool = False
     """Whether this describes no server, but stands for one in the backup of an unattached volume."""
+    omits_free_text: bool = False
+    """Whether the backup was made with --omit-free-text."""
+    absent_tags: list[str] | None = None
+    """If tags were omitted as possible secrets: the run's excluded tags that the server did not have."""
+
+    def may_have_had(self, tag: str) -> bool:
+        """Return whether the tag is recorded, or may be among those that were omitted as possible secrets."""
+        return tag in self.tags or (self.absent_tags is not None and tag not in self.absent_tags)
 
     def has_data_elsewhere(self) -> bool:
         """Return whether the server had volumes or vTPM state that its recovery point lacks."""
         return bool(self.volumes or self.vtpm or "volumes" in self.left_out)
-
-
-def is_secret(key: str, value: str) -> bool:
-    """Return whether an item of metadata looks like a secret, and must stay out of backups."""
-    return bool(_SECRET.search(key)) or "PRIVATE KEY" in value
 
 
 def is_own_tag(tag: str) -> bool:

@@ -162,7 +162,8 @@ def fitting_pieces(details: Details) -> tuple[dict[str, str], list[str]]:
 
 def _shortened(volume: Volume) -> Volume:
     needed = {key: value[:PIECE_CHARS] for key, value in volume.image_metadata.items() if key[:3] in ("hw_", "os_")}
-    return replace(volume, description="", metadata={}, image_metadata=needed)
+    left_out = ["text that may be secret"] if volume.left_out else []
+    return replace(volume, description="", metadata={}, image_metadata=needed, left_out=left_out)
 
 
 def details_in(properties: Mapping[str, str], description: Description | None) -> Details | None:

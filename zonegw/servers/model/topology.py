@@ -206,6 +206,7 @@ class Rule(msgspec.Struct, array_like=True, frozen=True):
     remote_ip_prefix: str | None = None
     remote_group_id: str | None = None
     description: str | None = ""
+    """None if it is unknown, as when a backup omits it."""
 
     def __post_init__(self) -> None:
         ip_network(self.remote_ip_prefix or "::/0", strict=False)

@@ -8,6 +8,7 @@ import msgspec
 
 from raftreg.model.server_description import NAME_CHARS_MAX
 from raftreg.model.server_disks import shares_value
+from raftreg.service.human_values import listed
 
 GIB = 1 << 30
 DISK_ID = "zonegw_disk_id"
@@ -54,6 +55,8 @@ class Volume(msgspec.Struct, omit_defaults=True):
     ancestor: str | None = None
     parent: str | None = None
     """The volume from which this one was restored directly. Release 0.4.0 records only the first `ancestor`."""
+    left_out: list[str] = []
+    """The settings that were not recorded, because they may be secrets."""
 
     @property
     def is_root(self) -> bool:
@@ -79,6 +82,10 @@ class Volume(msgspec.Struct, omit_defaults=True):
     @property
     def title(self) -> str:
         return f"volume {self.name!r:.80} ({self.id})" if self.name else f"volume {self.id}"
+
+    def omission_notes(self) -> list[str]:
+        """Return a note on the settings that were not recorded, if there are any."""
+        return [f"the backup of {self.title} omits {listed(self.left_out)}"] if self.left_out else []
 
     def row(self, backup: str | None) -> dict[str, str | int | None]:
         """Return the volume's entry in the output of --json, with the ID of its `backup`."""

@@ -43,7 +43,7 @@ class NewerBackups:
         topology = Topology(resource for resource in saved if resource not in moved)
         used_ids = {group_id for port in saved.all(Port) for group_id in port.security_groups}
         for group, newer in self._with_newer_state(saved, Group, created_s):
-            if group.owner == newer.owner and (group.rules, group.stateful) != (newer.rules, newer.stateful):
+            if group.owner == newer.owner and _has_changed(group, newer):
                 topology.add(newer)
                 if group.id in used_ids:
                     remarks.append(f"{group.title} has changed since its backup: the rules in a later backup apply")
@@ -82,6 +82,16 @@ def added_exposures(own: Details, updated: Details) -> Iterator[str]:
         for group in groups:
             if newer_groups[group.id].stateful and not group.stateful:
                 yield f"{group.title} is stateful, and was not"
+
+
+def _has_changed(group: Group, newer: Group) -> bool:
+    """Return whether a group's rules or statefulness differ. A description that either backup omits doesn't count."""
+    if (len(group.rules), group.stateful) != (len(newer.rules), newer.stateful):
+        return True
+    return any(
+        old != new and old != replace(new, description=None) and new != replace(old, description=None)
+        for old, new in zip(group.rules, newer.rules, strict=True)
+    )
 
 
 def _newest_details(servers: Iterable[Series], at_s: float | None) -> Iterator[tuple[float, Details]]:

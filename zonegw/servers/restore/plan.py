@@ -291,7 +291,8 @@ class Plan:
         outcome = plan.outcome
         match = plan.match
         losses = loss_notes(plan.description, plan.details) if plan.description else ()
-        outcome.notes += dict.fromkeys([*losses, *match.notes])
+        omissions = [note for volume in plan.volumes for note in volume.old.omission_notes()]
+        outcome.notes += dict.fromkeys([*losses, *omissions, *match.notes])
         outcome.flavor = match.flavor.name if match.flavor else None
         outcome.networks = match.labels
         if options.is_drill and match.flavor:

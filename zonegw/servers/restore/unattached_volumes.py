@@ -107,6 +107,7 @@ def choose_backup(
         return None
     if chosen is not saved[0]:
         outcome.notes.append(f"its newer backup of {format_time(saved[0].source.taken_s)} can't be read here")
+    outcome.notes += chosen.volume.omission_notes()
     outcome.backup = chosen.source.id
     outcome.volumes = [chosen.volume.row(chosen.source.id)]
     return VolumePlan(replace(chosen.volume, id=history.volume.id, ancestor=history.volume.ancestor), chosen.source)

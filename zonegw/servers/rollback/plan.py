@@ -195,6 +195,7 @@ def _plan_volume(plan: RollbackPlan, old: Volume, source: VolumePlan | None, pre
         plan.report_unchanged(old.title, "this recovery point lacks it")
     elif present is None:
         plan.additions.append(source)
+        notes += old.omission_notes()
         notes.append(
             f"it no longer has its {old.title}, and gets a new volume from the backup; the old one is not changed"
         )
@@ -202,6 +203,8 @@ def _plan_volume(plan: RollbackPlan, old: Volume, source: VolumePlan | None, pre
         plan.report_unchanged(old.title, f"it is {present.omitted} now, so its present data can't be saved")
     else:
         plan.overwrites.append(Overwrite(present, source))
+        if present.left_out:  # a repeated run has this record from the saved state
+            notes.append(f"its {present.title} may lose image metadata or a device tag that its saved state omits")
         if present.size > source.size_gib:
             notes.append(
                 f"its {present.title} has grown, and keeps its {present.size} GiB: the backup fills the first "

@@ -197,6 +197,7 @@ class Rollback:
         server = self._plan.server
         timeout_s = self._builder.timeout_s
         deadline_s = timeout_s * (2 + len(self._plan.volumes))
+        descriptions = self._target.description(), self._plan.target.series.description()
         options = BackupOptions(
             Selection(BEFORE_ROLLBACK, servers=[server.id]),
             Policy(last=sys.maxsize),
@@ -206,6 +207,7 @@ class Rollback:
             expire_deleted_s=None,
             is_dry=False,
             volumes=True,
+            omits_free_text=any(description.omits_free_text for description in descriptions if description),
         )
         backups = ServerBackups(self._cloud, options, time.monotonic() + deadline_s)
         outcome = Outcome(server.id, server.name, "")

@@ -45,6 +45,7 @@ from chaos.night.cluster import SHAPE
 from chaos.report.page import Facts, page, table
 from chaos.scenarios import Plan, RunResult, run, tidy
 from chaos.workloads.known import WORKLOADS, workloads
+from chaos.workloads.restricted import Restricted
 from raftreg.cli.connection import count
 
 DEFAULT_TIME_S = 60.0
@@ -102,6 +103,7 @@ def _parse_plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
         metavar="ZONE",
         help="keep this zone partitioned while faults are injected; only faults within groups run",
     )
+    parser.add_argument("--restricted", action="store_true", help="restrict the last zone to a list of projects")
     parser.add_argument("--link", choices=PROFILES, help="emulate this wide-area link for the last zone (needs root)")
     parser.add_argument(
         "--each-once",
@@ -157,6 +159,10 @@ def _parse_plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
         shape=Shape(options.peers, options.observers, tuple(zones), tuple(groups), options.cut_off, options.link),
         each_once=options.each_once,
     )
+    if options.restricted:
+        if is_night or is_dedup or len(zones) < 2:
+            parser.error("--restricted needs two zones, and other workloads than night and dedup")
+        plan.workloads = [Restricted, *plan.workloads]
     load = night.Load(options.uploads, options.downloads, options.image_mib, options.shared_store)
     if is_night:
         return _adapt_to_night(plan, parser, options), load
@@ -260,11 +266,12 @@ def command_of(plan: Plan, load: night.Load | None = None) -> str:
         options = f"--uploads {load.uploads} --downloads {load.downloads} --image-mib {load.image_mib}"
         options += " --shared-store" if load.shared_store else ""
         return f'make chaos SEED={plan.seed} FAULTS={named} WORKLOAD={night.NAME} ARGS="{options}"'
-    work = ",".join(workload.name for workload in plan.workloads)
+    work = ",".join(workload.name for workload in plan.workloads if workload is not Restricted)
     shape = f"--peers {plan.shape.peers} --observers {plan.shape.observers} --zones {','.join(plan.shape.zones)}"
     shape += f" --groups {','.join(plan.shape.groups)}" if plan.shape.groups else ""
     shape += f" --cut-off {plan.shape.cut_off}" if plan.shape.cut_off else ""
     shape += f" --link {plan.shape.link}" if plan.shape.link else ""
+    shape += " --restricted" if Restricted in plan.workloads else ""
     if Dedup in plan.workloads:
         shape = ""
     shape += " --each-once" if plan.each_once else ""

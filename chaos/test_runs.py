@@ -22,6 +22,7 @@ from chaos.faults.fault import Fault
 from chaos.faults.known import FAULTS, faults
 from chaos.scenarios import Plan, run
 from chaos.workloads.known import WORKLOADS, workloads
+from chaos.workloads.restricted import Restricted
 
 ON_A_CLUSTER = pytest.mark.needs("cc", "haproxy", "small disks", "toxiproxy")
 BASIC = ["kill", "pause", "partition-leader", "partition-zone", "latency-peer", "latency-zone"]
@@ -104,6 +105,15 @@ def test_a_group_that_is_cut_off_loses_nothing_with_its_leaders(tmp_path: Path) 
     assert all(check.verified for check in ran.checks if check.promise == "data")
     done = {operation.asked.get("staged", operation.kind) for operation in ran.operations if operation.acknowledged}
     assert done >= {"create", "upload", "stage", "import", "update", "delete", "download"}
+
+
+@pytest.mark.timeout(600)
+@ON_A_CLUSTER
+@pytest.mark.release
+def test_a_restricted_zone_serves_base_images_and_drains_its_backups(tmp_path: Path) -> None:
+    work = [Restricted, *workloads(["life", "sharing", "backup", "servers"])]
+    ran = asyncio.run(run(Plan(tmp_path / "run", 1, 1.0, faults(BASIC), work, each_once=True)))
+    assert overall(ran.checks) == PASS, [violation.sentence for check in ran.checks for violation in check.shown]
 
 
 def test_every_workload_is_in_a_short_run() -> None:

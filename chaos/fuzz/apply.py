@@ -341,6 +341,14 @@ class Fuzzer:
         self.is_ending = self.is_ending or zone == self.doomed
         return {"op": "retire_zone", "zone": zone, "new_home": self.random.choice(ZONES), "force": self.maybe(0.5)}
 
+    def restrict_zone(self) -> Document:
+        """Generate a `restrict_zone` command. It mostly lifts the restriction, under which many writes are refused."""
+        projects = self.random.choice((["p1"], ["p1", "p2"], [])) if self.maybe(0.3) else None
+        return {"op": "restrict_zone", "zone": self.random.choice(ZONES), "projects": projects}
+
+    def recover_restriction(self) -> Document:
+        return {"op": "recover_restriction", "zone": self.random.choice(ZONES), "projects": ["p1", "p2"]}
+
     def revoke_certificates(self) -> Document:
         """Generate a `revoke_certificates` command. It rarely names a gateway, because that ends the gateway's
         session.

@@ -16,5 +16,6 @@ data             image data with checksums, in two zones
 backup           the backup job of a cloud (`backup_job`)
 servers          backups that rotate under replication rules, until their zone is destroyed
 group            uploads, imports and reads through the balancer of a group
+restricted       a zone with a changing list of projects, beside the other workloads
 nova_backups     backups with the requests and properties that Nova sends
 """

@@ -100,12 +100,12 @@ def _check_gateways(leases: LeaseKeeper, *, is_narrower: bool, is_forced: bool) 
             raise errors.Conflict(f"{problem}. Upgrade them first")
         yield problem
     if unknown:
-        problem = f"these zones have unreachable gateways that may be too old to enforce a restriction: {first_names(unknown)}"
+        problem = f"unreachable gateways of these zones may be too old to enforce the list: {first_names(unknown)}"
         if is_narrower and not is_forced:
             raise errors.Conflict(f"{problem}. Upgrade and connect them, or accept that with --force")
         yield problem
     if unreachable:
-        yield f"these zones are unreachable, and enforce their last list until they reconnect: {first_names(unreachable)}"
+        yield f"these unreachable zones enforce their last list until they reconnect: {first_names(unreachable)}"
 
 
 def _remarks(view: View, zone: Zone, projects: list[str], *, is_narrower: bool) -> Iterator[str]:

@@ -144,5 +144,6 @@ def losses() -> list[str]:
         "list)",
         "zones of release 0.4.0 or later retain the images that the backup lacks, and still serve them. Those of a "
         "lost zone are registered again when you retire that zone. Images whose deletion is undone may have no data",
+        recovery.LOST_RESTRICTIONS,
         recovery.LOST_REVOCATIONS,
     ]

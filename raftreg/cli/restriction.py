@@ -76,7 +76,7 @@ def summarize(zones: Mapping[str, Zone]) -> list[str]:
         lines.append(f"restricted zones: {first_names(restricted)}; `raftreg zone show ZONE` lists the projects")
     if recovered:
         lines.append(
-            f"gateways have recovered the restrictions of {first_names(recovered)} after a restore: check the lists, and "
-            "confirm them with `raftreg zone restrict`"
+            f"gateways have recovered the restrictions of {first_names(recovered)} after a restore: check the "
+            "lists, and confirm them with `raftreg zone restrict`"
         )
     return lines

@@ -58,6 +58,10 @@ LOST_REVOCATIONS = (
     "certificates that were revoked later are accepted again, until a gateway that knows of the revocation connects. "
     "Check `raftreg certificate list` afterwards, and revoke again what it lacks"
 )
+LOST_RESTRICTIONS = (
+    "zones that were restricted later can read and change all images, until a gateway that knows of the restriction "
+    "connects. Check `raftreg zone list` afterwards, and repeat `raftreg zone restrict`"
+)
 _COMMIT_ROWS = 50_000  # rows between two commits, which bounds the memory for changed pages
 _HOUR_US = 3600 * 1_000_000
 _AGE_MAX_H = 100 * 365 * 24  # a greater age of a cluster means that a clock is wrong
@@ -186,7 +190,7 @@ def describe_losses(stored: StoredPeer) -> list[str]:
     directory = Directory(stored.settings.data_dir)
     if lacking := needed.difference(directory.names()):
         lines.append(f"{directory.path} lacks {len(lacking)} archive files; copy them from another peer or a backup")
-    lines.append(LOST_REVOCATIONS)
+    lines += [LOST_RESTRICTIONS, LOST_REVOCATIONS]
     lines.append(
         "writes that a majority without it acknowledged since its last contact are lost. Compare all survivors and "
         "recover from the one with the highest (term, index)"

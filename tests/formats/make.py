@@ -113,6 +113,7 @@ async def fill(client: Client, peer: Peer) -> None:
     await client.set_prefetched("ams", drilled["uuid"], location("k8", "ams"))
     await client.report_holdings("ams", {"prefetches": True, "held": [1], "lacking": {"failed": [2]}, "replaced": [2]})
     await client.forget_servers([{"server": "web", "project": "demo"}], runs_of="ams")
+    await client.restrict_zone("fra", ["demo", "other"], force=True)
     await client.set_rule("twice", {"copies": 2, "projects": ["demo"], "keep_s": 60})
     await peer.proposer.propose([{"op": "apply_rules", "actor": {}}])
     await client.compact(floor=(await client.image_history(gone["number"]))["acts"][-1]["revision"] + 1)
@@ -162,6 +163,7 @@ async def make_peer(directory: Path, kept: Path) -> dict[str, Any]:
         await cluster.start("a")
         await cluster.leader()
         await client.create_image(attributes={"name": "of the second epoch"})
+        await client.recover_restriction("fra", ["demo"])
         raft = cluster.peers["a"].raft
 
         async def on_disk() -> bool:

@@ -129,9 +129,10 @@ async def test_searches_find_the_right_page_among_the_first_three_without_anothe
         page = await chromium.new_page()
         await page.context.route(re.compile("^http"), respond)
         page.on("pageerror", lambda error: problems.append(error))
-        await page.goto(f"{base}index.html")
-        await page.locator(".md-search__button").click()
         for words, right in SEARCHES.items():
+            # Without a reload, the previous results would briefly have the new words in their links.
+            await page.goto(f"{base}index.html")
+            await page.locator(".md-search__button").click()
             await page.get_by_role("combobox").fill(words)
             hits = page.locator(f'a[href*="h={words.replace(" ", "+")}" i]')
             await hits.first.wait_for()

@@ -5,8 +5,10 @@ import asyncio
 from raftreg.model.restrictions import RestrictedZone
 from zonegw.blobs.subsystem import Blobs
 from zonegw.database import restrictions
+from zonegw.database.catalogue import key_of
 from zonegw.database.subsystem import Database
 from zonegw.errors import DataUnavailable, Forbidden, RegistryAway, RegistryRefused
+from zonegw.records import UnseenRow
 from zonegw.sync.uplink import Uplink
 
 # The wait for the registry. The calling zone waits longer for its response.
@@ -17,6 +19,7 @@ class RemoteReads:
     """Authorizes other zones' reads of image data by their last known restrictions, at any gateway of a group."""
 
     def __init__(self, db: Database, blobs: Blobs, registry: Uplink) -> None:
+        self._zone = db.config.zone
         self._store = db.store
         self._catalogue = db.catalogue
         self._reader = blobs.reader
@@ -38,6 +41,8 @@ class RemoteReads:
         image = self._catalogue.get(read, uuid) if uuid else None
         if image is not None and restricted.may_read(image):
             return uuid
+        if image is None and uuid and self._is_left_over_for(restricted, uuid):
+            return uuid
         # The catalogue may lag behind a new share or rule, or lack the project. But a pending write may end a share.
         is_pending = uuid is not None and self._catalogue.has_pending(read, uuid)
         try:
@@ -47,6 +52,17 @@ class RemoteReads:
             if image is None:
                 raise DataUnavailable("only the registry knows whose data these are, and it is unreachable") from None
         raise Forbidden(restricted.refusal("read these data"))
+
+    def _is_left_over_for(self, restricted: RestrictedZone, uuid: str) -> bool:
+        """Return whether this zone's own restriction hides the image, whose last known owner is a project of the
+        caller.
+
+        The registry tells this zone nothing more about such an image, although its only copy may be here.
+        """
+        read = self._store.committed()
+        own = restrictions.restricted_zone(read, self._zone)
+        row: UnseenRow | None = read.row("unseen", key_of(uuid))
+        return own is not None and row is not None and row["image"]["owner"] in restricted.projects - own.projects
 
     async def _find_allowed(self, restricted: RestrictedZone, key: str, uuid: str | None) -> str | None:
         """Return the UUID of the data's image if the registry's current version of it is readable for the zone."""

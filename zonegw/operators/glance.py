@@ -103,6 +103,8 @@ class GlanceHandlers:
         """Wait until this zone's currently pending writes are drained, and the catalogue has caught up with the
         registry.
         """
+        if self._uplink.restricted:
+            raise Conflict("a take-over needs the whole catalogue: use `raftreg zone unrestrict` until it has ended")
         if self._config.learn_tenants:
             raise Conflict("a take-over needs the whole catalogue: remove [registry] learn_tenants until it has ended")
         if self._config.tenants:

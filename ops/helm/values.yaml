@@ -35,6 +35,10 @@ registry:
   # Further keys of raftreg.toml, such as `log: {format: json}`. `raftreg config keys` describes them.
   # Without `backup.directory`, each peer makes hourly backups on its own volume; `backup: {every_s: 0}` stops that.
   settings: {}
+  # The projects to which zones are restricted, such as `fra: {projects: [ID, ID]}`. A Job sets them, with the Secret
+  # RELEASE-operator-tls. A zone that is left out keeps its list; `projects: unrestricted` lifts it.
+  # `register: true` is for a zone that has not started yet. `force: true` passes --force to `raftreg zone restrict`.
+  restrictions: {}
   # These go into the pods as they are.
   resources:
     requests: {cpu: 250m, memory: 512Mi}
@@ -97,7 +101,7 @@ serverBackup:
   # Whether to back up Cinder volumes. With `auto`, a new CronJob does, and an existing one stays as it is.
   # `helm template` can't see the cluster, and takes `auto` for false.
   volumes: auto
-  # Such as ["--keep", "14"].
+  # Such as ["--keep", "14", "--omit-free-text"].
   options: []
   # The keys of the Secret RELEASE-server-backup, which appear in /etc/openstack. Add that of a `cacert`.
   secretKeys: [clouds.yaml]

@@ -31,7 +31,7 @@ FRESH = "==> system\ndebian12 amd64\n" + "".join(
 )
 # The steps of deploy.yml on the control machine. In place of the others, each machine's files are printed.
 RENDER = """
-- hosts: raftreg_peers:raftreg_gateways
+- hosts: all
   gather_facts: false
   any_errors_fatal: true
   vars_files: [vars/names.yml]
@@ -45,8 +45,12 @@ RENDER = """
       copy:
         dest: "{{ inventory_dir }}/rendered.json"
         content: >-
-          {{ dict(cloud, haproxy=lookup('template', 'haproxy.cfg.j2'), clouds=lookup('template', 'clouds.yaml.j2'))
-             | to_json }}
+          {{ dict(cloud, haproxy=lookup('template', 'haproxy.cfg.j2')) | to_json }}
+    - when: inventory_hostname in cloud.backups.timers
+      delegate_to: localhost
+      vars: {ansible_become: false}
+      no_log: true
+      template: {src: clouds.yaml.j2, dest: "{{ cloud.secrets }}/{{ inventory_hostname }}-clouds.yaml"}
 """
 RENDERS = pytest.mark.needs("ansible", "dpkg-deb", "haproxy", "openssl")
 
@@ -116,6 +120,10 @@ def rendered(directory, inventory):
     return cloud, peers, gateways
 
 
+def login_on(host, cloud):
+    return yaml.safe_load(Path(cloud["secrets"], f"{host}-clouds.yaml").read_bytes())["clouds"]["backup"]["auth"]
+
+
 def of_guide(heading):
     blocks = [block for block in blocks_of("ansible.md") if block.language == "yaml" and heading in block.headings]
     return blocks[-1].text
@@ -178,12 +186,8 @@ def test_the_programs_accept_the_example_with_awkward_names_and_passwords(tmp_pa
     proxied = [cloud["gateways"]["ams_4"]["haproxy"][f"IMAGES_{number}"] for number in (1, 2, 3)]
     assert proxied == ["10.0.1.4:9392", "10.0.1.1:9392", "10.0.1.2:9392"]
     assert (deb.DEPLOY / "haproxy.cfg").read_text().strip() in cloud["haproxy"]
-    assert yaml.safe_load(cloud["clouds"])["clouds"]["backup"]["auth"]["password"] == AWKWARD
-    assert [host for host, gateway in cloud["gateways"].items() if "backup_options" in gateway] == [
-        "ams1",
-        "fra1",
-        "oslo",
-    ]
+    assert login_on("ams1", cloud)["password"] == AWKWARD
+    assert cloud["backups"]["timers"].keys() == {"ams1", "fra1", "oslo"}
     rule = raftreg_main.parser().parse_args(["rule", "set", *cloud["rules"]["gold"], "--", "gold"])
     assert (rule.tags, rule.to_zones, rule.exact) == ([AWKWARD[2:], "-x"], ["no"], True)
 
@@ -217,7 +221,9 @@ def test_only_zones_that_began_with_this_release_hold_the_public_images(tmp_path
 def test_the_programs_accept_the_inventory_for_kolla(tmp_path):
     (tmp_path / "passwords.yml").write_text("keystone_admin_password: of-kolla\n")
     text = of_guide("Beside Kolla-Ansible").replace("/etc/kolla", str(tmp_path))
-    cloud, peers, gateways = rendered(tmp_path, yaml.safe_load(text))
+    inventory = yaml.safe_load(text)
+    inventory["raftreg_gateways"]["vars"]["raftreg_server_backups"] = {}
+    cloud, peers, gateways = rendered(tmp_path, inventory)
     assert all(peer.backup.every_s for peer in peers.values())
     assert peers.keys() == gateways.keys() == {"control1", "control2", "control3"}
     assert {gateway.cors.allowed_origin for gateway in gateways.values()} == {("https://cloud.ams.example",)}
@@ -225,7 +231,23 @@ def test_the_programs_accept_the_inventory_for_kolla(tmp_path):
         cloud["zones"]["ams"]["endpoints"]["internal"]
         == yaml.safe_load(blocks_of("ansible.md")[-2].text)["glance_internal_endpoint"]
     )
-    assert yaml.safe_load(cloud["clouds"])["clouds"]["backup"]["auth"]["password"] == "of-kolla"
+    assert login_on("control1", cloud)["password"] == "of-kolla"
+
+
+@RENDERS
+@pytest.mark.release
+def test_the_guide_s_edge_is_restricted_and_its_login_goes_to_the_backup_host(tmp_path):
+    inventory = copy.deepcopy(EXAMPLE)
+    inventory["all"]["vars"] |= yaml.safe_load(of_guide("Restrict a zone"))["all"]["vars"]
+    for name, group in yaml.safe_load(of_guide("Run server backups on another machine")).items():
+        inventory.setdefault(name, {"hosts": {}})["hosts"] |= group["hosts"]
+    inventory["raftreg_gateways"]["hosts"]["fra1"]["raftreg_admin_password"] = Unsafe(f"{AWKWARD} of fra")
+    cloud, _, _ = rendered(tmp_path, inventory)
+    assert [restriction["zone"] for restriction in cloud["restrictions"]] == ["fra"]
+    assert cloud["backups"]["timers"].keys() == {"ams1", "backup1"}
+    assert cloud["packages"]["backup1"]["is_outdated"]
+    login = login_on("backup1", cloud)
+    assert (login["auth_url"], login["password"]) == ("https://keystone.fra.example:5000/v3", f"{AWKWARD} of fra")
 
 
 @pytest.mark.needs("ansible")
@@ -304,6 +326,7 @@ def test_a_machine_of_an_unknown_authority_stops_the_run(tmp_path, has_keys):
         ({"ansible_host": "fra1.example"}, "is no IP address"),
         ({"ansible_host": "10.0.1.1"}, "have the same address"),
         ({"raftreg_zone_address": "https://images:9292"}, "without https:// and port"),
+        ({"raftreg_restrictions": {"far": ["a"]}}, "the inventory's zones are: ams, fra"),
         ({"raftreg_tls_pem": "none.pem"}, "has no file"),
         ({"raftreg_gateway_settings": {"images": {"listen": "0.0.0.0:1"}}}, "is set by the playbook"),
         ({"raftreg_gateway_settings": {"cache": None}}, "has no value"),

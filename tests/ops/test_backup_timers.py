@@ -41,13 +41,13 @@ def test_a_repeated_playbook_keeps_the_machine_s_choice_unless_the_inventory_has
     machines = {
         "new": ("--volumes", {}, "--volumes --keep=7"),
         "old": ("--keep=3", {}, "--keep=7"),
-        "enabled": ("--keep=3", {"backup_volumes": True}, "--volumes --keep=7"),
-        "disabled": ("--volumes", {"backup_volumes": False}, "--keep=7"),
+        "enabled": ("--keep=3", {"volumes": True}, "--volumes --keep=7"),
+        "disabled": ("--volumes", {"volumes": False}, "--keep=7"),
     }
     text = (ROOT / "ops/ansible/playbooks/tasks/backups.yml").read_text()
     tasks = [task for task in yaml.safe_load(text)[0]["block"] if OPTIONS in str(task)]
     play = json.dumps([{"hosts": "all", "connection": "local", "gather_facts": False, "tasks": tasks * 2}])
-    hosts = {name: {"gateway": {"backup_options": '"--keep=7"'} | given} for name, (_, given, _) in machines.items()}
+    hosts = {name: {"timer": {"options": '"--keep=7"'} | given} for name, (_, given, _) in machines.items()}
     write(tmp_path, {name: f'OPTIONS="{before}"\n' for name, (before, _, _) in machines.items()})
     write(tmp_path, {"play.yml": play.replace(f"/{OPTIONS}", f"{tmp_path}/{{{{ inventory_hostname }}}}")})
     write(tmp_path, {"hosts.yml": json.dumps({"all": {"hosts": hosts}})})

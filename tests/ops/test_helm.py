@@ -205,10 +205,10 @@ def test_a_gateway_has_time_for_its_transfers_and_only_a_group_has_a_budget(tmp_
 
 
 def test_the_job_passes_its_options_on_and_counts_skipped_servers_as_a_success(tmp_path):
-    options = ["--tag", "two words; $(HOME) `id` *"]
+    options = ["--omit-free-text", "--tag", "two words; $(HOME) `id` *"]
     job = rendered(tmp_path, HUB, {"serverBackup": {"enabled": True, "options": options}})["CronJob/r-server-backup"]
     (container,) = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
-    assert container["args"] == ["--tag", "two words; $$(HOME) `id` *"], "Kubernetes makes $ of $$"
+    assert container["args"] == [*options[:2], "two words; $$(HOME) `id` *"], "Kubernetes makes $ of $$"
     (tmp_path / "zonegw").write_text('#!/bin/sh\nprintf "%s\\n" "$@"\nexit $STATUS\n')
     (tmp_path / "zonegw").chmod(0o755)
     for status, expected in ((0, 0), (1, 1), (2, 2), (5, 0)):
@@ -235,6 +235,14 @@ REFUSED = {
     "zone: {settings: {inspection: {off: [vmdk]}}}": 'put a key like "off" into quotes',
     "registry: {settings: {data_dir: /tmp}}": "registry.settings.data_dir is set by the chart",
     "registry: {settings: {backup: false}}": "/registry/settings/backup",
+    "registry: {restrictions: {fra: [a]}}": "/registry/restrictions/fra",
+    "registry: {restrictions: {fra: {register: true}}}": "missing property 'projects'",
+    "registry: {restrictions: {fra: {projects: []}}}": "/registry/restrictions/fra/projects",
+    "registry: {restrictions: {fra: {projects: a}}}": "^unrestricted$",
+    "registry: {restrictions: {fra: {projects: [7]}}}": "/registry/restrictions/fra/projects/0",
+    "registry: {restrictions: {fra: {projects: [a b]}}}": "/registry/restrictions/fra/projects/0",
+    "registry: {restrictions: {no: {projects: [a]}}}": 'put a name like "no" into quotes',
+    "registry: {enabled: false, restrictions: {fra: {projects: [a]}}}": "move it to the release of the registry",
     "registry: {peers: 5}": "registry.peerServices has 3 entries",
     "registry: {service: {nodePort: 30000}}": "move it to registry.peerServices",
     "registry: {service: {type: ClusterIP}}": "give it `type: LoadBalancer`",

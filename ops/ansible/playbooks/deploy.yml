@@ -3,7 +3,8 @@
   ansible.builtin.import_playbook: require_machines.yml
 
 - name: Prepare all machines
-  hosts: raftreg_peers:raftreg_gateways
+  # The third group is optional, and Ansible warns of a group that the inventory lacks.
+  hosts: &machines raftreg_peers:raftreg_gateways{{ ':raftreg_backup_hosts' if 'raftreg_backup_hosts' in groups else '' }}
   gather_facts: false
   any_errors_fatal: true
   vars_files: [vars/names.yml]
@@ -66,6 +67,10 @@
     - name: Start the peers
       ansible.builtin.systemd: {name: "raftreg@{{ peer.name }}", state: started, enabled: true}
       when: inventory_hostname in cloud.peers
+
+    - name: Restrict the zones, before a new gateway loads the catalogue
+      ansible.builtin.import_tasks: tasks/restrictions.yml
+      when: cloud.restrictions | length > 0
 
     - name: Start the gateways
       ansible.builtin.systemd: {name: zonegw, state: started, enabled: true}
@@ -175,9 +180,6 @@
         endpoints: "{{ zone.endpoints }}"
       when: zone.login is defined and inventory_hostname == zone.first
 
-    - name: Schedule the backups of servers
-      ansible.builtin.import_tasks: tasks/backups.yml
-
     # The module `command` would expand $NAME in a tag.
     - name: Set the replication rules  # noqa: command-instead-of-shell run-once[task]
       ansible.builtin.shell: >-
@@ -191,3 +193,12 @@
       delegate_to: localhost
       run_once: true
       vars: {ansible_become: false}
+
+- name: Run the backups of each zone on one machine
+  hosts: *machines
+  gather_facts: false
+  any_errors_fatal: true
+  vars_files: [vars/names.yml]
+  tasks:
+    - name: Schedule the backups of servers
+      ansible.builtin.import_tasks: tasks/backups.yml

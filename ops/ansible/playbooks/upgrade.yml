@@ -3,8 +3,9 @@
   ansible.builtin.import_playbook: require_machines.yml
 
 # It needs only the two lists of machines, and reads all else from their files: they may have been set up by hand.
-- name: Check the cloud
-  hosts: raftreg_peers:raftreg_gateways
+- name: Plan the upgrade
+  # The third group is optional, and Ansible warns of a group that the inventory lacks.
+  hosts: &machines raftreg_peers:raftreg_gateways{{ ':raftreg_backup_hosts' if 'raftreg_backup_hosts' in groups else '' }}
   gather_facts: false
   any_errors_fatal: true
   vars_files: [vars/names.yml]
@@ -13,6 +14,12 @@
       ansible.builtin.import_tasks: tasks/plan.yml
       vars: {is_upgrade: true}
 
+- name: Check the cloud
+  hosts: raftreg_peers:raftreg_gateways
+  gather_facts: false
+  any_errors_fatal: true
+  vars_files: [vars/names.yml]
+  tasks:
     - name: Wait until all machines are healthy
       raftreg.cloud.service:
         state: healthy
@@ -47,3 +54,13 @@
     - name: Upgrade this machine
       ansible.builtin.import_tasks: tasks/replace_package.yml
       when: package.is_outdated
+
+- name: Upgrade the machines that only run backups
+  hosts: *machines
+  gather_facts: false
+  any_errors_fatal: true
+  vars_files: [vars/names.yml]
+  tasks:
+    - name: Install the package
+      ansible.builtin.import_tasks: tasks/package.yml
+      when: package.is_outdated and inventory_hostname not in groups.raftreg_peers + groups.raftreg_gateways

@@ -15,6 +15,15 @@
 {{- fail (printf "the release can't be named %s: use up to 38 small letters, digits and '-', the first a letter" $release) }}
 {{- end }}
 
+{{- range $name, $_ := $registry.restrictions }}
+{{- if not $registry.enabled }}
+{{- fail "registry.restrictions has no effect without registry.enabled: move it to the release of the registry" }}
+{{- end }}
+{{- if has $name (list "true" "false") }}
+{{- fail (printf "registry.restrictions names the zone %s: put a name like \"no\" into quotes" $name) }}
+{{- end }}
+{{- end }}
+
 {{- if $registry.enabled }}
 {{- if not (has (len $registry.peerServices) (list 0 (int $registry.peers))) }}
 {{- fail (printf "registry.peerServices has %d entries: give one for each of the %d peers" (len $registry.peerServices) (int $registry.peers)) }}

@@ -20,6 +20,7 @@ def admit_all_objects(shell: Shell) -> None:
     """Raises ProcessError."""
     write_examples(shell)
     registry = _PODS | {"peers": 1, "peerServices": [], "service": _SERVICE}
+    registry |= {"restrictions": {"fra": {"projects": ["demo"]}}}
     shell.sh(_dry_run({"spreadOverNodes": True}))
     shell.sh(_dry_run({"registry": registry, "zone": _PODS | {"gateways": 5}, "image": {"pullSecrets": ["pull"]}}))
     of_the_node = {"zone": {"volumes": [{"name": "node", "hostPath": {"path": "/srv"}}]}}

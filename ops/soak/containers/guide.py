@@ -154,6 +154,13 @@ def restore_the_registry(shell: Shell) -> None:
     _nothing_is_lost(shell)
 
 
+def restrict_a_zone(shell: Shell) -> None:
+    """The Job restricts a new zone, and an upgrade without the value keeps the list."""
+    follow(shell, "Restrict a zone")
+    shell.sh("helm upgrade hub ops/helm --values hub.yaml")
+    shell.sh("raftreg zone show lon --config cluster --json | jq -e '.restriction.projects | length == 1'")
+
+
 def _nothing_is_lost(shell: Shell) -> None:
     """Each zone takes another image. Then both serve all images, and the registry lists them."""
     tenants = Tenant(shell, AMS), Tenant(shell, FRA)
@@ -171,5 +178,5 @@ def _presents(shell: Shell, server: str, certificate: str) -> None:
 
 STEPS = (
     install, delete_all_pods, lose_a_volume, upgrade_under_load, mistype_a_store, rotate_secrets, renew_tls_for_clients,
-    start_the_cronjob, scrape_and_alert, grow_a_single_gateway, restore_the_registry,
+    start_the_cronjob, scrape_and_alert, grow_a_single_gateway, restore_the_registry, restrict_a_zone,
 )  # fmt: skip

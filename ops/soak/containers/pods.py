@@ -34,7 +34,7 @@ def for_one_node(text: str) -> str:
 
 def write_examples(shell: Shell) -> None:
     """Write the guide's files of values."""
-    for name in ("hub.yaml", "ams.yaml", "fra.yaml", "production.yaml", "operations.yaml"):
+    for name in ("hub.yaml", "ams.yaml", "fra.yaml", "production.yaml", "operations.yaml", "restrictions.yaml"):
         shell.path(name).write_text(for_one_node(chart_example(name)))
 
 

@@ -1,6 +1,6 @@
 """`ansible`: the playbooks of ops/ansible with Debian's ansible-core, on fresh machines (`ops.soak.machines`; as root).
 
-The first four parts share a cloud, which the three commands of ansible.md set up; only the Keystones are given. To
+The first five parts share a cloud, which the three commands of ansible.md set up; only the Keystones are given. To
 save machines, the gateways of *ams* are also the peers. The playbooks run with -vvv and --diff, and neither their
 output nor a journal may have a secret.
 
@@ -10,6 +10,7 @@ output nor a journal may have a secret.
 | guards | lost keys, another cloud's keys and a wrong setting stop a run; so does a gateway that fails at its restart |
 | wipe | the first peer, a gateway of the group and the single one come back; then the registry does, from a backup |
 | grow | a line adds a gateway to a group, and one to a single gateway; under load, the restarts fail no request |
+| edge | a new, restricted zone never stores another project's image name; timer and password move to a backup host |
 | upgrade | under load, of a cloud made by the previous release's guide; it stops at an unhealthy machine |
 | systems | Debian 12, Debian 13 and the wheel in one cloud; a second run changes nothing; a move from 12 to 13 |
 | day_two | in an upgraded cloud: harmful settings, a replaced peer, lost disks, a restore, and a retired zone |
@@ -49,13 +50,16 @@ from raftreg.config import TlsFiles
 from raftreg.credentials.certificates import api_client_context
 
 DIRECTORY = RUN_DIR / "soak" / "ansible"
-OF_GUIDE = ("deploy", "guards", "wipe", "grow")
+OF_GUIDE = ("deploy", "guards", "wipe", "grow", "edge")
 PARTS = (*OF_GUIDE, "upgrade", "systems", "day_two")
 LOAD = "10.0.0.10"
 AMS, FRA = ("10.0.1.1", "10.0.1.2", "10.0.1.3"), "10.0.2.1"
 PEERS_BY_HAND = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
 ADDED = {"ams4": "10.0.1.4", "fra2": "10.0.2.2"}
+EDGE = "10.0.2.3"
+BACKUP_HOST = "10.0.0.8"
 KEYSTONES = {"ams": "10.0.1.9", "fra": "10.0.2.9"}
+BACKUP_UNIT = "zonegw-server-backup"
 # Light, since Ansible takes most of two cores.
 UPLOADS_PER_S = 3.0
 # Every character that YAML, Jinja, a shell or systemd would take for its own.
@@ -232,27 +236,27 @@ class _Cloud:
         self._require(changed == 0 and control.processes(*AMS, FRA) == before, f"the second run has {changed} changes")
         self._require(control.play("upgrade") == 0, "an upgrade to the same release has changes")
         self._require(not (failed := failed_starts(site)), f"services have failed: {failed}")
-        self._timer()
-
-    def _timer(self) -> None:
-        """There is no Nova. The command must get as far as to ask Keystone for it."""
-        site, unit = self._site, "zonegw-server-backup"
-        timers = [site.sh(one, f"systemctl is-active {unit}.timer", status=None).strip() for one in (*AMS, FRA)]
+        timers = [site.sh(one, f"systemctl is-active {BACKUP_UNIT}.timer", status=None).strip() for one in (*AMS, FRA)]
         self._require(timers == ["active", "inactive", "inactive", "active"], f"the timers are {timers}")
+        self._timer(FRA)
+
+    def _timer(self, machine: str, *more_options: str) -> None:
+        """Fire the timer. There is no Nova, so the command must get as far as to ask Keystone for it."""
+        site, unit = self._site, BACKUP_UNIT
         soon = r"[Timer]\nOnActiveSec=1\nAccuracySec=1\nRandomizedDelaySec=0\n"
         site.sh(
-            FRA,
+            machine,
             f"cd /run/systemd/system; mkdir {unit}.timer.d {unit}.service.d; printf '{soon}' >{unit}.timer.d/a.conf",
         )
         noting = r"[Service]\nExecStartPre=+touch -- $OPTIONS\nWorkingDirectory=/run/systemd/system\n"
-        site.sh(FRA, f"printf '{noting}' >{unit}.service.d/a.conf")
-        site.sh(FRA, f"systemctl daemon-reload; systemctl restart {unit}.timer")
-        site.until(FRA, f"journalctl -u {unit} | grep 'no endpoint of type compute'")
+        site.sh(machine, f"printf '{noting}' >{unit}.service.d/a.conf")
+        site.sh(machine, f"systemctl daemon-reload; systemctl restart {unit}.timer")
+        site.until(machine, f"journalctl -u {unit} | grep 'no endpoint of type compute'")
         listing = "import openstack; print(*(image.name for image in openstack.connect('backup').image.images()))"
         login = "OS_CLIENT_CONFIG_FILE=/etc/raftreg/clouds.yaml"
-        site.sh(FRA, f'env {login} /{deb.ENVIRONMENT}/bin/python -c "{listing}" | grep first')
-        options = {file.name for file in site.path(FRA, "/run/systemd/system").glob("--*")}
-        expected = {"--volumes", "--keep=7", f"--tag={AWKWARD[2:]}"}
+        site.sh(machine, f'env {login} /{deb.ENVIRONMENT}/bin/python -c "{listing}" | grep first')
+        options = {file.name for file in site.path(machine, "/run/systemd/system").glob("--*")}
+        expected = {"--volumes", "--keep=7", f"--tag={AWKWARD[2:]}", *more_options}
         self._require(options == expected, f"the backups got the options {options}")
 
     def guards(self) -> None:
@@ -320,6 +324,51 @@ class _Cloud:
         control.sh(f"grep -x '{FRA} {ADDED['fra2']}' {SECRETS}/zones/fra/machines")
         control.edit("    fra2: ", "    # fra2: ")
         control.play("deploy", "--limit fra1", fails_with="zonegw peer remove fra2")
+        control.edit("    # fra2: ", "    fra2: ")
+
+    def edge(self) -> None:
+        """Add the restricted zone *lon*, and move the backups of *fra* to a new machine."""
+        control, site = self._control, self._site
+        private, public = "private-of-another-project", "public-for-all-projects"
+        self._openstack("ams", "image", "create", "--file", self._image, "--private", private)
+        self._openstack("ams", "image", "create", "--file", self._image, "--public", public)
+        site.sh(FRA, "grep -q password: /etc/raftreg/clouds.yaml")
+        boot(site, EDGE, BACKUP_HOST)
+        without_keystone = "raftreg_keystone_url: null, raftreg_server_backups: null"
+        control.edit(
+            "    fra1: ", f"    lon1: {{ansible_host: {EDGE}, raftreg_zone: lon, {without_keystone}}}\n    fra1: "
+        )
+        control.edit("raftreg_zone: fra}", "raftreg_zone: fra, raftreg_backup_host: safe}")
+        group = f"raftreg_backup_hosts: {{hosts: {{safe: {{ansible_host: {BACKUP_HOST}}}}}}}"
+        control.edit("raftreg_peers:", f"{group}\nraftreg_peers:")
+        control.edit("{keep: 7, ", "{keep: 7, omit_free_text: true, ")
+        restricting = _restrictions(lon=["shop"])
+        control.play("deploy", restricting)
+
+        site.until(EDGE, f"grep -rqa {public} /var/lib/zonegw")
+        site.sh(EDGE, f"grep -rla {private} /var/lib/zonegw", status=1)
+        site.sh(FRA, f"systemctl is-enabled {BACKUP_UNIT}.timer", status=1)
+        site.sh(FRA, f"! systemctl is-active {BACKUP_UNIT}.timer && [ ! -e /etc/raftreg/clouds.yaml ]")
+        site.sh(BACKUP_HOST, f"systemctl is-active {BACKUP_UNIT}.timer && [ ! -e /etc/zonegw/tls ]")
+        changed = control.play("deploy", f"--limit 'lon1,fra*,safe' {restricting}")
+        self._require(changed == 0, f"the second run with an edge has {changed} changes")
+        self._require(control.play("upgrade", "--limit lon1,safe") == 0, "an upgrade to the same release has changes")
+        self._timer(BACKUP_HOST, "--omit-free-text")
+
+        lifting = _restrictions(lon="unrestricted")
+        for options, expected in (("", ["shop"]), (f"--check {lifting}", ["shop"]), (lifting, None)):
+            changed = control.play("deploy", f"--limit lon1 {options}")
+            self._require(bool(changed) == bool(options), f"a run with {options!r} has {changed} changes")
+            zone = json.loads(control.sh(f"raftreg zone show lon --config {SECRETS}/registry --json"))
+            projects = zone.get("restriction", {}).get("projects")
+            self._require(projects == expected, f"after a run with {options!r}, lon has the projects {projects}")
+        # This also shows that the search above could have found the name.
+        site.until(EDGE, f"grep -rqa {private} /var/lib/zonegw")
+
+
+def _restrictions(**zones: list[str] | str) -> str:
+    """Return the option of ansible-playbook that sets raftreg_restrictions."""
+    return f"-e {shlex.quote(json.dumps({'raftreg_restrictions': zones}))}"
 
 
 def _by_hand(site: Machines, package: Path, pages: Path, servers: dict[str, keystone.Keystone]) -> None:

@@ -33,6 +33,11 @@ for file in /var/lib/raftreg/*/raftreg.toml* /var/lib/raftreg/*/store/data.mdb /
     /var/lib/zonegw/bootstrap /etc/systemd/system/multi-user.target.wants/raftreg@*; do
     [ ! -e "$file" ] || echo "==> $file"
 done
+login=/etc/raftreg/clouds.yaml
+if [ -e $login ]; then
+    echo "==> $login"
+    grep -q '^# Written by raftreg.cloud.deploy' $login && echo playbook || echo hand
+fi
 echo "==> gateway"
 grep -s '^zone = \|^group\.name = ' /etc/zonegw/zonegw.toml.ansible || true
 echo "==> group"

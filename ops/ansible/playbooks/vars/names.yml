@@ -3,6 +3,8 @@
 peer: "{{ cloud.peers[inventory_hostname] }}"
 gateway: "{{ cloud.gateways[inventory_hostname] }}"
 zone: "{{ cloud.zones[gateway.zone] }}"
+timer: "{{ cloud.backups.timers[inventory_hostname] }}"
+timer_zone: "{{ cloud.zones[timer.zone] }}"
 package: "{{ cloud.packages[inventory_hostname] }}"
 package_copy: /var/cache/raftreg.{{ 'tar.gz' if package.python else 'deb' }}
 beginning: "{{ cloud.beginning | selectattr('host', 'eq', inventory_hostname) | list }}"

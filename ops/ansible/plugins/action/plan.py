@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 from ansible.errors import AnsibleError
 from ansible.plugins.action import ActionBase
 
-from ..plugin_utils import clusters, keys, packages, registry
+from ..plugin_utils import backups, clusters, keys, packages, registry, restrictions
 from ..plugin_utils.errors import Refused
 from ..plugin_utils.keys import is_address
 from ..plugin_utils.rendering import as_options, as_toml, leaves
@@ -27,14 +27,16 @@ Table = dict[str, Any]
 
 PEERS = "raftreg_peers"
 GATEWAYS = "raftreg_gateways"
+BACKUP_HOSTS = "raftreg_backup_hosts"
 # The variables without `raftreg_`, with their types: of the whole cloud, of a zone, and of a machine.
 OF_CLOUD: Table = {
     "package": str, "secrets": str, "rules": dict, "wait_s": int, "restore": str, "bootstrap_registry": bool,
-    "bootstrap_zones": str, "retire": str, "new_home": str, "accept_loss": bool,
+    "bootstrap_zones": str, "retire": str, "new_home": str, "accept_loss": bool, "restrictions": dict,
+    "force_restrictions": bool,
 }  # fmt: skip
 OF_ZONE: Table = dict.fromkeys((
     "zone_address", "public_address", "tls_pem", "tls_ca", "keystone_url", "keystone_ca", "region", "admin_user",
-    "admin_password", "admin_project",
+    "admin_password", "admin_project", "backup_host",
 ), str) | {"server_backups": dict}  # fmt: skip
 OF_MACHINE: Table = {
     "address": str, "zone": str, "peer_settings": dict, "gateway_settings": dict, "gateway_files": dict, "wheel": bool,
@@ -69,7 +71,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         try:
             if lacking := {PEERS, GATEWAYS} - set(task_vars["groups"]):
                 raise Refused(f"The inventory has no group {min(lacking)}. Add it, even if it is empty.")
-            groups = {group: list(task_vars["groups"][group]) for group in (PEERS, GATEWAYS)}
+            groups = {group: list(task_vars["groups"].get(group, ())) for group in (PEERS, GATEWAYS, BACKUP_HOSTS)}
             hosts = {host: task_vars["hostvars"][host] for members in groups.values() for host in members}
             is_upgrade, retires = (self._task.args.get(name) in (True, "True") for name in ("upgrade", "retire"))
             needed = ("package", "wait_s", "wheel") if is_upgrade else (*OF_CLOUD, "zone") if retires else VARIABLES
@@ -183,10 +185,16 @@ class _Plan:
         }
         peers = {host: self._peer(host, steps, guard) for host in self._peers if host in self._seen}
         rules = self._cloud.get("rules", {})
+        project_lists = restrictions.plan(self._cloud.get("restrictions", {}), by_zone)
+        backup_steps, warnings = backups.plan(by_zone, self._given, self._seen)
         if is_dry_run:
             clusters.check_dry_run(steps, [host for host, state in self._seen.items() if not state["version"]])
         return package | steps | {
             "secrets": str(self._secrets),
+            "warnings": steps["warnings"] + warnings,
+            "backups": backup_steps,
+            "restrictions": project_lists,
+            "forces_restrictions": self._cloud.get("force_restrictions", False),
             "has_permits": is_recent,
             "changes_peers": steps["changes_peers"] or any(peer["is_adopted"] for peer in peers.values()),
             "peer_options": [f"--peer={_name(h)}={self._at(h, 9590)},{self._at(h, 9591)}" for h in self._peers],
@@ -366,25 +374,13 @@ class _Plan:
         for number, other in enumerate(proxied, 1):
             haproxy[f"IMAGES_{number}"] = self._at(other, OWN_IMAGES)
             haproxy[f"INTERZONE_{number}"] = self._at(other, OWN_INTERZONE)
-        gateway: Table = {
+        return {
             "zone": name, "host": _bracketed(self._address(host)), "toml": as_toml(values), "files": files,
             "directories": [str(Path("/etc/zonegw", one)) for one in directories if isinstance(one, str)],
             "packages": ["haproxy", *(package for package, is_needed in needed.items() if is_needed)],
             "haproxy": haproxy | {"IMAGES_PEM": "/etc/haproxy/images.pem"},
             "read_at_start": [f"/etc/zonegw/{file}" for file in (*files, "keystone-ca.pem")],
         }  # fmt: skip
-        if "server_backups" in given and host == hosts[0]:
-            options = dict(given["server_backups"])
-            if not isinstance(volumes := options.pop("volumes", None), bool | None):
-                raise Refused(f"{host}: raftreg_server_backups.volumes must be true or false, without quotes.")
-            gateway |= {} if volumes is None else {"backup_volumes": volumes}
-            # systemd takes backslashes out twice: from the file's value, and from the words of the command.
-            words = [
-                re.sub(r"""[\s\\"']""", r"\\\g<0>", word)
-                for word in as_options(options, "raftreg_server_backups", "zonegw server backup")
-            ]
-            gateway["backup_options"] = '"' + re.sub(r'[\\"$`]', r"\\\g<0>", " ".join(words)) + '"'
-        return gateway
 
     def _gateway_settings(self, host: str, name: str, zone: Table, hosts: list[str]) -> Table:
         defaults: Table = {

@@ -23,8 +23,8 @@ class Registry:
     zones: dict[str, Any] = field(default_factory=dict)
 
 
-def _raftreg(*arguments: object) -> Any:
-    """The command's JSON, which `status` also prints when it fails."""
+def run_raftreg(*arguments: object) -> Any:
+    """Run `raftreg` and return its JSON, which `status` also prints when it fails."""
     done = subprocess.run(["raftreg", *map(str, arguments), "--json"], capture_output=True, text=True, check=False)
     if not done.stdout:
         raise Refused(f"{done.stderr.strip()}.")
@@ -35,21 +35,21 @@ def ask(secrets: Path, raft_addresses: Iterable[str]) -> Registry:
     """Ask the peers at these addresses."""
     options = [f"--endpoint=https://{address.rpartition(':')[0]}:9591" for address in sorted(set(raft_addresses))]
     options.append(f"--tls={secrets}/registry/clients/operator/tls")
-    peers = [peer for peer in _raftreg("status", *options).values() if "cluster_id" in peer]
+    peers = [peer for peer in run_raftreg("status", *options).values() if "cluster_id" in peer]
     if len({peer["cluster_id"] for peer in peers}) > 1:
         found = ", ".join(f"{peer['name']} to {peer['cluster_id']}" for peer in peers)
         raise Refused(f"The peers belong to different clusters: {found}. Stop and wipe those of the wrong one.")
     running = frozenset(peer["name"] for peer in peers)
     if not (voters := next((peer["voters"] for peer in peers if peer["role"] == "leader"), None)):
         return Registry(running)
-    rows = _raftreg("peer", "list", *options)["peers"]
+    rows = run_raftreg("peer", "list", *options)["peers"]
     members = {row["name"]: row["raft"] for row in rows if row["name"] in voters["names"] + voters["learners"]}
-    return Registry(running, members, frozenset(voters["learners"]), _raftreg("zone", "list", *options)["zones"])
+    return Registry(running, members, frozenset(voters["learners"]), run_raftreg("zone", "list", *options)["zones"])
 
 
 def restore_of(backup: Path, record: Path) -> dict[str, Any]:
     """The files and the new epoch of a restore. `record` has the cluster and its last epoch, unless 0.3.0 wrote it."""
-    label, text = _raftreg("backup", "verify", backup), record.read_text() if record.exists() else ""
+    label, text = run_raftreg("backup", "verify", backup), record.read_text() if record.exists() else ""
     known = json.loads(text) if text.startswith("{") else label
     if label["cluster_id"] != known["cluster_id"]:
         raise Refused(
@@ -69,7 +69,7 @@ def restore_of(backup: Path, record: Path) -> dict[str, Any]:
 def check_retirement(secrets: Path, zone: str, new_home: str, accepts_loss: bool) -> Any:
     """Return the zone's row. Refuses the loss of image data, and what the registry would refuse later."""
     config = f"--config={secrets}/registry"
-    zones = _raftreg("zone", "list", config)["zones"]
+    zones = run_raftreg("zone", "list", config)["zones"]
     homes = sorted(name for name, row in zones.items() if name != zone and "retired" not in row)
     if zone not in zones:
         raise Refused(f"raftreg_retire must be one of the zones {', '.join(zones)}.")
@@ -77,7 +77,7 @@ def check_retirement(secrets: Path, zone: str, new_home: str, accepts_loss: bool
         raise Refused(f"raftreg_new_home must be another zone: {', '.join(homes) or 'there is none'}.")
     if accepts_loss or "retired" in zones[zone]:
         return zones[zone]
-    if lost := _raftreg("zone", "retire", zone, "--new-home", new_home, "--dry-run", config)["lost"]:
+    if lost := run_raftreg("zone", "retire", zone, "--new-home", new_home, "--dry-run", config)["lost"]:
         raise Refused(
             f"Images whose data only {zone} has: {len(lost)}. `raftreg zone retire {zone} --new-home {new_home} "
             "--dry-run` lists them. Copy or delete them, or add -e raftreg_accept_loss=true."

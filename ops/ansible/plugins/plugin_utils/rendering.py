@@ -12,6 +12,8 @@ from typing import Any
 from .errors import Refused
 
 Table = dict[str, Any]
+# The options that take no value.
+_SWITCHES = ("--exact", "--omit-free-text", "--unattached-volumes")
 _HEADER = "# Written by raftreg.cloud.deploy. Change the inventory, not this file.\n"
 
 
@@ -25,8 +27,11 @@ def as_options(table: Any, where: str, command: str) -> list[str]:
         if isinstance(given, dict):
             values = [f"{name}={value}" if type(value) in (str, int) else None for name, value in given.items()]
         flag = f"--{key.replace('_', '-')}"
-        if (flag, given) in (("--exact", True), ("--exact", False)):
-            options += [flag] * given
+        if flag in _SWITCHES:
+            if given not in (True, False):
+                raise Refused(f"{where}.{key} must be true or false, without quotes.")
+            if given:
+                options.append(flag)
         elif values and all(type(value) in (str, int) for value in values):
             options += [f"{flag}={value}" for value in values]
         else:

@@ -1,0 +1,21 @@
+---
+- name: Wait for a registry that begins
+  raftreg.cloud.service:
+    name: raftreg@{{ peer.name }}
+    state: healthy
+    wait_s: "{{ cloud.wait_s }}"
+  when: cloud.voters.begins and inventory_hostname in cloud.peers
+
+# Peers that have just started must first elect a leader, and hear from the zones.
+- name: Set the zones' lists of projects
+  raftreg.cloud.restrict:
+    restriction: "{{ item }}"
+    config: "{{ cloud.secrets }}/registry"
+    force: "{{ cloud.forces_restrictions }}"
+  loop: "{{ cloud.restrictions }}"
+  loop_control: {label: "{{ item.zone }}"}
+  register: restricted
+  until: restricted is succeeded
+  retries: 6
+  delay: 5
+  run_once: true  # noqa: run-once[task]

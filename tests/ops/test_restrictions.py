@@ -1,0 +1,135 @@
+"""Ansible and Helm set a zone's list of projects, and lift it only on request."""
+
+import json
+import os
+import subprocess
+
+import pytest
+
+from ops.ansible.plugins.plugin_utils import restrictions
+from ops.ansible.plugins.plugin_utils.errors import Refused
+from ops.dev.guide_pages import chart_example
+from ops.package import deb
+from raftreg import config
+from tests.harness import commands
+from tests.harness.serving_peers import wait_until_ready
+from tests.ops.test_ansible import ansible
+from tests.ops.test_helm import AMS, HUB, rendered
+from tests.raftreg.cli.test_main import peer_arguments, raftreg, serving
+
+JOB = "Job/r-restrictions"
+
+
+def test_the_plan_has_only_the_zones_that_the_variable_names():
+    assert restrictions.plan({"fra": ["b", "a", "b"], "lon": "unrestricted"}, ["ams", "fra", "lon"]) == [
+        {"zone": "fra", "projects": ["a", "b"]},
+        {"zone": "lon", "projects": None},
+    ]
+
+
+@pytest.mark.parametrize(
+    "value", [None, False, "", "a", {}, [], [7], [""], ["a,b"], ["a b"], ["unrestricted"], [*map(str, range(257))]]
+)
+def test_an_empty_or_malformed_list_is_refused(value):
+    with pytest.raises(Refused, match=r"raftreg_restrictions\.fra"):
+        restrictions.plan({"fra": value}, ["fra"])
+
+
+@pytest.mark.needs("helm")
+def test_the_guide_s_list_adds_only_a_job_and_no_other_pod_gets_the_operator_s_key(tmp_path):
+    example = chart_example("restrictions.yaml")
+    objects = rendered(tmp_path, HUB, AMS, example)
+    assert [name for name, content in objects.items() if "r-operator-tls" in str(content)] == [JOB]
+    assert objects.pop(JOB)["metadata"]["annotations"]["helm.sh/hook"] == "post-install,post-upgrade"
+    assert objects == rendered(tmp_path, HUB, AMS, {"registry": {"restrictions": None}})
+    assert JOB not in rendered(tmp_path, HUB, example, {"registry": {"maintenance": True}})
+
+
+def container_of(directory, entries):
+    job = rendered(directory, HUB, {"registry": {"peers": 1, "peerServices": [], "restrictions": entries}})[JOB]
+    return job["spec"]["template"]["spec"]["containers"][0]
+
+
+@pytest.mark.needs("helm")
+def test_the_job_registers_forces_and_lifts_only_on_request(tmp_path):
+    entries = {
+        "ams": {"projects": "unrestricted", "force": True},
+        "fra": {"projects": ["007", "b"]},
+        "lon": {"projects": ["a"], "register": True, "force": True},
+    }
+    assert container_of(tmp_path, entries)["args"] == [
+        "unrestrict ams",
+        "restrict fra --project=007 --project=b",
+        "add lon",
+        "restrict lon --project=a --force",
+    ]
+
+
+@pytest.fixture
+def registry(tmp_path):
+    """The directory of a running registry with one peer."""
+    directory = tmp_path / "registry"
+    raftreg("init", directory, *peer_arguments("a"))
+    with serving(directory / "a"):
+        wait_until_ready(directory, "a")
+        yield directory
+
+
+def zones_at(registry):
+    return json.loads(raftreg("zone", "list", "--config", registry, "--json"))["zones"]
+
+
+def lists_at(registry):
+    return {name: zone.get("restriction", {}).get("projects") for name, zone in zones_at(registry).items()}
+
+
+@pytest.mark.needs("helm")
+def test_the_job_sets_the_lists_at_a_real_registry(tmp_path, registry):
+    url = config.load(registry / "a").api_peers["a"]
+
+    def run_job(entries, status=0):
+        container = container_of(tmp_path, entries)
+        (variable,) = container["env"]
+        connection = variable["value"].replace("https://r-registry-0.r-registry.n.svc.cluster.local:9591", url)
+        connection = connection.replace(container["volumeMounts"][-1]["mountPath"], "clients/operator/tls")
+        assert connection == f"--tls=clients/operator/tls --endpoint={url}"
+        env = {"PATH": f"{commands.programs()}:{os.environ['PATH']}", variable["name"]: connection}
+        command = container["command"] + container["args"]
+        done = subprocess.run(command, cwd=registry, env=env, capture_output=True, text=True, check=False)
+        assert done.returncode == status, done.stderr
+        return done.stderr
+
+    new = {"fra": {"projects": ["b", "007"], "register": True}, "lon": {"projects": ["c"], "register": True}}
+    run_job(new)
+    assert lists_at(registry) == {"fra": ["007", "b"], "lon": ["c"]}
+    before = zones_at(registry)
+    run_job(new)
+    assert zones_at(registry) == before
+    assert "far" in run_job({"far": {"projects": ["b"]}, "lon": {"projects": ["d"], "force": True}}, status=1)
+    assert lists_at(registry) == {"fra": ["007", "b"], "lon": ["d"]}
+    run_job({"fra": {"projects": "unrestricted"}})
+    assert lists_at(registry) == {"fra": None, "lon": ["d"]}
+
+
+@pytest.mark.release
+@pytest.mark.needs("ansible")
+def test_the_playbook_s_tasks_set_the_lists_at_a_real_registry(tmp_path, registry):
+    playbook = deb.add_collection(tmp_path) / "playbooks/play.yml"
+    tasks = [{"import_tasks": "tasks/restrictions.yml"}]
+
+    def changes(given, *options):
+        cloud = {"secrets": str(tmp_path), "voters": {"begins": False}, "forces_restrictions": False}
+        cloud["restrictions"] = restrictions.plan(given, ["fra", "lon"])
+        play = {"hosts": "localhost", "gather_facts": False, "vars": {"cloud": cloud}, "tasks": tasks}
+        playbook.write_text(json.dumps([play]))
+        done = ansible(tmp_path, "ansible-playbook", "--diff", *options, playbook)
+        assert done.returncode == 0, done.stdout
+        return "changed=1" in done.stdout
+
+    new = {"fra": ["b", "007"], "lon": ["c"]}
+    assert changes(new, "--check")
+    assert lists_at(registry) == {}
+    assert changes(new)
+    assert not changes(new)
+    assert changes({"lon": "unrestricted"})
+    assert lists_at(registry) == {"fra": ["007", "b"], "lon": None}

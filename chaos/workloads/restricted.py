@@ -12,7 +12,7 @@ from typing import Any, ClassVar
 import aiohttp
 
 from chaos import config
-from chaos.cluster.cluster import ClusterError
+from chaos.cluster.state_file import ClusterError
 from chaos.cluster.under_test import GUEST_PROJECT
 from chaos.cluster.wiring import PROJECT
 from chaos.workloads.images_api import OCTETS, ImagesApi

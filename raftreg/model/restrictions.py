@@ -5,7 +5,9 @@ The registry, the restricted zone and the zones that serve it image data all use
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, NotRequired, TypedDict
+from typing import Any, NotRequired, TypedDict, cast
+
+from raftreg.model.recovery_points import server_of
 
 PROJECTS_MAX = 256
 """The most projects of a restricted zone. Every other zone stores the list."""
@@ -87,8 +89,17 @@ class RestrictedZone:
         return definition.get("visibility") == "public" or definition.get("owner") in self.projects
 
     def controls(self, image: _Image) -> bool:
-        """Return whether the zone may create, edit and delete an image with this owner and visibility."""
-        return image["owner"] in self.projects and image["visibility"] not in _OPEN
+        """Return whether the zone may edit and delete an image, given as a whole or as its tombstone.
+
+        An administrator's project can own backups of other projects' servers, which stay out of reach.
+        """
+        server = server_of(cast(Any, image)) if "properties" in image else None
+        is_own = image["owner"] in self.projects and (server is None or server[1] in self.projects)
+        return is_own and image["visibility"] not in _OPEN
+
+    def may_copy(self, image: _Image) -> bool:
+        """Return whether the zone may register a copy of the image. Without a sha512, it could supply false data."""
+        return self.controls(image) or (self.may_read(image) and bool(_digests(image)))
 
     def refusal(self, action: str) -> str:
         """Return the message that the zone can't do `action`."""
@@ -127,15 +138,11 @@ class RestrictedZone:
             return False
         if self._elsewhere(before) != self._elsewhere(after) or self._shares(before) != self._shares(after):
             return False
-        if all(location in before["locations"] for location in after["locations"]):
-            return True
-        # Without a sha512 to compare with, the zone could give the image false data.
-        digests = [location["sha512"] for location in before["locations"]]
-        if before["os_hash_algo"] == "sha512":
-            digests.append(before["os_hash_value"])
-        is_verifiable = before["status"] in ("active", "deactivated") and any(digests)
-        locations_max = max(len(before["locations"]), len(self._elsewhere(before)) + _COPIES_MAX)
-        return self.may_read(before) and is_verifiable and len(after["locations"]) <= locations_max
+        known = [_without_status(location) for location in before["locations"]]
+        new = [location for location in after["locations"] if _without_status(location) not in known]
+        if new and not (self.may_copy(before) and all(location.get("sha512") in _digests(before) for location in new)):
+            return False
+        return len(after["locations"]) <= max(len(known), len(self._elsewhere(before)) + _COPIES_MAX)
 
     def _elsewhere(self, image: _Image) -> list[Any]:
         return [location for location in image["locations"] if location["zone"] != self.name]
@@ -144,3 +151,15 @@ class RestrictedZone:
         """Return the image's members, without the status that this zone's projects choose for themselves."""
         members = image["members"].items()
         return {project: member["can_share"] if project in self.projects else member for project, member in members}
+
+
+def _digests(image: _Image) -> set[str]:
+    """Return the sha512 values that are recorded for the data of a finished image."""
+    if image["status"] not in ("active", "deactivated"):
+        return set()
+    own = image["os_hash_value"] if image["os_hash_algo"] == "sha512" else None
+    return set(filter(None, (own, *(location["sha512"] for location in image["locations"]))))
+
+
+def _without_status(location: Mapping[str, Any]) -> dict[str, Any]:
+    return {**location, "status": None}

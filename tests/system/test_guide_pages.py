@@ -244,3 +244,22 @@ def test_a_gateway_becomes_a_group_behind_haproxy(tmp_path: Path) -> None:
         guide.until("zonegw status --json | jq -e '.group.voters_connected == 3 and .copies_missing == 0'", on=AMS)
         guide.processes.pop((AMS, "zonegw")).kill()
         guide.until(f"{CURL} --cacert /srv/crt https://{balancer}:9292/v2/images/{image}/file | grep before", on=AMS)
+
+
+@pytest.mark.release
+def test_a_new_edge_is_restricted_before_its_first_start(tmp_path: Path) -> None:
+    edge = "10.0.3.1"
+    with Guide(tmp_path) as guide:
+        small_cluster(guide, zones=("ams",))
+        secret = upload(guide, AMS, "payroll-disk", name="payroll")
+        guide.values["PROJECT"] = "shop"
+        guide.carried["TOKEN"] = r"--join (\S+)"
+        assert re.search("restriction +shop", guide.run("edges.md", "Restrict a zone"))
+        guide.run("zones.md", "Add a zone")
+        guide.until('zonegw status --json | jq -e \'.state == "online" and .restricted_to == ["shop"]\'', on=edge)
+        guide.sh("TOKEN=$(zonegw token create --user thief --project admin --role admin)", on=edge)
+        download = f"{CURL} http://{edge}:9292/v2/images/{secret}/file"
+        guide.until(f"{{ {download} 2>&1 || true; }} | grep 'error: 404'", on=edge)
+        guide.sh("grep -rl payroll /var/lib/zonegw", on=edge, status=1)
+        guide.run("edges.md", "Narrow a list")
+        guide.until(f"{download} | grep payroll-disk", on=edge)

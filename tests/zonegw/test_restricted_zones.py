@@ -27,7 +27,7 @@ BACKUP = {"image_type": "backup", "instance_uuid": "web"}
 
 
 async def raftreg(site, *arguments):
-    return await command(*arguments, "--config", site.registry.cluster.directory / "a")
+    return await command(*arguments, "--config", site.registry.cluster.directory)
 
 
 async def restrict(site, zone, *projects, informed=None):
@@ -76,7 +76,13 @@ async def thief(site):
 
 
 async def key_of(zone, image):
-    return (await zone.clients.seen(image, status="active"))["locations"][0]["key"]
+    """Wait until the zone knows that the image has data, and return their key."""
+
+    def locations():
+        return (zone.role.db.catalogue.get(zone.role.store.committed(), image["id"]) or {}).get("locations")
+
+    await until(locations, "the image's data")
+    return locations()[0]["key"]
 
 
 @pytest.mark.parametrize("has_group", [False, True])
@@ -92,7 +98,8 @@ async def test_no_route_for_other_zones_serves_another_projects_data_and_each_re
         assert await send(gateways[0], "GET", f"{DATA_PATH}/{await key_of(ams, secret)}") == (200, DISK)
         assert (await lines.one(outcome="served", image=secret["id"]))["certificate"] == "gateway fra-1"
         await restrict(site, site.fra, "demo")
-        await ams.clients.drained()
+        if has_group:
+            await ams.group.settled()
         objects = await ams.objects()
 
         async def request(gateway, route, image):
@@ -182,7 +189,7 @@ async def test_a_narrower_list_removes_metadata_and_cached_data_and_a_wider_one_
         await operator.set_metadef(MARK, {"owner": "other", "visibility": "private"})
         await operator.set_metadef("withdrawn", {"owner": "other", "visibility": "public"})
         secret = await site.fra.clients.create_active(b"cached-bytes", user="bob", name=MARK)
-        await edge.clients.seen(secret, status="active")
+        await key_of(edge, secret)
         assert await edge.clients.data(secret, user="bob") == b"cached-bytes"
         assert marked_tables(edge)
         assert files_with(edge, "cached-bytes")
@@ -282,3 +289,13 @@ async def test_zones_enforce_and_report_a_restriction_that_a_restored_registry_c
         await raftreg(site, "level", "raise")
         await restrict(site, site.fra, "demo")
         await until(lambda: "restrictions" not in site.ams.role.status.document()["errors"], "the error to end")
+
+
+async def test_an_adopted_object_stays_while_a_hidden_image_may_use_it(tmp_path):
+    async with recovery_site(tmp_path) as site:
+        await restrict(site, site.fra, "demo")
+        secret = await add_secret(site.ams)
+        await site.ams.clients.drained()
+        key = f"{'0' * 32}.owned.{secret['id']}"
+        users = await site.fra.role.blobs.other_users.find({key: "default"})
+        assert users[key].uuid == secret["id"]

@@ -12,11 +12,12 @@ from typing import NamedTuple, Protocol
 
 from zonegw.blobs import keys
 from zonegw.blobs.places import Places
+from zonegw.database import restrictions
 from zonegw.database.catalogue import key_of
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn, uuid_text
 from zonegw.database.subsystem import Database
-from zonegw.records import Image
+from zonegw.records import CopyRef, CopyStanding, Image
 from zonegw.stores.interface import NAME_PATTERN, split_place
 
 _NAMES = re.compile(rf"\.(?:owned|borrowed)\.({NAME_PATTERN})".encode())
@@ -28,6 +29,8 @@ class ImageLookupLink(Protocol):
     def up(self) -> bool: ...
 
     async def image(self, uuid: str) -> Image | None: ...
+
+    async def standings(self, copies: list[CopyRef]) -> list[CopyStanding]: ...
 
 
 class User(NamedTuple):
@@ -50,6 +53,7 @@ class OtherUsers:
     """
 
     def __init__(self, db: Database, places: Places, registry: ImageLookupLink) -> None:
+        self._zone = db.config.zone
         self._store = db.store
         self._catalogue = db.catalogue
         self._places = places
@@ -92,29 +96,48 @@ class OtherUsers:
                 named += [(key, image["uuid"], location["zone"], location["store"]) for key in same_name]
         if named and self._registry.up:
             await self._places.exchange({zone for _, _, zone, _ in named})
-        users: dict[str, User] = {}
+        users = await self._hidden_users(stores, images)
         for key, uuid, zone, store in named:
             is_same = self._places.is_same(stores[key], zone, store)
             if is_same or (is_same is None and key not in users):
                 users[key] = User(uuid, zone, store, bool(is_same))
         return users
 
-    async def _images_using(self, names: set[str]) -> dict[str, Image | None]:
+    async def _hidden_users(self, stores: dict[str, str], images: dict[str, Image | None]) -> dict[str, User]:
+        """Return, by data key, a live image that may use the key's object, and that this zone's restriction hides."""
+        users: dict[str, User] = {}
+        if not self._registry.up or not restrictions.restricted_zone(self._store.read(), self._zone):
+            return users
+        for key, store in stores.items():
+            for uuid in self._candidates(_name(key)):
+                if (
+                    images.get(uuid) is None
+                    and (await self._registry.standings([{"uuid": uuid}]))[0]["standing"] == "live"
+                ):
+                    users[key] = User(uuid, self._zone, store, is_certain=False)
+        return users
+
+    def _candidates(self, name: str) -> list[str]:
+        """Return the UUIDs of the images that may use the adopted object `name`."""
+        return [*self._by_name.get(name, ()), *filter(_is_uuid, [name.lower()])]
+
+    async def _index_table(self, table: str) -> None:
         after = b""
-        resyncs = self._resyncs
-        batch_max = self._store.limits.list_chunk_rows
-        while self._searched != resyncs:
-            rows = list(islice(self._store.read().scan("catalogue", after), batch_max))
-            if not rows:
-                break
+        while rows := list(islice(self._store.read().scan(table, after), self._store.limits.list_chunk_rows)):
             for key, row in rows:
                 self._index_row(key, row)
             after = rows[-1][0] + b"\x00"
             await self._store.pause()
+
+    async def _images_using(self, names: set[str]) -> dict[str, Image | None]:
+        resyncs = self._resyncs
+        if self._searched != resyncs:
+            await self._index_table("catalogue")
+            await self._index_table("unseen")
         self._searched = resyncs
         images: dict[str, Image | None] = {}
         for name in names:
-            for uuid in (*self._by_name.get(name, ()), *filter(_is_uuid, [name.lower()])):
+            for uuid in self._candidates(name):
                 with skip_bad_record(f"image {uuid}"):
                     images[uuid] = self._catalogue.registered(self._store.read(), uuid)
         return images

@@ -18,7 +18,7 @@ from zonegw.blobs.evidence import Inquiry
 from zonegw.blobs.ledger import deletion_status
 from zonegw.blobs.ledger.unregistered import WITH_DATA, Unregistered, row_of
 from zonegw.blobs.stores import OwnStores
-from zonegw.database import replicas
+from zonegw.database import replicas, restrictions
 from zonegw.database.catalogue import key_of
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn, pack
@@ -164,6 +164,8 @@ class Unseen:
             self.homes -= Counter([replicas.creator(image)])
         is_absent = status == "live" and registered is None and response["keys"]
         present = await self._registry.image(uuid) if is_absent else None
+        if is_absent and present is None and restrictions.restricted_zone(self._store.read(), self._own.zone):
+            return status, image, True  # the registry hides it
         return status, image, present is not None and not self._catalogue.shows(present)
 
     def _apply_status(self, txn: Txn, row: UnseenRow, status: DeletionStatus, image: Image) -> None:

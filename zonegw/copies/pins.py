@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection
 from contextlib import aclosing
 
 from raftreg.model.public_images import Why
-from zonegw.blobs.cache.cached_images import POLICY, CachedImage
+from zonegw.blobs.cache.cached_images import OPERATOR, POLICY, CachedImage
 from zonegw.blobs.hashes import sha512_of
 from zonegw.blobs.remote.expected import is_plain_key
 from zonegw.blobs.subsystem import Blobs
@@ -64,7 +64,8 @@ class Pins:
 
         This drops the pins that the prefetch settings no longer want, and the data of deleted images, except earlier
         builds of public images that are still retained. The data of an image that is merely missing stay, because a
-        resync may restore it. A restricted zone drops these too, unless they may be the last copy.
+        resync may restore it. A restricted zone drops these too, unless an operator has pinned them or they may
+        be the last copy.
         """
         due = []
         self._stored_at = {uuid: time for uuid, time in self._stored_at.items() if self._cached.is_pinned(uuid)}
@@ -80,7 +81,7 @@ class Pins:
                     self._reconcile_entry(known, image, Target(Place.PIN) if uuid in predecessors else target_of(image))
                     if self.is_due(image):
                         due.append(uuid)
-                elif restrictions.forbids_cached(read, uuid):
+                elif known.pinned != OPERATOR and restrictions.forbids_cached(read, uuid):
                     self._cache.forget(uuid, [])
                 elif known.pinned == POLICY:
                     self._cache.unpin(uuid)

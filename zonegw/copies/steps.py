@@ -13,9 +13,9 @@ from zonegw.blobs.ingest import Grant
 from zonegw.blobs.ledger.arrivals import Arrivals, Ticket
 from zonegw.blobs.remote.expected import Expected
 from zonegw.blobs.steps import FINISH_TIMEOUT_S, Handlers, Step
-from zonegw.database import prefetched
+from zonegw.database import prefetched, restrictions
 from zonegw.database.store import Txn
-from zonegw.errors import Conflict, CopyNotNeeded
+from zonegw.errors import Conflict, CopyNotNeeded, Forbidden
 from zonegw.images.images import Images
 from zonegw.images.sizes import check_locations
 from zonegw.images.writes import Changes, Request
@@ -133,6 +133,8 @@ class CopySteps:
             raise Conflict(f"image {uuid} is {image['status']}, and has no data to copy")
         if is_prefetched:
             return image
+        if (restricted := restrictions.restricted_zone(txn, images.zone)) and not restricted.may_copy(image):
+            raise Forbidden(restricted.refusal(f"copy image {uuid} until that has a sha512"))
         images.check_changeable(txn, image)
         check_locations(len(image["locations"]) - len(in_store(image, images.zone, store)) + 1)
         return image

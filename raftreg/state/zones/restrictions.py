@@ -7,6 +7,9 @@ from raftreg.state.copies import replication
 from raftreg.state.schema import RecoverRestriction, RestrictZone, Zone, ZoneRestricted
 from raftreg.state.zones.registration import refuse_retired, save_zone, zone_or_new, zone_row
 
+# Nothing proves a resent list. Without this limit, any gateway could restrict all other zones ever after a restore.
+_RECOVERY_MAX_US = 24 * 3600 * 1_000_000
+
 
 def restrict_zone(ctx: Context, command: RestrictZone) -> ZoneRestricted:
     """Replace or lift a zone's list of projects. Within one epoch, a repetition changes nothing."""
@@ -31,6 +34,9 @@ def recover_restriction(ctx: Context, command: RecoverRestriction) -> ZoneRestri
     sender = zone_rights.restricted_sender(ctx, command)
     if sender is not None and sender.name != name:
         raise Refused("forbidden", sender.refusal("restrict other zones"))
+    is_own = (command.get("actor") or {}).get("zone") in (None, name)
+    if not is_own and ctx.time_us > ctx.epoch()["time"] + _RECOVERY_MAX_US:
+        raise Refused("forbidden", "a zone can resend another zone's restriction only for a day after a restore")
     refuse_retired(ctx, name)
     zone = zone_or_new(ctx, name)
     old = zone.get("restriction", NEVER_RESTRICTED)

@@ -28,7 +28,7 @@ def location(zone, key=None, sha512="ab" * 64):
 
 async def add_image(client, owner, visibility="private", key=None, **more):
     attributes = {"name": f"of {owner}", "owner": owner, "visibility": visibility, "status": "active", "size": 3}
-    return (await client.create_image(attributes=attributes, locations=[location("ams", key)], **more))["image"]
+    return await client.create_image(attributes=attributes, locations=[location("ams", key)], **more)
 
 
 async def add_secrets(client):
@@ -141,7 +141,7 @@ async def read_feed(response, last):
 
 
 async def test_no_route_of_leader_follower_or_observer_reveals_or_changes_anything_of_another_project(tmp_path):
-    async with cloud(tmp_path, "ab") as site, contextlib.AsyncExitStack() as stack:
+    async with cloud(tmp_path, "abc") as site, contextlib.AsyncExitStack() as stack:
         cluster, operator = site.cluster, site.operator
         observer = f"127.0.0.1:{free_ports(1)[0]}"
         await command("observer", "add", cluster.directory, f"near={observer}")
@@ -232,7 +232,13 @@ async def test_a_zone_writes_only_its_projects_images_its_own_copies_and_its_acc
         await operator.update_image(own["uuid"], set_members={"third": {}})
         queued = await operator.create_image(attributes={"visibility": "public"})
         as_backup = {"image_type": "backup", "instance_uuid": "web", "owner_id": "third"}
+        by_admin = await add_image(operator, "demo", "shared", properties=as_backup)
+        only_there = await operator.create_image(
+            attributes={"visibility": "public", "status": "active"}, locations=[location("fra", "original")]
+        )
         refused = [
+            update(by_admin, set={"name": "a backup of another project's server"}),
+            update(only_there, add_locations=[location("fra", "original", sha512="cd" * 64)]),
             create("third"),
             create(None),
             create(visibility="public"),

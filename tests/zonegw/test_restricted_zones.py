@@ -239,7 +239,7 @@ async def test_a_narrower_list_loses_neither_a_pending_write_nor_a_last_copy(tmp
 
         await edge.link.enable()
         await restrict(site, edge, "demo", "other")
-        await edge.zonegw("parked", "retry", "--all")
+        await edge.zonegw("parked", "retry", "--all", "--reason", "forbidden")
         await other.seen(pending, status="active")
         assert [await edge.clients.data(image, user="bob") for image in (only_there, pending)] == [
             b"only-copy",

@@ -163,6 +163,12 @@ async def test_a_restricted_zone_serves_its_projects_and_its_disk_has_nothing_of
         assert [await edge.data(image) for image in (base, shared)] == [b"base", b"shared"]
         assert await edge.status("PUT", f"{shared['self']}/members/demo", json={"status": "accepted"}) == 200
         assert await edge.status("GET", f"{secret['self']}/file", user="root") == 404
+        into_edge = {"headers": OCTETS | {"X-Image-Meta-Store": "ams"}, "data": DISK, "user": "bob"}
+        assert await home.status("PUT", (await home.create(user="bob", **FORMATS))["file"], **into_edge) == 403
+        copy = {"method": {"name": "copy-image"}, "stores": ["ams"]}
+        assert await home.status("POST", f"{secret['self']}/import", json=copy, user="root") == 403
+        v1 = {"x-image-meta-disk_format": "raw", "x-image-meta-container_format": "bare"}
+        assert await home.status("POST", "/v1/images", **into_edge | {"headers": into_edge["headers"] | v1}) == 403
         assert files_with(site.ams, MARK) == []
 
         queued = await edge.create(**FORMATS)
@@ -299,3 +305,22 @@ async def test_an_adopted_object_stays_while_a_hidden_image_may_use_it(tmp_path)
         key = f"{'0' * 32}.owned.{secret['id']}"
         users = await site.fra.role.blobs.other_users.find({key: "default"})
         assert users[key].uuid == secret["id"]
+
+
+async def test_a_copy_of_a_removed_project_leaves_the_zone_once_its_sender_removes_it(tmp_path):
+    async with recovery_site(tmp_path) as site:
+        edge, other = site.fra, site.ams.clients
+        secret = await add_secret(site.ams)
+        copy = {"method": {"name": "copy-image"}, "stores": ["fra"]}
+        await until(lambda: site.ams.role.sync.zones.endpoints("fra"), "the edge's address")
+        assert await other.status("POST", f"{secret['self']}/import", json=copy, user="root") == 202
+        await edge.clients.seen(secret, stores={"ams", "fra"})
+        await restrict(site, edge, "demo")
+        await edge.role.blobs.unseen._review_all()
+        assert await edge.objects()
+        assert await other.status("DELETE", f"/v2/stores/fra/{secret['id']}", user="root") == 204
+        await other.drained()
+        edge.role.blobs.unseen.wake()
+        await until(lambda: not any(edge.directory.glob("*/images/??/*")), "the removal of the data")
+        assert (await edge.status())["unseen_images"] == 0
+        assert await other.data(secret, user="bob") == DISK

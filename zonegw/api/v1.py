@@ -171,7 +171,7 @@ class ImagesV1:
         meta = v1_headers.from_headers(request.headers.items())
         if meta.source is not None:
             raise BadRequest(f"{meta.source} is not supported: send the data in the body, or use the Images API v2")
-        self.stores.choose_writable(meta.store)  # an unknown store is refused without data too
+        self.stores.choose(meta.store)  # an unknown store is refused without data too
         meta.attributes = self.images.projects.to_catalogue(meta.attributes)
         return meta
 

@@ -93,6 +93,13 @@ class Deletions:
         if own and not self._trash.put(txn, image, own, self._now_us(), by_stranger=by_stranger):
             self.discard(txn, image, own, GROUNDS["deleted"])
 
+    def locations_removed(self, txn: Txn, image: Image, locations: list[Location]) -> None:
+        """List the data at `locations` in this zone as garbage, because their image, which still exists, has lost
+        them.
+        """
+        if own := [location for location in locations if owners.owns(txn, image, location)]:
+            self._garbage.discard(txn, own, "it was removed from its image")
+
     def purge(self, txn: Txn, trashed: TrashRow, ground: str) -> None:
         """Remove a deleted image from the trash, and list its data as garbage unless a live image uses them.
 

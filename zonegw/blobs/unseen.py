@@ -25,6 +25,7 @@ from zonegw.database.store import Txn, pack
 from zonegw.database.subsystem import Database
 from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.records import CopyStanding, DeletionStatus, Image, UnseenRow
+from zonegw.stores.interface import is_key
 
 logger = logging.getLogger(__name__)
 
@@ -115,7 +116,13 @@ class Unseen:
         await self._store.durable()
         rows: list[UnseenRow] = [row for key in keys if (row := self._store.read().row("unseen", key)) is not None]
         inquiry = Inquiry(self._db, self._own, self._registry)
-        results = await inquiry.examine_all([row["image"] for row in rows], partial(self._examine, inquiry))
+        responses: dict[str, CopyStanding] = {}
+
+        async def examine(image: Image, response: CopyStanding) -> tuple[DeletionStatus, Image, bool]:
+            responses[image["uuid"]] = response
+            return await self._examine(inquiry, image, response)
+
+        results = await inquiry.examine_all([row["image"] for row in rows], examine)
         with self._store.transaction() as txn:
             for row, (status, image, is_outside) in zip(rows, results, strict=True):
                 if txn.row("unseen", key_of(image["uuid"])) != row:
@@ -126,6 +133,8 @@ class Unseen:
                     self.image_missing(txn, image)
                 else:
                     self._apply_status(txn, row, status, image)
+                    if status == "live" and restrictions.restricted_zone(txn, self._own.zone):
+                        self._release_removed(txn, image["uuid"], responses[image["uuid"]])
                 if row_of(txn, image["uuid"]) and any(
                     location["status"] == "active" for location in image["locations"]
                 ):
@@ -192,3 +201,24 @@ class Unseen:
             is_lost and not is_unregistered and "imported" not in image and self._unregistered.note_missing(txn, image)
         ):
             txn.after_commit(self.wake)
+
+    def _release_removed(self, txn: Txn, uuid: str, response: CopyStanding) -> None:
+        """Discard the copies that were removed from a live image which this zone's restriction hides.
+
+        Within one epoch, only a removal takes a location from a live image. So a copy goes only if the registry has
+        listed it earlier in the same epoch.
+        """
+        row: UnseenRow | None = txn.row("unseen", key_of(uuid))
+        if row is None or "registered" in row or "epoch" not in response:
+            return
+        image = row["image"]
+        listed = dict.fromkeys(filter(is_key, response["keys"]), response["epoch"])  # adopted keys can be renamed
+        gone = {key for key, epoch in row.get("listed", {}).items() if epoch == response["epoch"]} - listed.keys()
+        rest = [location for location in image["locations"] if location["key"] not in gone]
+        self._deletions.locations_removed(
+            txn, image, [location for location in image["locations"] if location not in rest]
+        )
+        if not any(location["zone"] == self._own.zone for location in rest):
+            deletion_status.forget_unseen(txn, uuid)
+        elif listed != row.get("listed"):
+            deletion_status.note_unseen(txn, row | {"image": image | {"locations": rest}, "listed": listed})

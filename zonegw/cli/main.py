@@ -236,6 +236,7 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
     }
     if document.get("restricted_to") is not None:
         rows["restricted to"] = ", ".join(document["restricted_to"]) or "no project"
+        rows["stored images outside the catalogue"] = str(document["unseen_images"])
     if document.get("learnt_projects") is not None:
         rows["learnt projects"] = str(document["learnt_projects"])
     if copy := document.get("bulk_copy"):

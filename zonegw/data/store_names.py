@@ -11,7 +11,7 @@ from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, DataUnavailable, Forbidden
-from zonegw.records import Location
+from zonegw.records import Image, Location
 from zonegw.stores.interface import DEFAULT_STORE, DataStore, Target
 
 _ZONE_CHARS_BOUND = 1024  # no zone's name is that long
@@ -22,7 +22,7 @@ HEADER_ZONES_MAX = 250
 class StoreNames:
     """Lists, validates and resolves the names under which the API shows the data stores of all zones.
 
-    `zones()` returns the sorted names of the zones whose gateways serve image data, and `restricted()` this zone's
+    `zones()` returns the sorted names of the zones whose gateways serve image data, and `restricted(zone)` a zone's
     rights if it is restricted.
     """
 
@@ -32,7 +32,7 @@ class StoreNames:
         zones: Callable[[], list[str]],
         others: InterzoneClient,
         limits: Limits,
-        restricted: Callable[[], RestrictedZone | None] = lambda: None,
+        restricted: Callable[[str], RestrictedZone | None] = lambda zone: None,
     ) -> None:
         self._restricted = restricted
         self._own = own
@@ -84,16 +84,28 @@ class StoreNames:
             raise BadRequest(f"there is no store {name!r:.80}; there are: {', '.join(self.names())}")
         return name
 
-    def writable_names(self) -> list[str]:
-        """Return the API names of the stores into which this zone may write: only its own if it is restricted."""
-        return self._here() if self._restricted() else self.names()
+    def writable_names(self, image: Image) -> list[str]:
+        """Return the API names of the stores for which no zone's restriction forbids a copy of the image."""
+        return [name for name in self.names() if not self._refusal(name, image)]
 
-    def choose_writable(self, name: str | None) -> str:
-        """Return the store for new data as `choose` does. Raises Forbidden if this zone may not write into it."""
+    def choose_writable(self, name: str | None, image: Image) -> str:
+        """Return the store for an image's data as `choose` does. Raises Forbidden if a zone's restriction forbids
+        it.
+        """
         chosen = self.choose(name)
-        if not self.is_own(chosen) and (restricted := self._restricted()):
-            raise Forbidden(restricted.refusal(f"write into the store {chosen} of another zone"))
+        if refusal := self._refusal(chosen, image):
+            raise Forbidden(refusal)
         return chosen
+
+    def _refusal(self, name: str, image: Image) -> str | None:
+        if self.is_own(name):
+            return None
+        if own := self._restricted(self._own.zone):
+            return own.refusal(f"write into the store {name} of another zone")
+        target = self._restricted(self.target(name)[0])
+        if target and not target.may_read({"members": {}, **image}):  # an image that is yet to be created has none
+            return target.refusal("store this project's images")
+        return None
 
     def default_for(self, properties: Mapping[str, str]) -> str:
         """Return the API name of the store that takes an image with these properties if the client chose no store."""

@@ -33,7 +33,7 @@ class DataUseCases(Subsystem):
             zones.with_endpoints,
             blobs.machine.link.client,
             config.limits,
-            lambda: restrictions.restricted_zone(db.store.committed(), config.zone),
+            lambda zone: restrictions.restricted_zone(db.store.committed(), zone),
         )
         self.image_data = ImageData(images, blobs, self.stores, config.inspection, certificates)
         self.undelete = Undelete(images, ledger.trash, blobs.deletions, own, ledger.garbage)

@@ -175,7 +175,7 @@ class UploadSteps:
 
     def _choose_store(self, image: Image, upload: Upload) -> str:
         if upload.store:
-            return self._stores.choose_writable(upload.store)
+            return self._stores.choose_writable(upload.store, image)
         return self._stores.default_for(_properties_after(image, upload))
 
     async def _note(self, step: NoteAttempt) -> None:

@@ -269,9 +269,9 @@ class Imports:
         """
         try:
             if wanted.all_stores:
-                names = self._stores.writable_names()
+                names = self._stores.writable_names(image)
             else:
-                names = [self._stores.choose_writable(name) for name in wanted.stores]
+                names = [self._stores.choose_writable(name, image) for name in wanted.stores]
         except BadRequest as error:
             raise Conflict(error.message) from None  # Nova takes 400 for "another node has begun the copy"
         # A client copies a backup in order to use it, so the copy doesn't belong in the store for backups.

@@ -131,6 +131,8 @@ class UnseenRow(TypedDict):
     since_us: int
     fate: DeletionStatus | None
     registered: NotRequired[Image | None]
+    listed: NotRequired[dict[str, int]]
+    """The data keys that the registry has listed for an image outside the catalogue, each with the epoch of that."""
 
 
 ImportStatus = Literal["pending", "processing", "success", "failure"]

@@ -6,10 +6,12 @@ import base64
 import ctypes
 import json
 import os
+import resource
 import shutil
 import signal
 import struct
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -234,6 +236,10 @@ class Ceph:
         self.command("osd new", uuid=osd)
         stack.callback(self.osd.kill)
         self.osd.start()
+        # The OSD may keep all data in memory, so it must not inherit the lower limit that `make` sets for tests.
+        _, hard_limit = resource.getrlimit(resource.RLIMIT_DATA)
+        if self.osd.identity and sys.platform == "linux":
+            resource.prlimit(self.osd.identity.pid, resource.RLIMIT_DATA, (hard_limit, hard_limit))
         for pool in POOLS:
             self._create_pool(pool)
         is_up = wait_until(lambda: not self.osd.running or self.command("osd stat")["num_up_osds"], WAIT_MAX_S, 0.1)

@@ -8,10 +8,10 @@ from ops.cloud.cloud import HOME, ZONES, Plan
 from ops.cloud.identity import Way
 from ops.cloud.opening import IMAGE
 from tests.nova import volumes
-from tests.nova.conftest import MARKS
+from tests.nova.conftest import NEEDS, TIMEOUT_S
 from tests.nova.projects import Tenant, assert_equal
 
-pytestmark = [*MARKS, pytest.mark.release]
+pytestmark = [NEEDS, pytest.mark.timeout(2 * TIMEOUT_S), pytest.mark.release]
 
 
 @pytest.fixture(scope="module", params=[Way.COMMON, Way.SEPARATE])

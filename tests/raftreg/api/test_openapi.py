@@ -32,6 +32,7 @@ from raftreg.api import (
     metadefs,
     openapi,
     projects,
+    restrictions,
     retirement,
     voters,
     zones,
@@ -54,6 +55,7 @@ from raftreg.state.validators.image_rules import (
 )
 from tests.harness.openapi_document import Document
 from tests.harness.registry import Answer, Http, registry
+from tests.harness.restoring import restorable
 from tests.harness.server_backups import finding
 from tests.raftreg.api.test_app import SESSION, UUID, image, session
 from tests.raftreg.api.test_bad_input import BAD
@@ -203,6 +205,8 @@ def test_enumerations_are_those_of_the_code() -> None:
         ("GatewayRequest", zones.GatewayBody.__struct_fields__),
         ("HeartbeatRequest", heartbeats.HeartbeatBody.__struct_fields__),
         ("RetirementRequest", retirement.RetirementBody.__struct_fields__),
+        ("RestrictionRequest", restrictions.RestrictionBody.__struct_fields__),
+        ("RecoveryRequest", restrictions.RecoveryBody.__struct_fields__),
         ("FatesRequest", deletions.StatusesBody.__struct_fields__),
         ("ConfirmRequest", deletions.ConfirmationBody.__struct_fields__),
         ("SessionRequest", zones.SessionBody.__struct_fields__),
@@ -431,8 +435,9 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
 
 
 async def retire(checked: CheckedHttp, accept: str) -> None:
-    """Retire a zone that has the only copy of an image."""
+    """Restrict and retire a zone that has the only copy of an image."""
     await checked("PUT", "zones/lon", accept=accept)
+    await checked("PUT", "zones/lon/restriction", {"projects": ["demo"], "force": True}, accept=accept)
     place = {"zone": "lon", "store": "default", "key": "in-lon"}
     made = await checked("POST", "images", {"attributes": {"status": "active"}, "locations": [place]}, accept=accept)
     assert (await checked("GET", "zones/lon/retirement?new_home=ams&first=1", accept=accept)).body["lost"]
@@ -497,7 +502,19 @@ async def test_every_answer_of_a_running_registry_is_as_documented(checked: Chec
     # For the holder of the token only: tests/raftreg/cli/test_voters.py.
     successes.discard(("GET", f"{wire.PREFIX}/joins/{{join}}", "200"))
     successes.discard(("GET", f"{wire.PREFIX}/archive/{{file}}", "200"))  # tests/raftreg/archive
+    successes.discard(("POST", f"{wire.PREFIX}/zones/{{zone}}/restriction/recovery", "200"))  # the next test
     assert successes <= checked.seen, successes - checked.seen
+
+
+@pytest.mark.slow
+async def test_the_recovery_of_a_restriction_is_as_documented(tmp_path: Path) -> None:
+    async with restorable(tmp_path) as site:
+        await site.restore(await site.save())
+        await site.cluster.leader()
+        async with site.cluster.http("ams-1") as http:
+            assert (
+                await CheckedHttp(http, tmp_path)("POST", "zones/fra/restriction/recovery", {"projects": ["demo"]})
+            ).status == 200
 
 
 async def test_every_refusal_of_bad_input_is_as_documented(checked: CheckedHttp) -> None:

@@ -22,6 +22,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness import commands
+
 # The namespace has this address too, for tests of clients that don't come from 127.0.0.0/8.
 SECOND_ADDRESS = "198.18.0.1"
 NO_NAMESPACE = "a network namespace needs Linux and root"
@@ -106,6 +108,7 @@ def _refuse_names(listener):
 @contextlib.contextmanager
 def installing_packages():
     """Processes that this thread starts in the block have the machine's network. For pip, never for the product."""
+    commands.programs()  # started in the block, its server would run all later commands in the machine's network
     _enter(_outer)
     try:
         with pytest.MonkeyPatch.context() as patch:

@@ -68,7 +68,7 @@ def describe(zone: Zone) -> str | None:
 
 
 def summarize(zones: Mapping[str, Zone]) -> list[str]:
-    """Return the lines of `raftreg status` about restricted zones."""
+    """Return lines for operators that name the restricted zones, and the lists to confirm after a restore."""
     restricted = [name for name, zone in zones.items() if projects_of(zone) is not None and "retired" not in zone]
     recovered = [name for name in restricted if "recovered" in zones[name]["restriction"]]
     lines = []

@@ -40,7 +40,10 @@ def check_write(sender: RestrictedZone, before: Image | None, after: Image | Non
 
 
 def check_readable(sender: RestrictedZone, image: Image) -> None:
-    """Raise Refused if the zone may not read the image. Call this first, since other refusals describe the image."""
+    """Refuse a restricted zone's command on an image that is hidden from it.
+
+    Call this before other checks, whose refusals would reveal the image's metadata.
+    """
     if not sender.may_read(image):
         raise Refused("forbidden", sender.refusal("change the images of other projects"))
 

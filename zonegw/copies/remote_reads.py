@@ -54,10 +54,9 @@ class RemoteReads:
         raise Forbidden(restricted.refusal("read these data"))
 
     def _is_left_over_for(self, restricted: RestrictedZone, uuid: str) -> bool:
-        """Return whether this zone's own restriction hides the image, whose last known owner is a project of the
-        caller.
+        """Return whether a restricted caller may read an image that stayed here when this zone lost its project.
 
-        The registry tells this zone nothing more about such an image, although its only copy may be here.
+        The last known owner decides: the registry now hides the image from this zone, which may have its only copy.
         """
         read = self._store.committed()
         own = restrictions.restricted_zone(read, self._zone)
@@ -65,7 +64,7 @@ class RemoteReads:
         return own is not None and row is not None and row["image"]["owner"] in restricted.projects - own.projects
 
     async def _find_allowed(self, restricted: RestrictedZone, key: str, uuid: str | None) -> str | None:
-        """Return the UUID of the data's image if the registry's current version of it is readable for the zone."""
+        """Ask the registry whether a restricted zone may read the data under `key`. If so, return the image's UUID."""
         async with asyncio.timeout(_LOOKUP_MAX_S):
             if uuid is None:
                 owner = (await self._registry.images_with_data([key])).get(key)

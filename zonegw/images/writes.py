@@ -160,9 +160,9 @@ class ImageWrites(ImageReads):
             raise Conflict(f"image {image['uuid']} was replaced by another image with the same ID during the upload")
 
     def check_restriction(self, txn: Txn, before: Image | None, after: Mapping[str, Any] | None) -> None:
-        """Raise Forbidden if this zone is restricted, and the registry would therefore refuse a write.
+        """Refuse a write that this zone's list of projects forbids, so that it isn't acknowledged and then parked.
 
-        `before` is None for a create, and `after` for a delete.
+        `before` is None for a create, and `after` for a delete. Raises Forbidden.
         """
         if restricted := restrictions.restricted_zone(txn, self.zone):
             after = after and {"members": {}, "locations": [], **after}

@@ -125,7 +125,10 @@ class AttachedVolumes:
 
 
 def record_of(server: Server, attachment: VolumeAttachment, volume: CinderVolume) -> Volume:
-    """Return the record of an attached volume. It may contain secrets, which `NewPoint` omits from a backup."""
+    """Collect the settings that a restore needs to create a server's volume again and attach it.
+
+    They may contain secrets, which `NewPoint` omits from the backup.
+    """
     device = attachment.device.removeprefix("/dev/")
     is_root = device and device == server.root_device.removeprefix("/dev/")
     ancestor = volume.metadata.get(DISK_ID, "")

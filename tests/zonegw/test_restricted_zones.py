@@ -324,3 +324,17 @@ async def test_a_copy_of_a_removed_project_leaves_the_zone_once_its_sender_remov
         await until(lambda: not any(edge.directory.glob("*/images/??/*")), "the removal of the data")
         assert (await edge.status())["unseen_images"] == 0
         assert await other.data(secret, user="bob") == DISK
+
+
+async def test_a_zone_shows_an_error_while_its_list_keeps_a_server_from_backups(tmp_path):
+    async with recovery_site(tmp_path) as site:
+        await restrict(site, site.fra, "demo")
+        finding = {"server": "web", "name": "web", "reason": "", "lacks": [], "time": 1, "selection": ""}
+        for project, result, is_shown in (
+            ("demo", "failed", False),
+            ("other", "failed", True),
+            ("other", "excluded", False),
+        ):
+            body = {"findings": [finding | {"project": project, "result": result}]}
+            assert await site.fra.clients.status("POST", "/zonegw/v1/findings", json=body, user="root") == 200
+            assert ("unlisted servers" in (await site.fra.status())["errors"]) == is_shown

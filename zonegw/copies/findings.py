@@ -13,6 +13,7 @@ from msgspec import Meta
 
 from raftreg.model.findings import CHARS_MAX, FINDINGS_MAX, Finding, Lack, Result
 from raftreg.model.recovery_points import LEVEL
+from zonegw.database import restrictions
 from zonegw.database.listing import prefix_end
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
@@ -27,9 +28,10 @@ SERVERS_MAX = 100_000
 _PRUNED_AFTER_US = 30 * 86_400 * 1_000_000
 _PRUNE_EVERY_S = 86_400
 _TIME_US_MAX = 253_402_300_799 * 1_000_000  # the end of the year 9999, as in the registry
-# Rows of `meta`. The first two are followed by a server's ID.
+# Rows of `meta`. The first three are followed by a server's ID.
 _ROWS = b"findings.server."
 _UNSENT = b"findings.unsent."
+_UNLISTED = b"findings.unlisted."
 _COUNT = b"findings.count"
 _EPOCH = b"findings.epoch"
 _RUN = b"findings.run"
@@ -94,6 +96,16 @@ class Findings:
         self._epoch = position[0]
         self._wake.set()
 
+    @property
+    def problem(self) -> str | None:
+        """The status message about servers that this zone's restriction keeps from backups and from the report."""
+        if not _servers(self._store.committed(), _UNLISTED):
+            return None
+        return (
+            "servers of projects outside this zone's list get no backup, and `raftreg server list` may omit them: add "
+            "the projects with `raftreg zone restrict`, or use --exclude-project; then run `zonegw server backup`"
+        )
+
     def page(self, after: str) -> tuple[list[Row], str | None]:
         """Return one page of backup results for the server IDs that follow `after`.
 
@@ -111,8 +123,14 @@ class Findings:
         """
         with self._store.transaction(grows=True) as txn:
             count = txn.row("meta", _COUNT) or 0
+            restricted = restrictions.restricted_zone(txn, self._db.config.zone)
             for row in rows:
                 server = row.server.encode()
+                needs_backup = row.result in ("pending", "backed_up", "skipped", "failed")
+                if needs_backup and restricted and row.project not in restricted.projects:
+                    txn.put_row("meta", _UNLISTED + server, True)
+                elif txn.get("meta", _UNLISTED + server) is not None:
+                    txn.delete("meta", _UNLISTED + server)
                 if txn.get("meta", _ROWS + server) is None:
                     count += 1
                 txn.put_row("meta", _ROWS + server, row)

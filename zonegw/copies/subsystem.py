@@ -106,6 +106,7 @@ class Copies(Subsystem):
     def zone_problems(self) -> Problems:
         return {
             "replication": self.replicator.problem,
+            "unlisted servers": self.findings.problem,
             "kept": self.kept_bounds.problem,
             "public images": self.held.problem,
         }

@@ -1,4 +1,4 @@
-"""`make check`: lint, format, types, import rules, locks and the documents' links.
+"""`make check`: lint, format, types, import rules, declared dependencies, locks and the documents' links.
 
 All checks run, two at a time, each in its own process. The exit status is 1 if one of them failed.
 """
@@ -6,6 +6,7 @@ All checks run, two at a time, each in its own process. The exit status is 1 if 
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 import time
@@ -17,7 +18,8 @@ from pathlib import Path
 from chaos.cluster import environment
 
 ROOT = Path(__file__).resolve().parents[2]
-PACKAGES = ("raftreg", "zonegw", "chaos", "ops", "tests")
+PRODUCT = ("raftreg", "zonegw")
+PACKAGES = (*PRODUCT, "chaos", "ops", "tests")
 
 # The slowest check, mypy without a cache, takes three minutes on two busy cores.
 TOOL_TIMEOUT_S = 300
@@ -56,9 +58,20 @@ def tools(root: Path) -> list[Tool]:
         Tool("lint", ("-m", "ruff", "check", ruff_cache, *packages), correction=".venv/bin/ruff check --fix"),
         Tool("format", ("-m", "ruff", "format", "--check", ruff_cache, *packages), correction=".venv/bin/ruff format"),
         Tool("import rules", ("-c", LINT_IMPORTS)),
+        # The product imports only run-time dependencies and extras, and uses each of them.
+        Tool("dependencies", _deptry_arguments(root, PRODUCT)),
+        # Tools and tests may also import what a dependency group declares.
+        Tool("dev imports", (*_deptry_arguments(root, packages), "--ignore=DEP004")),
         Tool("locks", ("-m", "ops.dev.lock", "--check"), correction="make lock"),
         Tool("documents", ("-m", "ops.dev.documents")),
     ]
+
+
+def _deptry_arguments(root: Path, packages: Sequence[str]) -> tuple[str, ...]:
+    """Return the arguments of Python that compare the imports of `packages` with pyproject.toml."""
+    # If it were given a package's directory, deptry would accept `import ansible` because ops/ansible exists.
+    others = [f"--exclude={re.escape(entry.name)}(/|$)" for entry in root.iterdir() if entry.name not in packages]
+    return ("-m", "deptry", ".", "--no-ansi", *others)
 
 
 def run(tool: Tool) -> Outcome:

@@ -1,6 +1,7 @@
 """The lock files: all packages of an environment, with versions and hashes, for all supported Pythons and platforms.
 
     python -m ops.dev.lock            renews them from pyproject.toml (needs uv in PATH and the network)
+    python -m ops.dev.lock --keep     the same, but keeps each locked version that pyproject.toml still allows
     python -m ops.dev.lock --check    checks them against pyproject.toml (needs neither)
 
 The command behind each: uv pip compile --universal --python-version 3.11 --generate-hashes --no-header --upgrade
@@ -41,15 +42,17 @@ OLDEST_PYTHON = "3.11"
 LOCK_TIMEOUT_S = 600
 
 
-def command(group: str) -> list[str]:
-    """The command that renews the group's lock file."""
+def command(group: str, *, upgrade: bool) -> list[str]:
+    """The command that renews the group's lock file. Without `upgrade`, uv prefers the versions that it has."""
     project = ["pyproject.toml"] if group in WITH_RUN_TIME else []
-    options = ["--universal", "--python-version", OLDEST_PYTHON, "--generate-hashes", "--no-header", "--upgrade"]
+    options = ["--universal", "--python-version", OLDEST_PYTHON, "--generate-hashes", "--no-header"]
+    if upgrade:
+        options.append("--upgrade")
     options += ["--group", MADE_FROM.get(group, group), *(["--resolution=lowest-direct"] if group == "lowest" else [])]
     return ["uv", "pip", "compile", *options, *project, "--output-file", f"ops/locks/{group}.txt"]
 
 
-def renew() -> None:
+def renew(*, upgrade: bool) -> None:
     """Renew all lock files. Raises SetupError when uv is missing or fails."""
     if shutil.which("uv") is None:
         raise setup.SetupError("uv is needed to renew the locks and is not in PATH. Install it: pip install uv")
@@ -58,8 +61,9 @@ def renew() -> None:
         name: value for name, value in environment.for_pip(os.environ).items() if not name.startswith(("UV_", "PIP_"))
     }
     for group in GROUPS:
+        words = command(group, upgrade=upgrade)
         done = subprocess.run(
-            command(group),
+            words,
             cwd=setup.ROOT,
             env=env,
             stdin=subprocess.DEVNULL,
@@ -68,7 +72,7 @@ def renew() -> None:
             check=False,
         )
         if done.returncode != 0:
-            raise setup.SetupError(f"'{' '.join(command(group))}' failed; see its output above.")
+            raise setup.SetupError(f"'{' '.join(words)}' failed; see its output above.")
 
 
 def problems(project: dict[str, Any], group: str, text: str) -> list[str]:
@@ -128,9 +132,9 @@ def main(arguments: Sequence[str]) -> int:
     """Renew or check the lock files. Returns the exit status."""
     if list(arguments) == ["--check"]:
         return check()
-    if arguments:
-        raise setup.SetupError(f"lock takes --check or nothing, but got: {' '.join(arguments)}")
-    renew()
+    if list(arguments) not in ([], ["--keep"]):
+        raise setup.SetupError(f"lock takes --check, --keep or nothing, but got: {' '.join(arguments)}")
+    renew(upgrade=not arguments)
     return check()
 
 

@@ -34,8 +34,8 @@ def pages() -> dict[str, str]:
         "reference/metrics.md": metrics.page(),
         "reference/alerts.md": _alerts(),
         "reference/errors.md": _errors(),
-        "reference/registry-api.md": openapi.page("raftreg"),
-        "reference/images-api.md": openapi.page("zonegw"),
+        "reference/registry-api.md": openapi.page(openapi.document("raftreg")),
+        "reference/images-api.md": openapi.page(openapi.document("zonegw")),
         "reference/python-client.md": _client(),
     }
     return {page: "\n\n".join(filter(None, parts)) + "\n" for page, parts in blocks.items()}

@@ -6,69 +6,30 @@ other zone. After a zone is healed, all writes of its clients must reach the reg
 
 from __future__ import annotations
 
-import contextlib
-import dataclasses
-import http.client
-import os
-import uuid
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from chaos.cluster import processes
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.ports import split
 from ops.dev import setup
-from tests.clients.driving import Commands, Libraries, Library, Shell
-from tests.clients.servers import Identity, offering, serving
 from tests.harness import network
+from tests.harness.clients.driving import Commands, Libraries, Library, Shell
+from tests.harness.clients.servers import Identity, offering, serving
+from tests.harness.clients.zone import (
+    DATA,
+    FETCH_IDLE_S,
+    GATEWAY,
+    Person,
+    Place,
+    cut_off,
+    glance_of,
+    openstack_of,
+    soon,
+)
 from tests.harness.gateway import COPIES_BY_MEMBERS
 from zonegw.identity.static_tokens import create_token
-
-# Timeout for everything that must happen, long enough for a busy machine.
-SOON_S = 45.0
-GATEWAY = "fra-1"
-# How long a zone waits for data from a zone that does not answer.
-FETCH_IDLE_S = 2
-# Whole sectors, as a disk has.
-DATA = os.urandom(586 * 512)
-
-
-@dataclass(frozen=True)
-class Person:
-    """A user in fra: an administrator, or a tenant with a project."""
-
-    project: str
-    token: str
-
-
-@dataclass(frozen=True)
-class Place:
-    """The zone fra as its tenants see it, and whether it can reach the registry."""
-
-    cluster: Cluster
-    url: str
-    alice: Person
-    bob: Person
-    root: Person
-    # Alice's images whose home is ams: one without data, one with data that fra never fetched.
-    of_ams: str
-    with_data: str
-    cut_off: bool
-
-    def ask(
-        self, method: str, path: str, who: Person | None = None, body: str | None = None, **headers: str
-    ) -> tuple[http.client.HTTPResponse, bytes]:
-        """A plain HTTP request, for details of an answer that the clients do not show."""
-        connection = http.client.HTTPConnection(*split(self.url.removeprefix("http://")), timeout=SOON_S)
-        sent = {name.replace("_", "-"): value for name, value in headers.items()}
-        connection.request(method, path, body=body, headers={"X-Auth-Token": (who or self.alice).token} | sent)
-        answer = connection.getresponse()
-        content = answer.read()
-        connection.close()
-        return answer, content
 
 
 @pytest.fixture(scope="package")
@@ -179,48 +140,16 @@ def place_cut_off(a_place: Place) -> Iterator[Place]:
         yield place
 
 
-@contextlib.contextmanager
-def cut_off(place: Place) -> Iterator[Place]:
-    """fra without its links. After healing, it must send all writes made meanwhile, with none parked."""
-    # Outgoing packets are dropped, so a client that waited for the link would wait for long.
-    place.cluster.isolate("fra", "blackhole")
-    try:
-        soon(lambda: status(place.cluster).get("state") == "degraded", "fra is degraded")
-        yield dataclasses.replace(place, cut_off=True)
-    finally:
-        place.cluster.reconnect("fra")
-    soon(lambda: status(place.cluster).get("state") == "online", "fra is online again")
-    assert status(place.cluster)["queue_depth"] == 0
-    assert status(place.cluster)["parked"] == 0, "the registry refused what the zone had acknowledged"
-
-
-def status(cluster: Cluster) -> dict[str, object]:
-    return cluster.gateway_status(GATEWAY) or {}
-
-
-def soon(condition: Callable[[], bool], what: str) -> None:
-    assert processes.wait_until(condition, SOON_S), f"not within {SOON_S} s: {what}"
-
-
 @pytest.fixture
 def glance(place: Place, shell: Shell) -> Commands:
     """The glance command for alice."""
     return glance_of(place, shell, place.alice)
 
 
-def glance_of(place: Place, shell: Shell, who: Person, *options: str) -> Commands:
-    return Commands(shell, "glance", ("--os-image-url", place.url, "--os-auth-token", who.token, *options))
-
-
 @pytest.fixture
 def openstack(place: Place, shell: Shell, identity: str) -> Commands:
     """The openstack command for alice."""
     return openstack_of(place, shell, place.alice, OS_IDENTITY_ENDPOINT_OVERRIDE=identity)
-
-
-def openstack_of(place: Place, shell: Shell, who: Person, *, version: str = "2", **environment: str) -> Commands:
-    where = ("--os-auth-type", "admin_token", "--os-endpoint", f"{place.url}/v{version}", "--os-token", who.token)
-    return Commands(shell, "openstack", (*where, "--os-image-api-version", version), environment)
 
 
 @pytest.fixture
@@ -240,8 +169,3 @@ def data(tmp_path: Path) -> Path:
     file = tmp_path / "image data"
     file.write_bytes(DATA)
     return file
-
-
-def fresh(name: str) -> str:
-    """A unique name, because the tests of a module share a zone."""
-    return f"{name}-{uuid.uuid4().hex[:12]}"

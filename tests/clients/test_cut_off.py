@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.clients.conftest import DATA, FETCH_IDLE_S, SOON_S, Place, cut_off, fresh, glance_of, openstack_of, soon
-from tests.clients.driving import Commands, Libraries, Refused, Shell
+from tests.harness.clients.driving import Commands, Libraries, Refused, Shell
+from tests.harness.clients.zone import DATA, FETCH_IDLE_S, SOON_S, Place, cut_off, fresh, glance_of, openstack_of, soon
 from zonegw.config.limits import Limits
 
 pytestmark = pytest.mark.slow

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.clients.conftest import DATA, Place, fresh, glance_of, openstack_of
-from tests.clients.driving import Commands, Libraries, Library, Shell
+from tests.harness.clients.driving import Commands, Libraries, Library, Shell
+from tests.harness.clients.zone import DATA, Place, fresh, glance_of, openstack_of
 
 pytestmark = pytest.mark.slow
 

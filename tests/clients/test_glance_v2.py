@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.clients.conftest import DATA, Place, fresh, glance_of, soon
-from tests.clients.driving import Commands, Shell
+from tests.harness.clients.driving import Commands, Shell
+from tests.harness.clients.zone import DATA, Place, fresh, glance_of, soon
 
 pytestmark = pytest.mark.slow
 

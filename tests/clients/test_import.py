@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from tests.clients.conftest import DATA, Place, fresh, soon
-from tests.clients.driving import Commands
+from tests.harness.clients.driving import Commands
+from tests.harness.clients.zone import DATA, Place, fresh, soon
 
 pytestmark = pytest.mark.slow
 

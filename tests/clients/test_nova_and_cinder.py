@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from tests.clients.conftest import DATA, Place, fresh, soon
-from tests.clients.driving import Library
+from tests.harness.clients.driving import Library
+from tests.harness.clients.zone import DATA, Place, fresh, soon
 
 pytestmark = pytest.mark.slow
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.clients.conftest import DATA, Place, fresh, openstack_of
-from tests.clients.driving import Commands, Shell
+from tests.harness.clients.driving import Commands, Shell
+from tests.harness.clients.zone import DATA, Place, fresh, openstack_of
 
 pytestmark = pytest.mark.slow
 

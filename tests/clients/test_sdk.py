@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.clients.conftest import DATA, fresh
-from tests.clients.driving import Library, Refused
+from tests.harness.clients.driving import Library, Refused
+from tests.harness.clients.zone import DATA, fresh
 
 pytestmark = pytest.mark.slow
 

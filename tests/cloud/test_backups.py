@@ -5,15 +5,16 @@ from asyncio import to_thread
 
 import pytest
 
-from tests.cloud import test_clones
-from tests.cloud.test_clones import boot, zone_with
+from tests.harness.clients.nova_and_cinder import boot, cluster, service, zone_with
+from tests.harness.copies.replication import reported
 from tests.harness.gateway import FORMATS
-from tests.zonegw.copies.test_replication import BACKUPS, reported
-from tests.zonegw.stores.s3_servers import seaweed
-from tests.zonegw.stores.swift_server import ACCOUNT, USER
+from tests.harness.state.replication import BACKUPS
+from tests.harness.stores.s3_servers import seaweed
+from tests.harness.stores.swift_server import ACCOUNT, USER
+
+__all__ = ["cluster", "service"]  # fixtures
 
 pytestmark = [pytest.mark.needs("ceph", "openstack", "weed"), pytest.mark.timeout(300)]
-cluster, service = test_clones.cluster, test_clones.service
 DISK = random.Random(1).randbytes(2 << 20)
 
 

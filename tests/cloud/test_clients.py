@@ -11,10 +11,10 @@ import pytest
 
 from ops.dev import setup
 from ops.dev.keystone import PASSWORD, REGION
-from tests.clients.conftest import DATA, fresh, soon
-from tests.clients.driving import Commands, Libraries, Library, Shell
-from tests.cloud.conftest import Cloud
 from tests.harness import network
+from tests.harness.clients.cloud import Cloud
+from tests.harness.clients.driving import Commands, Libraries, Library, Shell
+from tests.harness.clients.zone import DATA, fresh, soon
 
 pytestmark = pytest.mark.needs("openstack")
 

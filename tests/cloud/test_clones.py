@@ -6,83 +6,21 @@ import lzma
 import random
 import subprocess
 from asyncio import to_thread
-from uuid import uuid4
 
 import pytest
 
-from chaos.cluster.ceph import bindings
-from ops.dev import setup
-from ops.dev.keystone import PASSWORD
-from raftreg.service.settings import to_toml
-from tests.clients.driving import Driver, Library
-from tests.cloud.test_nova_and_cinder import ACCOUNT
+from tests.harness.clients.nova_and_cinder import boot, cluster, service, zone_with
 from tests.harness.first_cluster import GATEWAYS, small_cluster
-from tests.harness.gateway import FORMATS, running, until
-from tests.harness.guide import Guide, blocks_of
-from tests.harness.registry import registry
+from tests.harness.gateway import FORMATS, until
+from tests.harness.guide import Guide
 from tests.harness.web_source import web_source
+
+__all__ = ["cluster", "service"]  # fixtures
 
 pytestmark = pytest.mark.needs("ceph", "curl", "jq", "openstack", "qemu-img")
 
 DISK = random.Random(1).randbytes(1 << 18) + bytes(3 << 18) + b"end!" * (1 << 18)
 SHA512 = hashlib.sha512(DISK).hexdigest()
-OF_THIS_SITE = """
-[service_user]
-{account}
-[glance]
-endpoint_override = {url}
-{account}
-[libvirt]
-images_rbd_ceph_conf = {conf}
-images_rbd_glance_store_name = {store}
-images_rbd_glance_copy_poll_interval = 1
-[ceph]
-rbd_ceph_conf = {conf}
-rbd_user = nova
-"""
-
-
-@pytest.fixture(scope="module")
-def service(users, tmp_path_factory):
-    """Gives Nova or Cinder in a zone, for a request of alice. Call it in a thread: the gateways need the loop."""
-    home = tmp_path_factory.mktemp("rbd")
-    drivers = {name: Driver("rbd_driver.py", home, setup.OPENSTACK) for name in ("nova", "cinder")}
-    guide = dict(zip(drivers, (block.text for block in blocks_of("ceph.md") if block.language == "ini"), strict=True))
-
-    def made(name, zone, ceph, store="ams.ceph"):
-        token, described = users.log_in("alice", PASSWORD, "demo")
-        zone.tokens["alice"] = token
-        account = ACCOUNT.format(auth_url=users.auth_url, service=name, password=PASSWORD)
-        own = OF_THIS_SITE.format(account=account, url=zone.url, conf=ceph.conf, store=store)
-        (config := home / f"{uuid4()}.conf").write_text(f"{guide[name]}\n{own}")
-        context = {
-            "auth_token": token, "user_id": described["user"]["id"], "project_id": described["project"]["id"],
-            "is_admin": False,
-            "service_catalog": [{"type": "image", "name": "glance", "endpoints": [{"publicURL": zone.url}]}],
-        }  # fmt: skip
-        options = {"config": str(config), "context": context, "bindings": str(bindings(home))}
-        return Library(drivers[name], name, options)
-
-    yield made
-    for driver in drivers.values():
-        driver.close()
-
-
-@pytest.fixture
-async def cluster(tmp_path):
-    async with registry(tmp_path) as cluster:
-        yield cluster
-
-
-@contextlib.asynccontextmanager
-async def zone_with(store, name, cluster, users, directory, more=""):
-    account = {"url": users.auth_url, "user": "zonegw", "project": "service", "password_file": str(users.password_file)}
-    more = to_toml({"stores": [store], "auth": {"keystone": account | {"wait_max_s": 60}}, "policy": {}}) + more
-    async with running(
-        directory / name, zone=name, registry=cluster, methods=("tokens", "keystone"), more=more
-    ) as zone:
-        await zone.drained()
-        yield zone
 
 
 def count_bytes(zone, monkeypatch):
@@ -99,11 +37,6 @@ def count_bytes(zone, monkeypatch):
     monkeypatch.setattr(store, "read", counted)
     monkeypatch.setattr(store, "write", None)
     return sizes
-
-
-def boot(nova, image):
-    nova.boot(disk := str(uuid4()), image["id"])
-    return disk
 
 
 def snapshot(nova, disk, base, is_old=False):

@@ -19,21 +19,14 @@ import pytest
 
 from ops.dev import setup
 from ops.dev.keystone import PASSWORD, REGION
-from tests.clients.conftest import DATA, fresh, soon
-from tests.clients.driving import Libraries, Library, Refused
-from tests.cloud.conftest import Cloud
+from tests.harness.clients.cloud import Cloud
+from tests.harness.clients.driving import Libraries, Library, Refused
+from tests.harness.clients.nova_and_cinder import ACCOUNT
+from tests.harness.clients.zone import DATA, fresh, soon
 
 pytestmark = pytest.mark.needs("openstack")
 
 RAW = {"disk_format": "raw", "container_format": "bare"}
-ACCOUNT = """auth_type = password
-auth_url = {auth_url}
-username = {service}
-password = {password}
-project_name = service
-user_domain_name = Default
-project_domain_name = Default
-"""
 CONFIG = """[DEFAULT]
 log_dir = {directory}
 {options}

@@ -21,8 +21,8 @@ from chaos.cluster.wiring import INIT_IMAGE_SETTINGS
 from ops.cloud import machine
 from ops.dev import setup
 from ops.dev.keystone import PASSWORD, PROJECT, USER, keystone
-from tests.clients.servers import offering
 from tests.harness import image_manager
+from tests.harness.clients.servers import offering
 from tests.harness.image_manager import DELETE
 from tests.harness.seeds import SEED
 from zonegw.copies.rollouts import GAP_MAX_S

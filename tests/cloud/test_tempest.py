@@ -16,7 +16,7 @@ import pytest
 from chaos.cluster import environment
 from ops.dev import setup
 from ops.dev.keystone import PASSWORD, REGION, Keystone
-from tests.cloud.conftest import Cloud, zones
+from tests.harness.clients.cloud import Cloud, zones
 
 pytestmark = [pytest.mark.needs("openstack"), pytest.mark.timeout(600)]
 

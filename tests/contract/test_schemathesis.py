@@ -19,9 +19,9 @@ import pytest
 
 from chaos.cluster import environment
 from ops.dev import setup
+from tests.harness.cli.processes import process
 from tests.harness.gateway import WAIT_S, plain_tokens
 from tests.harness.registry import registry
-from tests.zonegw.test_crash import process
 
 HERE = Path(__file__).parent
 PROGRAM = setup.CONTRACT.command("st")

@@ -15,9 +15,9 @@ import msgpack
 from chaos.fuzz.apply import Fuzzer
 from raftreg.protocol.wire import pack
 from raftreg.state.encoding.tables import View, read_head
+from tests.harness.state.replication import BACKUPS, ZONES, copy, joining, lease, retire, rule, settle
+from tests.harness.state.servers import ADMIN, NO_DOUBTS, TENANT, backup, naming
 from tests.harness.state_life import RAISES, Document, Life, a_state, delete, update
-from tests.raftreg.state.test_rules import ZONES, copy, joining, retire, rule, settle
-from tests.raftreg.state.test_servers import ADMIN, BACKUPS, NO_DOUBTS, TENANT, backup, lease, naming
 
 SEEDS = 8
 SERVERS = ("web", "db", "mail")

@@ -21,10 +21,11 @@ from typing import Any
 from unittest import mock
 
 from tests.formats.zones import DEDUPLICATING, KEEP_S, disk, replicated
+from tests.harness.cli.in_process import command
+from tests.harness.dedup.backups import swept
 from tests.harness.gateway import Zone, running
 from tests.harness.registry import registry, until
 from tests.harness.state_life import uuid_of
-from tests.zonegw.blobs.test_dedup import command, swept
 from zonegw.servers.model.description import Description, Flavor, Network, properties_of
 
 DELAY_S = 24 * 3600

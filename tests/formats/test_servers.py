@@ -8,13 +8,14 @@ import pytest
 
 from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.formats.servers import DELAY_S, DESCRIPTION, PURGED, RETAINED, TRASHED, deleted, in_ams, retains
-from tests.formats.test_sites import each
-from tests.formats.test_zones import with_ams
 from tests.formats.zones import DEDUPLICATING, KEEP_S, disk, replicated
+from tests.harness.dedup.backups import objects, quick_and_small, size_of
 from tests.harness.gateway import running
 from tests.harness.registry import until
-from tests.zonegw.blobs.test_dedup import objects, quick_and_small, size_of  # noqa: F401
+from tests.harness.release_archives import each, with_ams
 from zonegw.servers.model.backups import Backup
+
+__all__ = ["quick_and_small"]  # a fixture
 
 pytestmark = each("servers")
 

@@ -1,6 +1,5 @@
 """Configurations, certificates, tokens, image files and groups of each release work with this one."""
 
-import shutil
 import ssl
 from contextlib import closing, suppress
 
@@ -9,10 +8,11 @@ import pytest
 
 from raftreg import config
 from raftreg.credentials import certificates
-from tests.formats.freeze import FIRST, HERE, unpack
+from tests.formats.freeze import FIRST, unpack
 from tests.formats.site import data_of
 from tests.harness.gateway import running, until
 from tests.harness.group import group
+from tests.harness.release_archives import downloads, each, founder
 from zonegw.config import gateway
 from zonegw.config.limits import Limits
 from zonegw.database import adoption
@@ -23,27 +23,6 @@ from zonegw.identity.static_tokens import TokenFile
 SHOWN = ("kept", "undeleted", "pending")
 # OpenSSL's X509_V_FLAG_NO_CHECK_TIME: the fixtures outlive their certificates.
 ANY_TIME = 0x200000
-
-
-def each(name):
-    return pytest.mark.parametrize("archive", sorted(HERE.glob(f"*/{name}.tar.xz")), ids=lambda file: file.parent.name)
-
-
-async def downloads(zone):
-    return {image["name"]: await zone.data(image) for image in await zone.all_pages("")}
-
-
-async def founder(zone):
-    """Start the stored gateway `a` of a group, with new certificates and addresses."""
-    authority, own = certificates.create_authority("valid today"), zone.directory / "a/group"
-    certificates.issue(authority, certificates.Subject("a", "peer"), zone.directory / "tls")
-    shutil.copytree(zone.directory / "tls", own, dirs_exist_ok=True)
-    (own / "ca.key").write_bytes(certificates.key_pem(authority.key))
-    rules = zone.configure("a").group
-    await zone.start("a")
-    await zone.leader()
-    raft, api = (f"{host}:{port}" for host, port in (rules.raft_listen, rules.api_listen))
-    await zone.command("a", "peer", "move", "a", "--raft", raft, "--api", api)
 
 
 @each("site")

@@ -13,8 +13,8 @@ from raftreg.service import mistakes
 from tests.formats import freeze, surface
 from tests.harness.gateway import running
 from tests.harness.group import group
+from tests.harness.helm import rendered
 from tests.harness.registry import registry
-from tests.ops.test_helm import rendered
 from zonegw import aliases as of_zonegw
 
 RELEASES = [json.loads(file.read_text()) for file in sorted(freeze.HERE.glob("*/surface.json"))]

@@ -1,8 +1,6 @@
 """Deduplicated backups, their rule and copies, and borrowed data of each release work with this one."""
 
 import hashlib
-import shutil
-from contextlib import asynccontextmanager
 
 import pytest
 
@@ -11,29 +9,17 @@ from tests.formats import zones
 from tests.formats.freeze import unpack
 from tests.formats.servers import deleted, in_ams
 from tests.formats.site import site, source_of
-from tests.formats.test_sites import downloads, each, founder
 from tests.formats.zones import BORROWED, DAYS, KEEP_S, back_up, disk, replicated
-from tests.harness.gateway import FORMATS, OCTETS, running, until
+from tests.harness.cli.in_process import command
+from tests.harness.dedup.backups import quick_and_small, size_of, swept
+from tests.harness.gateway import FORMATS, OCTETS, until
 from tests.harness.group import group
-from tests.harness.registry import registry
-from tests.zonegw.blobs.test_dedup import command, quick_and_small, size_of, swept  # noqa: F401
+from tests.harness.release_archives import downloads, each, founder, with_ams
+
+__all__ = ["quick_and_small"]  # a fixture
 
 pytestmark = each("zones")
 LIVE = {f"day {day}": disk(day) for day in range(1, DAYS)}
-
-
-@asynccontextmanager
-async def with_ams(archive, directory):
-    """The registry, a client of it, and the zone of the copies. They get new certificates and addresses."""
-    unpack(archive, directory)
-    async with registry(directory) as cluster, cluster.client() as client:
-        await cluster.stop("a")
-        shutil.rmtree(store := cluster.configs["a"].data_dir / "store")
-        (directory / "registry").rename(store)
-        await cluster.start("a")
-        async with running(directory / "ams", registry=cluster, zone="ams", more=zones.DEDUPLICATING) as ams:
-            await ams.drained()
-            yield cluster, client, ams
 
 
 @pytest.mark.slow

@@ -94,3 +94,15 @@ def luks() -> bytes:
 
 def qed() -> bytes:
     return b"QED\0".ljust(8192, b"\0")
+
+
+# By format: an image that passes inspection, and its virtual size.
+SAFE = {
+    "qcow2": (qcow2(), GIB),
+    "vmdk": (vmdk(), GIB),
+    "vdi": (vdi(), GIB),
+    "vhdx": (vhdx(), GIB),
+    "vhd": (dynamic_vhd(), GIB),
+    "iso": (iso(), 2_048_000),
+    "raw": (partitioned(), 8704),
+}

@@ -42,6 +42,8 @@ USERS = {
     "alice": ("demo", ["member"]), "bob": ("other", ["member"]), "root": ("admin", ["admin"]),
     "nova": ("service", ["service"]),
 }  # fmt: skip
+# With these limits a gateway notices quickly that its link has changed or its zone is retired.
+PROMPT: dict[str, Any] = {"heartbeat_interval_s": 0.05, "retry_delay_max_s": 0.1, "retired_look_s": 0.05}
 
 
 def size_of(data: bytes) -> dict[str, str]:

@@ -1,7 +1,9 @@
 """For tests: base images in a registry that has no gateways. They have a location in ams, but no data."""
 
 from raftreg.client.client import new_key
-from tests.harness.state_life import create, location
+from tests.harness.state_life import create, location, uuid_of
+
+UUID = uuid_of("debian")
 
 
 def base_image(name, **more):
@@ -18,3 +20,12 @@ async def publish(client, name, **more):
 
 def holding(*held, prefetches=True, replaced=(), **lacking):
     return {"prefetches": prefetches, "held": [*held], "lacking": lacking, "replaced": [*replaced]}
+
+
+def prefetched(key, zone="ams", uuid=UUID, **fields):
+    copy = key and location(key, zone) | fields
+    return {"op": "set_prefetched", "zone": zone, "actor": {"zone": zone}, "uuid": uuid, "location": copy}
+
+
+def report(zone, held=(), **more):
+    return {"op": "report_holdings", "zone": zone, "holdings": holding(*held, **more)}

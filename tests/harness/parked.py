@@ -67,3 +67,11 @@ async def parked_create(zone: Zone, name: str) -> dict[str, Any]:
         await until(lambda: len(zone.parked()) > before, "the create to be parked")
     await zone.drained_but_parked()
     return image
+
+
+async def retry_lost(zone: Zone) -> dict[str, str]:
+    """Retry all writes of lost sessions; returns the reasons of what is parked then, by image."""
+    await operator(zone, "POST", "/parked/retry")
+    await until(lambda: zone.gateway.sync.retries.current_job() is None, "the retry to end")
+    await zone.drained_but_parked()
+    return {row["write"]["uuid"]: row["reason"]["code"] for row in reversed(zone.parked())}

@@ -80,3 +80,9 @@ class RabbitMq:
 def rabbitmq(directory):
     with contextlib.ExitStack() as stack:
         yield RabbitMq(directory, stack)
+
+
+def table(directory, url, more=""):
+    """TOML that makes a gateway send its notifications to `url`."""
+    (directory / "url").write_text(url)
+    return f'[notifications]\ntransport_url_file = "{directory}/url"\n{more}\n'

@@ -14,11 +14,11 @@ import zstandard
 from chaos.cluster.tcp_proxy import Link
 from raftreg.client.known_endpoints import KnownEndpoints
 from raftreg.state.encoding.tables import FEATURE_LEVEL
+from tests.harness.cli.in_process import output
 from tests.harness.gateway import WAIT_S, Zone, plain_tokens, settings, until
 from tests.harness.group import Group
 from tests.harness.registry import registry
 from tests.harness.restoring import command
-from tests.zonegw.test_zones_that_end import output
 from zonegw.cli import main as zonegw_command
 from zonegw.config import gateway as config
 from zonegw.errors import DataUnavailable, NotFound

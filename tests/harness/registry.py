@@ -44,6 +44,7 @@ from_level_1 = pytest.mark.parametrize("initial_level", [1], ids=["level-1"])
 """Starts the fixture `cluster` at the first feature level."""
 with_empty_changefeed = from_level_1
 """For tests that count revisions from 0: each raise of the level is a change."""
+LONG_LEASES = Limits(zone_lease_s=600)
 
 
 def free_ports(count: int) -> list[int]:

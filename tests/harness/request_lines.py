@@ -10,7 +10,7 @@ import pytest
 
 from raftreg.service.log_output import JsonLines
 from raftreg.service.logs import REQUESTS
-from tests.harness.gateway import until
+from tests.harness.gateway import Zone, until
 
 Line = dict[str, Any]
 
@@ -33,3 +33,9 @@ class RequestLines:
         await until(lambda: bool(self.having(**fields)), f"a line with {fields}", lambda: self.having()[-1:])
         (line,) = self.having(**fields)
         return line
+
+
+async def id_of(zone: Zone, status: int, method: str, path: str, **options: Any) -> str:
+    async with zone.ask(method, path, **options) as answer:
+        assert answer.status == status, await answer.text()
+        return answer.headers["X-Openstack-Request-Id"]

@@ -13,9 +13,9 @@ from raftreg import stored_peer
 from raftreg.cli.new_epoch import now_us
 from raftreg.offline import recovery
 from raftreg.state.encoding.tables import FEATURE_LEVEL
+from tests.harness.cli.processes import raftreg
 from tests.harness.gateway import Zone, running, until
 from tests.harness.registry import Registry, registry
-from tests.raftreg.cli.test_main import raftreg
 
 # Fields of an image that change when its registry is restored.
 EPOCH_FIELDS = ("version", "revision", "updated_at", "attribute_versions", "epoch_version")

@@ -8,14 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ipaddress
 import ssl
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 
 from aiohttp import web
 
+from zonegw.config.imports import WebRules
+
 # Two loopback addresses. Tests allow the first one.
 ALLOWED, INTERNAL = "127.0.0.1", "127.0.0.2"
+RULES = WebRules(allowed_ports=(), allow_internal=(ipaddress.ip_network("127.0.0.1"),))
 
 
 @dataclass

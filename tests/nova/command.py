@@ -5,7 +5,7 @@ import subprocess
 
 from chaos.checkout import ROOT
 from chaos.cluster import process_trees, processes
-from tests.nova.conftest import TIMEOUT_S
+from tests.harness.nova.marks import TIMEOUT_S
 
 
 class Command:

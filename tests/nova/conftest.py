@@ -5,13 +5,8 @@ import pytest
 from ops.cloud import opening
 from ops.cloud.cloud import HOME, Plan
 from ops.cloud.user import User
-from tests.nova.operators import empty
+from tests.harness.nova.operators import empty
 from tests.nova.projects import tenants
-
-NEEDS = pytest.mark.needs("ceph", "haproxy", "mount", "nova", "openstack", "qemu-io", "rabbitmq", "toxiproxy")
-# Beside other tests, a cloud gets a fifth of the machine.
-TIMEOUT_S = 1200
-MARKS = [NEEDS, pytest.mark.timeout(TIMEOUT_S)]
 
 
 @pytest.fixture(scope="module")

@@ -11,8 +11,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from ops.cloud.cloud import HOME, ZONES
 from ops.cloud.user import User, until
+from tests.harness.nova.operators import Operator, request, settled
 from tests.nova import volumes
-from tests.nova.operators import Operator, request, settled
 
 # All other fields of Neutron are compared.
 VOLATILE = {

@@ -7,9 +7,9 @@ import pytest
 
 from ops.cloud.cloud import HOME, OTHER, Plan
 from ops.cloud.user import User, until
+from tests.harness.nova.marks import NEEDS, TIMEOUT_S
+from tests.harness.nova.operators import ALL, Operator, empty, quiet, request, watched
 from tests.harness.seeds import SEED
-from tests.nova.conftest import NEEDS, TIMEOUT_S
-from tests.nova.operators import ALL, Operator, empty, quiet, request, watched
 
 pytestmark = [NEEDS, pytest.mark.timeout(5 * TIMEOUT_S), pytest.mark.release]
 

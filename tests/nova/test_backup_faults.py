@@ -18,9 +18,9 @@ from ops.cloud.cloud import HOME, Plan
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import until
 from ops.dev.keystone import PASSWORD
+from tests.harness.nova.marks import MARKS
+from tests.harness.nova.operators import act
 from tests.nova import volumes
-from tests.nova.conftest import MARKS
-from tests.nova.operators import act
 from tests.nova.projects import assert_equal
 from tests.nova.volumes import disk
 

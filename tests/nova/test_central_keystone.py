@@ -9,7 +9,7 @@ from ops.cloud.cloud import HOME, Plan
 from ops.cloud.identity import Way
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import FLAVOR, User, until
-from tests.nova.conftest import MARKS
+from tests.harness.nova.marks import MARKS
 
 pytestmark = [*MARKS, pytest.mark.release]
 

@@ -7,8 +7,8 @@ import pytest
 from ops.cloud.cloud import HOME, OTHER, Plan
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import User
-from tests.nova.conftest import MARKS
-from tests.nova.operators import Operator, create, settled
+from tests.harness.nova.marks import MARKS
+from tests.harness.nova.operators import Operator, create, settled
 
 pytestmark = [*MARKS, pytest.mark.needs("ceph"), pytest.mark.release]
 

@@ -11,8 +11,8 @@ from chaos.cluster import processes
 from chaos.cluster.state_file import stop_remaining
 from ops.cloud import machine
 from ops.dev import deps
+from tests.harness.nova.marks import NEEDS, TIMEOUT_S
 from tests.nova.command import make_cloud
-from tests.nova.conftest import NEEDS, TIMEOUT_S
 
 
 def with_a_cloud(test):

@@ -9,9 +9,9 @@ import pytest
 from ops.cloud import machine
 from ops.cloud.cloud import HOME, OTHER, Plan
 from ops.cloud.user import until
+from tests.harness.nova.marks import MARKS
+from tests.harness.nova.operators import delete, stop
 from tests.nova import volumes
-from tests.nova.conftest import MARKS
-from tests.nova.operators import delete, stop
 from tests.nova.volumes import disk
 
 pytestmark = [*MARKS, pytest.mark.release]

@@ -11,7 +11,7 @@ from ops.cloud.cloud import HOME, OTHER
 from ops.cloud.user import User, until
 from ops.dev.keystone import USER as ADMIN
 from raftreg.cli.connection import AT_RISK
-from tests.nova.conftest import MARKS
+from tests.harness.nova.marks import MARKS
 
 pytestmark = [*MARKS, pytest.mark.release]
 

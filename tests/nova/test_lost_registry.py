@@ -8,9 +8,8 @@ import pytest
 from ops.cloud.cloud import HOME, OTHER
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import until
-from tests.nova.conftest import MARKS
-from tests.nova.operators import Operator
-from tests.nova.test_recovery import console
+from tests.harness.nova.marks import MARKS
+from tests.harness.nova.operators import Operator, console
 
 pytestmark = [*MARKS, pytest.mark.release]
 

@@ -14,8 +14,8 @@ from chaos.checkout import ROOT
 from ops.cloud import machine
 from ops.cloud.cloud import HOME, OTHER, Plan
 from ops.cloud.user import User, until
-from tests.nova.conftest import NEEDS, TIMEOUT_S
-from tests.nova.operators import Operator, act, create, delete, edit, empty, quiet, settled, watched
+from tests.harness.nova.marks import NEEDS, TIMEOUT_S
+from tests.harness.nova.operators import Operator, act, create, delete, edit, empty, quiet, settled, watched
 from tests.nova.projects import Tenant
 
 pytestmark = [NEEDS, pytest.mark.timeout(TIMEOUT_S), pytest.mark.release]

@@ -16,9 +16,9 @@ from chaos.checkout import ROOT
 from ops.cloud import machine
 from ops.cloud.cloud import HOME, OTHER, Plan
 from ops.cloud.user import until
+from tests.harness.nova.marks import MARKS
+from tests.harness.nova.operators import act, delete, edit, settled, watched
 from tests.harness.seeds import SEED
-from tests.nova.conftest import MARKS
-from tests.nova.operators import act, delete, edit, settled, watched
 from tests.nova.projects import assert_equal, differences, tenants
 
 pytestmark = [*MARKS, pytest.mark.release]

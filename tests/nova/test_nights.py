@@ -9,8 +9,8 @@ import pytest
 from ops.cloud.cloud import HOME, OTHER, Plan
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import TASK, User, until
-from tests.nova.conftest import MARKS
-from tests.nova.operators import Operator, act, create, delete, settled
+from tests.harness.nova.marks import MARKS
+from tests.harness.nova.operators import Operator, act, create, delete, settled
 
 pytestmark = [*MARKS, pytest.mark.release]
 

@@ -7,8 +7,8 @@ import pytest
 from ops.cloud.cloud import HOME, ZONES, Plan
 from ops.cloud.identity import Way
 from ops.cloud.opening import IMAGE
+from tests.harness.nova.marks import NEEDS, TIMEOUT_S
 from tests.nova import volumes
-from tests.nova.conftest import NEEDS, TIMEOUT_S
 from tests.nova.projects import Tenant, assert_equal
 
 pytestmark = [NEEDS, pytest.mark.timeout(2 * TIMEOUT_S), pytest.mark.release]

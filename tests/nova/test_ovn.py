@@ -5,8 +5,8 @@ from itertools import permutations
 import pytest
 
 from ops.cloud.cloud import HOME, OTHER, Plan
-from tests.nova.conftest import MARKS
-from tests.nova.operators import settled, watched
+from tests.harness.nova.marks import MARKS
+from tests.harness.nova.operators import settled, watched
 from tests.nova.projects import tenants
 
 pytestmark = [*MARKS, pytest.mark.needs("ovn"), pytest.mark.release]

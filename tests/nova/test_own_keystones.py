@@ -9,7 +9,7 @@ from ops.cloud.identity import Way
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import User, until
 from ops.dev.keystone import PASSWORD
-from tests.nova.conftest import MARKS
+from tests.harness.nova.marks import MARKS
 
 pytestmark = [*MARKS, pytest.mark.release]
 

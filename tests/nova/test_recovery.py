@@ -11,8 +11,8 @@ from ops.cloud.identity import Way
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import User, until
 from tests.harness.guide import blocks_of
-from tests.nova.conftest import NEEDS, TIMEOUT_S
-from tests.nova.operators import Operator, act, create, delete, settled
+from tests.harness.nova.marks import NEEDS, TIMEOUT_S
+from tests.harness.nova.operators import Operator, act, console, create, delete, settled
 from tests.nova.projects import Tenant
 from zonegw.servers.adapters.client import seconds_of
 from zonegw.servers.model.description import description_in
@@ -28,11 +28,6 @@ BOOTED = "--expect 'wrote record'"
 @pytest.fixture(scope="module", params=[Way.COMMON, Way.SEPARATE])
 def plan(request):
     return Plan(request.param, spare=True, volumes=True)
-
-
-def console(user, server_id):
-    request = {"os-getConsoleOutput": {"length": 3}}
-    return until("a line on the console", lambda: guest.last_report(act(user, server_id, request)["output"]))
 
 
 def addresses(server):

@@ -17,11 +17,11 @@ from ops.cloud import machine
 from ops.cloud.cloud import HOME, OTHER, Plan
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import until
+from tests.harness.nova.faults import halted
+from tests.harness.nova.marks import MARKS
+from tests.harness.nova.operators import Operator, delete, edit, watched
 from tests.nova import volumes
-from tests.nova.conftest import MARKS
-from tests.nova.operators import Operator, delete, edit, watched
 from tests.nova.projects import assert_equal, differences
-from tests.nova.test_volume_faults import halted
 from tests.nova.volumes import disk
 from zonegw.servers.adapters import keystone
 from zonegw.servers.adapters.cloud import Cloud

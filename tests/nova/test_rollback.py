@@ -13,9 +13,9 @@ from ops.cloud.cloud import OTHER, Plan
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import until
 from tests.harness.guide import blocks_of
+from tests.harness.nova.marks import NEEDS, TIMEOUT_S
+from tests.harness.nova.operators import act, delete, settled, start, stop, watched
 from tests.nova import volumes
-from tests.nova.conftest import NEEDS, TIMEOUT_S
-from tests.nova.operators import act, delete, settled, start, stop, watched
 from tests.nova.projects import assert_equal, tenants
 from tests.nova.volumes import disk
 
@@ -240,7 +240,7 @@ def test_unreadable_data_change_nothing_and_an_unfinished_rollback_is_guarded_an
 
     words = user.operator.server_command(f"{rollback} --project {user.project}")[3:]
     env = machine.variables() | user.variables() | {"STOP_AT": "os-unset_image_metadata"}
-    with subprocess.Popen(python_command("tests.nova.watched", 0, *words), env=env, cwd=ROOT) as run:
+    with subprocess.Popen(python_command("tests.harness.nova.watched", 0, *words), env=env, cwd=ROOT) as run:
         os.waitpid(run.pid, os.WUNTRACED)
         run.kill()
     assert volumes.shown(user, volume)["status"] == "available"

@@ -10,7 +10,7 @@ from ops.cloud.cloud import HOME, OTHER
 from ops.cloud.user import User, until
 from ops.dev.keystone import USER as ADMIN
 from tests.harness import image_manager
-from tests.nova.conftest import MARKS
+from tests.harness.nova.marks import MARKS
 
 pytestmark = [*MARKS, pytest.mark.release, pytest.mark.needs("image-manager")]
 

@@ -5,7 +5,7 @@ import pytest
 from ops.cloud.cloud import HOME, OTHER
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import User, until
-from tests.nova.conftest import MARKS
+from tests.harness.nova.marks import MARKS
 
 pytestmark = [*MARKS, pytest.mark.release]
 

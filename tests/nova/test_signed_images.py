@@ -10,8 +10,8 @@ from ops.cloud.user import CloudError, User, until
 from ops.dev import setup
 from raftreg.service.settings import to_toml
 from tests.harness.guide import blocks_of
+from tests.harness.nova.marks import MARKS
 from tests.harness.signing import Signer
-from tests.nova.conftest import MARKS
 from zonegw.records import CERTIFICATE_PROPERTY
 
 pytestmark = [*MARKS, pytest.mark.release, pytest.mark.needs("openssl")]

@@ -9,8 +9,8 @@ from chaos.checkout import ROOT
 from ops.cloud import machine
 from ops.cloud.cloud import HOME, OTHER, Plan
 from ops.cloud.user import User, until
-from tests.nova.conftest import MARKS
-from tests.nova.operators import Operator, act, create, delete, settled
+from tests.harness.nova.marks import MARKS
+from tests.harness.nova.operators import Operator, act, create, delete, settled
 
 pytestmark = [*MARKS, pytest.mark.release]
 

@@ -2,8 +2,8 @@
 
 import re
 
+from tests.harness.nova.marks import MARKS
 from tests.nova.command import make_cloud
-from tests.nova.conftest import MARKS
 
 pytestmark = MARKS
 

@@ -2,12 +2,8 @@
 
 import contextlib
 import json
-import os
 import re
-import signal
-import socket
 import socketserver
-import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from urllib.error import HTTPError
@@ -15,17 +11,15 @@ from urllib.error import HTTPError
 import pytest
 import requests
 
-from chaos.checkout import ROOT
 from chaos.cluster.ports import HOST
-from chaos.cluster.processes import python_command
-from ops.cloud import machine
 from ops.cloud.cloud import HOME, Plan
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import until
 from tests.harness import disk_images
+from tests.harness.nova.faults import Balancer, halted
+from tests.harness.nova.marks import MARKS
+from tests.harness.nova.operators import act, delete, settled, watched
 from tests.nova import volumes
-from tests.nova.conftest import MARKS
-from tests.nova.operators import act, delete, settled, watched
 from tests.nova.projects import assert_equal, tenants
 from tests.nova.volumes import disk
 
@@ -45,29 +39,6 @@ def kills(user, line, file):
         count += 1
         assert count < 100
     return count
-
-
-@contextlib.contextmanager
-def halted(user, line, *texts):
-    """The command stops before a request with each text in turn. `next` waits for that. At the end it must succeed."""
-    words = user.operator.server_command(f"{line} --project {user.project}")[3:]
-    env, printed = machine.variables() | user.variables() | {"STOP_AT": "\n".join(texts)}, []
-
-    def stops():
-        for _ in texts:
-            assert os.WIFSTOPPED(os.waitpid(process.pid, os.WUNTRACED)[1]), process.stdout.read()
-            yield printed
-            process.send_signal(signal.SIGCONT)
-
-    command = python_command("tests.nova.watched", 0, *words)
-    with subprocess.Popen(command, env=env, cwd=ROOT, stdout=subprocess.PIPE, text=True) as process:
-        try:
-            yield stops()
-            process.send_signal(signal.SIGCONT)
-            printed.append(process.communicate()[0])
-            assert process.returncode == 0, printed
-        finally:
-            process.kill()
 
 
 def disks_of(user):
@@ -214,28 +185,6 @@ def test_a_volume_that_cinder_would_not_restore_fails_the_backup_and_replaces_no
     home.run("backup --volumes --min-age 0")
     volumes.wait_safe(home)
     assert volumes.everything(home.operator) == before[0]
-
-
-class Balancer(socketserver.BaseRequestHandler):
-    """Responds with 503 to the first upload of a volume, of which the gateway sees nothing."""
-
-    def handle(self):
-        with contextlib.suppress(OSError), socket.create_connection(self.server.gateway) as gateway:
-            threading.Thread(target=self.respond, args=[gateway], daemon=True).start()
-            while received := self.request.recv(1 << 20):
-                if received.startswith(b"PUT ") and self.server.is_armed:
-                    self.server.uploads.append(received.split()[1])
-                    if len(self.server.uploads) == 1:
-                        self.request.sendall(b"HTTP/1.1 503 Unavailable\r\nContent-Length: 0\r\n\r\n")
-                        break
-                gateway.sendall(received)
-            gateway.shutdown(socket.SHUT_RDWR)
-
-    def respond(self, gateway):
-        with contextlib.suppress(OSError):
-            while received := gateway.recv(1 << 20):
-                self.request.sendall(received)
-            self.request.shutdown(socket.SHUT_RDWR)
 
 
 def test_a_retry_of_cinder_after_a_balancer_s_503_leaves_no_truncated_backup(cloud):

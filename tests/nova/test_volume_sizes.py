@@ -18,10 +18,10 @@ from ops.cloud.cloud import HOME, STORE, Plan
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import until
 from raftreg.service.settings import to_toml
+from tests.harness.nova.faults import Balancer
+from tests.harness.nova.marks import MARKS
 from tests.nova import volumes
-from tests.nova.conftest import MARKS
 from tests.nova.projects import tenants
-from tests.nova.test_volume_faults import Balancer
 from tests.nova.volumes import disk
 
 pytestmark = [*MARKS, pytest.mark.release]

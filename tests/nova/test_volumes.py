@@ -9,9 +9,9 @@ from ops.cloud.user import until
 from ops.dev import setup
 from ops.dev.keystone import PASSWORD
 from tests.harness.guide import blocks_of
+from tests.harness.nova.marks import MARKS
+from tests.harness.nova.operators import act, empty
 from tests.nova import volumes
-from tests.nova.conftest import MARKS
-from tests.nova.operators import act, empty
 from tests.nova.projects import assert_equal, differences, tenants
 from tests.nova.volumes import disk
 

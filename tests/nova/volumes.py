@@ -6,7 +6,7 @@ import re
 
 from ops.cloud import machine
 from ops.cloud.user import until
-from tests.nova.operators import ALL
+from tests.harness.nova.operators import ALL
 
 OF_A_VOLUME = ("size", "name", "description", "volume_type", "bootable", "multiattach", "status")
 OF_ITS_IMAGE = ("image_id", "image_name", "checksum", "size", "disk_format", "container_format", "min_disk", "min_ram")

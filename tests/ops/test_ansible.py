@@ -6,7 +6,6 @@ import json
 import os
 import shutil
 import subprocess
-import sys
 import tomllib
 from pathlib import Path
 
@@ -16,16 +15,16 @@ import yaml
 import raftreg.config
 import zonegw.config.gateway
 from chaos.checkout import ROOT
-from ops.dev import keystone, setup
+from ops.dev import keystone
 from ops.dev.guide_pages import blocks_of
 from ops.package import deb
 from raftreg.cli import main as raftreg_main
 from raftreg.credentials import certificates
 from tests.harness import private_ca
+from tests.harness.ansible_runs import AWKWARD, ansible
 
 SOURCE = ROOT / "ops" / "ansible"
 EXAMPLE = yaml.safe_load((SOURCE / "inventory.yml").read_text())
-AWKWARD = """pa$HOME "w' {{ o }} \\r #%d: é\U0001f511"""
 FRESH = "==> system\ndebian12 amd64\n" + "".join(
     f"==> {name}\n" for name in ("python", "programs", "version", "running", "gateway", "group", "proxies", "end")
 )
@@ -64,18 +63,6 @@ class Dumper(yaml.SafeDumper):
 
 
 Dumper.add_representer(Unsafe, lambda dumper, text: dumper.represent_scalar("!unsafe", text, style='"'))
-
-
-def ansible(directory, program, *arguments, cwd=None):
-    programs = [str(setup.ANSIBLE.path / "bin"), str(Path(sys.executable).parent), os.environ["PATH"]]
-    env = os.environ | {
-        "PATH": os.pathsep.join(programs), "HOME": str(directory), "ANSIBLE_COLLECTIONS_PATH": str(directory),
-        "LC_ALL": "C.UTF-8", "OS_PASSWORD": AWKWARD,
-    }  # fmt: skip
-    return subprocess.run(
-        [setup.ANSIBLE.command(program), *arguments], cwd=cwd or directory, env=env, stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, encoding="utf-8", check=False,
-    )  # fmt: skip
 
 
 def played(directory, inventory, version="2"):

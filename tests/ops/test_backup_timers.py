@@ -13,8 +13,8 @@ from chaos.checkout import ROOT
 from chaos.cluster.ports import HOST, Reservation
 from chaos.cluster.processes import Process
 from ops.dev.guide_pages import chart_example
+from tests.harness.ansible_runs import ansible
 from tests.harness.helm import CHART, helm
-from tests.ops.test_ansible import ansible
 
 OPTIONS, LOGIN = "etc/default/zonegw-server-backup", "etc/raftreg/clouds.yaml"
 

@@ -11,25 +11,15 @@ import pytest
 import yaml
 
 from chaos.checkout import ROOT
-from ops.dev.guide_pages import PAGES, chart_example
+from ops.dev.guide_pages import PAGES
 from ops.package import image
 from raftreg import config as peer_config
 from tests.harness import private_ca
-from tests.harness.helm import CHART, helm
+from tests.harness.helm import AMS, CHART, FRA, HUB, OPERATIONS, PRODUCTION, helm, rendered
 from tests.harness.prometheus import RULES_FILE
 from zonegw.config import gateway as gateway_config
 
 pytestmark = pytest.mark.needs("helm")
-
-HUB, AMS, FRA, PRODUCTION, OPERATIONS = (
-    chart_example(f"{name}.yaml") for name in ("hub", "ams", "fra", "production", "operations")
-)
-
-
-def rendered(directory, *values, chart=CHART):
-    """The objects of the release `r`, by KIND/NAME."""
-    text = helm(directory, "template", "r", chart, "--namespace", "n", values=values)
-    return {f"{one['kind']}/{one['metadata']['name']}": one for one in yaml.safe_load_all(text)}
 
 
 def pod_of(objects, name):

@@ -12,10 +12,10 @@ from ops.dev.guide_pages import chart_example
 from ops.package import deb
 from raftreg import config
 from tests.harness import commands
+from tests.harness.ansible_runs import ansible
+from tests.harness.cli.processes import peer_arguments, raftreg, serving
+from tests.harness.helm import AMS, HUB, rendered
 from tests.harness.serving_peers import wait_until_ready
-from tests.ops.test_ansible import ansible
-from tests.ops.test_helm import AMS, HUB, rendered
-from tests.raftreg.cli.test_main import peer_arguments, raftreg, serving
 
 JOB = "Job/r-restrictions"
 

@@ -2,21 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import aiohttp
 import pytest
 
 from chaos.cluster.cluster import Cluster
-from raftreg.credentials.certificates import api_client_context
-from tests.harness.registry import Http
+from tests.harness.process_cluster import MakeCluster
 from tests.harness.seeds import SEED
-
-MakeCluster = Callable[..., Cluster]
 
 
 @pytest.fixture
@@ -33,20 +27,6 @@ def make_cluster(tmp_path: Path) -> Iterator[MakeCluster]:
     yield make
     for cluster in made:
         cluster.stop()
-
-
-async def started(make_cluster: MakeCluster, **options: Any) -> Cluster:
-    cluster = make_cluster(**options)
-    await asyncio.to_thread(cluster.start)
-    return cluster
-
-
-@contextlib.asynccontextmanager
-async def asking(cluster: Cluster, name: str) -> AsyncIterator[Http]:
-    """A plain HTTP client of one peer or observer, with the operator's certificate and without retries."""
-    connector = aiohttp.TCPConnector(ssl=api_client_context(cluster.wiring.operator_tls()))
-    async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(30)) as session:
-        yield Http(session, cluster.url(name))
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ import asyncio
 import aiohttp
 import pytest
 
-from tests.system.conftest import MakeCluster, started
+from tests.harness.process_cluster import MakeCluster, started
 
 DATA = bytes(range(256)) * 1024
 

@@ -20,7 +20,7 @@ from chaos.cluster import environment, processes, state_file
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.readout import registry_images
 from chaos.cluster.state_file import ClusterError
-from tests.system.conftest import MakeCluster
+from tests.harness.process_cluster import MakeCluster
 
 ROOT = Path(__file__).resolve().parents[2]
 STORY_TIMEOUT_S = 420  # against hangs: the story has nine processes, and other tests share the cores

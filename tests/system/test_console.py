@@ -8,36 +8,22 @@ from __future__ import annotations
 import asyncio
 import signal
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from pathlib import Path
+from collections.abc import Awaitable, Iterator
 from typing import Any
 from uuid import uuid4
 
 import pytest
-import pytest_asyncio
-from playwright.async_api import Browser, Locator, Page, expect
+from playwright.async_api import Locator, Page, expect
 
 from chaos.cluster.cluster import CONSOLE, Cluster
 from chaos.workloads.images_api import OCTETS, PATCH, ImagesApi
-from ops.dev import browser
 from ops.dev.browser import badge, tile
 from raftreg.client.client import new_key
-from tests.harness.registry import free_ports
+from tests.harness.console.browser import AUDIT, BROWSER_MARKS, HOSTILE, Open, chromium, open_page
 
-pytestmark = [
-    pytest.mark.needs("chromium"),
-    pytest.mark.asyncio(loop_scope="module"),
-    pytest.mark.timeout(400),
-    pytest.mark.probes_ipv6,  # Chromium does, without sending anything
-]
-expect.set_options(timeout=60_000)
+__all__ = ["chromium", "open_page"]  # fixtures
 
-Open = Callable[..., Awaitable[Page]]
-AUDIT = (Path(__file__).parent / "console_audit.js").read_text(encoding="utf-8")
-HOSTILE = (
-    '<img src=x onerror="document.title=1">', "</td></table><script>alert(1)</script>", "W" * 255,
-    "safe\u202egpj.exe", "javascript:alert(1)//${1}{{2}}&amp;",
-)  # fmt: skip
+pytestmark = BROWSER_MARKS
 
 
 @pytest.fixture(scope="module")
@@ -50,35 +36,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield made
     finally:
         made.stop()
-
-
-@pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def chromium() -> AsyncIterator[Browser]:
-    async with browser.chromium() as started:
-        yield started
-
-
-@pytest_asyncio.fixture(loop_scope="module")
-async def open_page(chromium: Browser) -> AsyncIterator[Open]:
-    """Opens pages, with Playwright's options of a context. None may throw, violate its policy or ask another host."""
-    troubles: list[str] = []
-
-    async def opened(url: str, **options: Any) -> Page:
-        if "client_certificates" in options:
-            # Playwright then makes the connections, also those of Chromium to its maker. These go to a closed port.
-            options["proxy"] = {"server": f"http://127.0.0.1:{free_ports(1)[0]}", "bypass": "127.0.0.1"}
-        page, origin = await chromium.new_page(**options), url.partition("/console")[0]
-        page.set_default_timeout(60_000)
-        page.on("pageerror", lambda error: troubles.append(f"{error} {error.stack}"))
-        page.on("console", lambda line: None if "load resource" in line.text else troubles.append(line.text))
-        page.on("request", lambda sent: None if sent.url.startswith(f"{origin}/") else troubles.append(sent.url))
-        await page.goto(url)
-        return page
-
-    yield opened
-    for context in chromium.contexts:
-        await context.close()
-    assert troubles == []
 
 
 async def timed(what: str, fault: Awaitable[None], seen: Awaitable[None]) -> None:

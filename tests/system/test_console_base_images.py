@@ -3,11 +3,13 @@
 from playwright.async_api import expect
 
 from ops.dev.browser import badge
+from tests.harness.console.browser import BROWSER_MARKS, HOSTILE, chromium, open_page
+from tests.harness.console.servers_page import cloud
 from tests.harness.holdings import holding, publish
-from tests.system.test_console import HOSTILE, chromium, open_page, pytestmark
-from tests.system.test_console_servers import cloud
 
-__all__ = ["chromium", "cloud", "open_page", "pytestmark"]
+__all__ = ["chromium", "cloud", "open_page"]  # fixtures
+
+pytestmark = BROWSER_MARKS
 
 
 async def test_a_rollout_and_equal_names_show_and_names_stay_text(cloud):

@@ -6,94 +6,22 @@ With CONSOLE_PICTURES=DIRECTORY in the environment, each state is saved there as
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import os
 import re
-from collections.abc import AsyncIterator
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import pytest
-import pytest_asyncio
-from aiohttp.test_utils import TestServer
-from playwright.async_api import Locator, Page, Route, expect
+from playwright.async_api import Route, expect
 
 from ops.dev.browser import badge
-from raftreg.client.client import Client
-from raftreg.config import Limits
-from raftreg.console.local import build_local_app
 from raftreg.peer.rule_pass import RulePass
 from raftreg.state.servers.rows import NO_DOUBTS, NOT_COMPARED
-from tests.harness.registry import Registry, registry
+from tests.harness.console.browser import BROWSER_MARKS, HOSTILE, Open, chromium, open_page
+from tests.harness.console.servers_page import Cloud, a_cloud, cloud
 from tests.harness.server_backups import BACKUPS, ODD_NAMES, back_up, deleted_server, finding, hours_ago, live_zones
-from tests.system.test_console import AUDIT, HOSTILE, Open, chromium, open_page, pytestmark
 
-__all__ = ["chromium", "open_page", "pytestmark"]
+__all__ = ["chromium", "cloud", "open_page"]  # fixtures
 
-PICTURES = os.environ.get("CONSOLE_PICTURES")
-LASTING = Limits(zone_lease_s=3600)
-
-
-@dataclass
-class Cloud:
-    """A registry with the zones ams and fra, and its page."""
-
-    cluster: Registry
-    client: Client
-    page: Page
-
-    def part(self, selector: str) -> Locator:
-        return self.page.locator(f"#servers {selector}")
-
-    async def says(self, tone: str, verdict: str) -> None:
-        await expect(self.page.locator(f"#health.{tone} #verdict")).to_contain_text(verdict)
-
-    async def rule_is(self, text: str, name: str = "backups") -> None:
-        await expect(badge(self.page, "Copies", name)).to_have_text(text)
-        green = self.page.get_by_role("region", name="Copies").locator(f'[data-key="{name}"] .good')
-        await expect(green).to_have_count(2 if text == "replicated" else 0)  # its badge and its bar
-
-    async def advises(self, link: Locator, text: str) -> None:
-        await link.get_by_role("button", name="What to do").click()
-        await expect(self.page.get_by_role("dialog")).to_contain_text(text)
-        await self.page.keyboard.press("Escape")
-
-    async def lease_ends(self, zone: str) -> None:
-        """As the leader does after 15 s of silence."""
-        ending: Any = {"op": "set_zone_lease", "actor": {}, "zone": zone, "live": False}
-        await self.cluster.peers["a"].proposer.propose([ending])
-
-    async def looks_well(self, state: str) -> None:
-        for name, width in (("narrow", 360), ("dark", 1280), ("light", 1280)):
-            await self.page.emulate_media(color_scheme="dark" if name == "dark" else "light")
-            await self.page.set_viewport_size({"width": width, "height": 800})
-            assert await self.page.evaluate(AUDIT) == [], name
-            if PICTURES:
-                await self.page.screenshot(path=Path(PICTURES, f"{state}-{name}.png"), full_page=True)
-
-
-@contextlib.asynccontextmanager
-async def a_cloud(directory: Path, open_page: Open, peers: str = "a", level: int | None = None) -> AsyncIterator[Cloud]:
-    """The page is that of `raftreg console`."""
-    async with registry(directory, peers, limits=LASTING, level=1) as cluster, cluster.client() as client:
-        await client.raise_level(level)
-        await live_zones(client, "ams", "fra")
-        async with TestServer(build_local_app(client, "token")) as server:
-            page = await open_page(f"{server.make_url('/console/')}#token=token")
-            yield Cloud(cluster, client, page)
-            await page.close()
-
-
-@pytest_asyncio.fixture(loop_scope="module")
-async def cloud(tmp_path: Path, open_page: Open) -> AsyncIterator[Cloud]:
-    """With a rule, and a safe server."""
-    async with a_cloud(tmp_path, open_page) as made:
-        await made.client.set_rule("backups", BACKUPS)
-        await back_up(made.client, "web-1", "ams", "fra", age_h=3)
-        await made.says("good", "The only server is safe")
-        await made.rule_is("replicated")
-        yield made
+pytestmark = BROWSER_MARKS
 
 
 @pytest.mark.release

@@ -14,9 +14,8 @@ from chaos.cluster.processes import wait_until
 from chaos.faults.stores import corrupt_row
 from chaos.workloads.registry_load import RegistryLoad
 from raftreg.errors import RegistryError
-from tests.raftreg.cli.test_main import raftreg
-from tests.system.conftest import MakeCluster
-from tests.system.test_fatal_faults import assert_ended_fatally
+from tests.harness.cli.processes import assert_ended_fatally, raftreg
+from tests.harness.process_cluster import MakeCluster
 
 FOUND_WAIT_S = 60.0
 

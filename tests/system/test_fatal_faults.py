@@ -14,17 +14,16 @@ from typing import Any
 import pytest
 
 from chaos.cluster.cluster import Cluster
-from chaos.cluster.processes import Process, wait_until
+from chaos.cluster.processes import Process
 from raftreg import errors
 from raftreg.client.client import Client
-from raftreg.service.process_end import EXIT_FATAL
-from tests.system.conftest import MakeCluster
+from tests.harness.cli.processes import END_WAIT_S, assert_ended_fatally
+from tests.harness.process_cluster import MakeCluster
 from tests.system.peer_with_fault import UNLUCKY
 
 DEADLINE_S = 30.0
 # Of a request that ends the only peer. It leaves at once, on an open connection.
 IN_VAIN_S = 2.0
-END_WAIT_S = 30.0
 SHIM = Path(__file__).with_name("failing_sync.c")
 
 
@@ -33,13 +32,6 @@ def give_fault(cluster: Cluster, peer: str, fault: str) -> None:
     genuine: Process = cluster.processes[peer]
     config = cluster.wiring.peer_dir(peer) / "raftreg.toml"
     genuine.command = [sys.executable, "-m", "tests.system.peer_with_fault", str(config), fault]
-
-
-def assert_ended_fatally(process: Process, *output: str) -> None:
-    assert wait_until(lambda: process.exit_status is not None, END_WAIT_S), process.ending()
-    assert process.exit_status == EXIT_FATAL, process.ending()
-    for sentence in ("stopping at once", *output):
-        assert sentence in process.log.read_text(), process.ending()
 
 
 async def start(cluster: Cluster, faults: dict[str, str] | None = None) -> None:

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
-import io
 import json
 import os
 import shutil
 import socket
 import stat
 import time
-from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -19,53 +16,16 @@ from raftreg.cli.main import main as raftreg
 from raftreg.credentials.certificates import create_authority
 from raftreg.offline.joining import Token
 from raftreg.state.encoding.tables import FEATURE_LEVEL
+from tests.harness.cli.first_gateway import edit, file, registry, token
+from tests.harness.cli.in_process import said
 from tests.harness.registry import free_ports
-from tests.harness.serving_peers import wait_until_ready
-from tests.raftreg.cli.test_main import peer_arguments, serving
-from zonegw.cli import init
 from zonegw.cli.main import main as zonegw
 from zonegw.config.gateway import load
 from zonegw.identity.static_tokens import TokenFile
 
+__all__ = ["file", "registry", "token"]  # fixtures
+
 pytestmark = pytest.mark.slow
-
-
-def said(command: Callable[[list[str]], int], *arguments: object, status: int = 0) -> str:
-    """Run a command in this process; return its output and errors."""
-    output, umask = io.StringIO(), os.umask(0o022)
-    with contextlib.redirect_stdout(output), contextlib.redirect_stderr(output):
-        ended = command([str(argument) for argument in arguments])
-    os.umask(umask)
-    assert ended == status, output.getvalue()
-    return output.getvalue()
-
-
-@pytest.fixture(scope="module")
-def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    directory = tmp_path_factory.mktemp("first") / "registry"
-    said(raftreg, "init", directory, *peer_arguments("a"))
-    with serving(directory):
-        wait_until_ready(directory, "a")
-        yield directory
-
-
-@pytest.fixture
-def token(registry: Path) -> str:
-    return str(json.loads(said(raftreg, "gateway", "add", "g", "--zone", "z", "--config", registry, "--json"))["token"])
-
-
-@pytest.fixture
-def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Where the configuration goes. Its gateway would choose free ports."""
-    monkeypatch.setattr(init, "IMAGES_PORT", 0)
-    monkeypatch.setattr(init, "INTERZONE_PORT", 0)
-    monkeypatch.setenv("ZONEGW_CONFIG", str(tmp_path / "gateway" / "zonegw.toml"))
-    return tmp_path / "gateway" / "zonegw.toml"
-
-
-def edit(file: Path, old: str, new: str) -> None:
-    assert old in file.read_text()
-    file.write_text(file.read_text().replace(old, new))
 
 
 def test_a_token_is_all_that_a_gateway_needs(token: str, file: Path) -> None:

@@ -10,7 +10,7 @@ import pytest
 from chaos.cluster.cluster import Cluster
 from chaos.faults.kill import kill_and_restart
 from chaos.workloads.registry_load import RegistryLoad
-from tests.system.conftest import MakeCluster
+from tests.harness.process_cluster import MakeCluster
 
 # Long enough to hit every phase of a batch, short enough for many rounds.
 MOMENT_MAX_S = 0.5

@@ -9,7 +9,7 @@ import pytest
 
 from chaos.cluster.cluster import Cluster
 from ops.soak.load.plain_clients import PlainClients
-from tests.raftreg.cli.test_main import raftreg
+from tests.harness.cli.processes import raftreg
 
 CHANGES = 60  # writes answered between two events
 # A busy machine may pause a process for a default election timeout. Here only the test may move leadership.

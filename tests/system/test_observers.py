@@ -18,8 +18,8 @@ from raftreg.credentials.certificates import api_client_context
 from raftreg.protocol import wire
 from raftreg.protocol.zone_report import ZoneReport
 from raftreg.state.encoding.tables import FEATURE_LEVEL
+from tests.harness.process_cluster import MakeCluster, asking, started
 from tests.harness.registry import Answer, until
-from tests.system.conftest import MakeCluster, asking, started
 
 _FAR_MS = 50  # each way: round trips of 100 ms
 

@@ -12,8 +12,8 @@ import pytest
 
 from chaos.cluster import links, processes
 from chaos.workloads.registry_load import RegistryLoad
+from tests.harness.process_cluster import MakeCluster, asking, started
 from tests.harness.registry import Answer, Http
-from tests.system.conftest import MakeCluster, asking, started
 
 # Timeout for everything that must happen, long enough for a busy machine.
 SOON_S = 30.0

@@ -13,7 +13,7 @@ from chaos.cluster.cluster import Cluster
 from chaos.power_loss import recorder
 from chaos.power_loss.rebuild import rebuild
 from chaos.workloads.registry_load import RegistryLoad
-from tests.system.conftest import MakeCluster
+from tests.harness.process_cluster import MakeCluster
 from tests.system.zones import SOON_S, Zones
 
 pytestmark = pytest.mark.needs("cc")

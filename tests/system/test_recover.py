@@ -27,10 +27,10 @@ from raftreg.state.limits import EPOCH_IDS, EPOCH_IDS_SKIPPED
 from raftreg.storage.records import Position
 from raftreg.storage.store import Store
 from raftreg.stored_peer import in_use
+from tests.harness.cli.peers import UUIDS, arguments_of, create, listed, numbers
+from tests.harness.cli.processes import end, new_registry, peer_arguments, raftreg, serving
 from tests.harness.registry import free_ports
 from tests.harness.serving_peers import READY_S, client, wait_until_ready
-from tests.raftreg.cli.test_main import new_registry, peer_arguments, raftreg, serving
-from tests.raftreg.cli.test_peer import UUIDS, arguments_of, create, end, listed, numbers
 
 
 @contextlib.contextmanager

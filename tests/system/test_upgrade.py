@@ -15,10 +15,10 @@ from raftreg.client.client import Client, client_ssl_context
 from raftreg.config import load
 from raftreg.errors import RegistryError
 from raftreg.state.encoding.tables import FEATURE_LEVEL
+from tests.harness.cli.processes import COMMAND, peer_arguments, raftreg
 from tests.harness.commands import started
 from tests.harness.registry import free_ports, until
 from tests.harness.serving_peers import READY_S, wait_until_ready
-from tests.raftreg.cli.test_main import COMMAND, peer_arguments, raftreg
 
 THIS = COMMAND
 NEXT = [sys.executable, "-m", "tests.harness.next_release"]

@@ -9,7 +9,7 @@ import asyncio
 import pytest
 
 from chaos.cluster import links
-from tests.system.conftest import MakeCluster, started
+from tests.harness.process_cluster import MakeCluster, started
 from tests.system.zones import BACKUPS, SOON_S, Zones
 
 

@@ -6,35 +6,17 @@ import random
 import signal
 import sys
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 
 import aiohttp
 import pytest
 
-from tests.harness.gateway import WAIT_S, plain_tokens, queued_commands, running, seed_block, settings
+from tests.harness.cli.processes import process
+from tests.harness.gateway import WAIT_S, plain_tokens, queued_commands, running, seed_block
 from tests.harness.seeds import SEED
 
 CLIENTS = 8
 ROUNDS = 3
-
-
-@contextlib.asynccontextmanager
-async def process(directory: Path, *, log: int | IO[bytes] = asyncio.subprocess.DEVNULL, **options: Any) -> Any:
-    """`zonegw serve` as a process of its own, with the options of `settings`; (process, URL of its Images API)."""
-    settings(directory, **options)
-    started = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "zonegw.cli.main", "serve", "--config", str(directory / "zonegw.toml"),
-        stdout=asyncio.subprocess.PIPE, stderr=log,
-    )  # fmt: skip
-    try:
-        assert started.stdout is not None
-        async with asyncio.timeout(WAIT_S):
-            line = (await started.stdout.readline()).decode()
-        yield started, line.split()[-1]
-    finally:
-        with contextlib.suppress(ProcessLookupError):
-            started.kill()
-        await started.wait()
 
 
 async def burst(url: str, token: str, acknowledged: list[dict[str, Any]], enough: asyncio.Event, kill_at: int) -> None:

@@ -7,8 +7,8 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from tests.zonegw.identity.test_keystone_answers import Keystone, serving
-from tests.zonegw.sync.test_zones import Listed
+from tests.harness.database.zone_list import Listed
+from tests.harness.keystone.scripted import Keystone, serving
 from zonegw.blobs.remote.client import InterzoneClient, NotThere
 from zonegw.cli.main import main
 from zonegw.config.limits import Limits

@@ -11,7 +11,7 @@ import pytest
 
 from tests.harness.gateway import OCTETS, PATCH_TYPE, Zone, queued_commands, running, seed_block, until
 from tests.harness.registry import Registry
-from tests.zonegw.imports.test_imports import files
+from tests.harness.stores.data_files import files
 from zonegw.config.limits import MIB
 
 BLOB = os.urandom(3 * MIB + 17)

@@ -13,22 +13,16 @@ from raftreg.cli import main as registry_cli
 from raftreg.client.client import Client
 from raftreg.config import Limits
 from raftreg.state.encoding.tables import FEATURE_LEVEL
+from tests.harness.cli.in_process import zonegw
 from tests.harness.gateway import Zone, running
 from tests.harness.registry import Registry, from_level_1, registry, until
-from tests.zonegw.api.test_request_log import id_of, only_file
-from zonegw.cli import main as gateway_cli
+from tests.harness.request_lines import id_of
+from tests.harness.stores.data_files import only_file
 
 
 async def raftreg(cluster: Registry, *arguments: str, status: int = 0) -> str:
     with contextlib.redirect_stdout(io.StringIO()) as output, contextlib.redirect_stderr(output):
         ended = await asyncio.to_thread(registry_cli.main, [*arguments, "--config", str(cluster.directory)])
-    assert ended == status, output.getvalue()
-    return output.getvalue()
-
-
-async def zonegw(directory: Path, *arguments: str, status: int = 0) -> str:
-    with contextlib.redirect_stdout(io.StringIO()) as output, contextlib.redirect_stderr(output):
-        ended = await asyncio.to_thread(gateway_cli.main, [*arguments, "--config", str(directory / "zonegw.toml")])
     assert ended == status, output.getvalue()
     return output.getvalue()
 

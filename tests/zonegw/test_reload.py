@@ -5,8 +5,8 @@ import signal
 import aiohttp
 import pytest
 
+from tests.harness.cli.processes import process
 from tests.harness.gateway import plain_tokens, seed_block, until
-from tests.zonegw.test_crash import process
 
 PROTECTION = (
     '[[property_protections]]\npattern = "^secret$"\ncreate = ["admin"]\nread = ["@"]\nupdate = ["@"]\ndelete = ["@"]\n'

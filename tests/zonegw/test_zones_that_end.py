@@ -3,24 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import io
 import json
 import os
 import shutil
 import ssl
-from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from raftreg import errors
-from raftreg.cli import main as raftreg_command
 from raftreg.client.client import Client
 from raftreg.state.encoding.tables import FEATURE_LEVEL
 from raftreg.state.limits import RETIREMENT_IMAGES_MAX
-from tests.harness.gateway import FORMATS, Zone, running, until
+from tests.harness.cli.in_process import output, raftreg, retire
+from tests.harness.gateway import FORMATS, PROMPT, Zone, running, until
 from tests.harness.parked import taken
 from tests.harness.registry import Registry, from_level_1
 from zonegw.api.interzone import READY_PATH
@@ -29,28 +26,11 @@ from zonegw.database import zone_end
 from zonegw.stores.filesystem import FilesystemStore
 
 BLOB = os.urandom(70_000)
-PROMPT: dict[str, Any] = {"heartbeat_interval_s": 0.05, "retry_delay_max_s": 0.1, "retired_look_s": 0.05}
 
 
 @pytest.fixture
 def limits() -> dict[str, Any]:
     return PROMPT
-
-
-async def output(main: Callable[[Sequence[str]], int], arguments: Sequence[object], status: int) -> str:
-    printed = io.StringIO()
-    with contextlib.redirect_stdout(printed), contextlib.redirect_stderr(printed):
-        ended = await asyncio.to_thread(main, [str(argument) for argument in arguments])
-    assert ended == status, printed.getvalue()
-    return printed.getvalue()
-
-
-async def raftreg(cluster: Registry, *arguments: object, status: int = 0) -> str:
-    return await output(raftreg_command.main, [*arguments, "--config", cluster.directory], status)
-
-
-async def retire(cluster: Registry, *options: str, status: int = 0) -> str:
-    return await raftreg(cluster, "zone", "retire", "fra", "--new-home", "ams", *options, status=status)
 
 
 async def export(zone: Zone, directory: Path, *options: str, status: int = 0) -> Any:

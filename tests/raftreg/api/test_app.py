@@ -17,21 +17,7 @@ from raftreg.protocol import wire
 from raftreg.state.encoding.tables import FEATURE_LEVEL
 from raftreg.state.limits import SESSION_WINDOW
 from tests.harness.registry import Http, Registry, registry, until
-
-UUID = "0b1c2d3e-0000-4000-8000-00000000000a"
-SESSION = "5e551017-0000-4000-8000-000000000001"
-
-
-def image(name: str = "cirros", **more: Any) -> dict[str, Any]:
-    return {"attributes": {"name": name, "disk_format": "qcow2", "container_format": "bare"}, **more}
-
-
-async def create(http: Http, name: str = "cirros", **more: Any) -> dict[str, Any]:
-    answer = await http("POST", "images", image(name, **more))
-    assert answer.status == 201, answer.body
-    made: dict[str, Any] = answer.body["image"]
-    return made
-
+from tests.harness.registry_api.requests import SESSION, UUID, create, image, session
 
 # -- images -------------------------------------------------------------------------------------------------------
 
@@ -247,13 +233,6 @@ async def test_a_key_that_carries_an_old_time_is_refused_and_a_fresh_one_is_not(
 
 
 # -- who may do what ----------------------------------------------------------------------------------------------
-
-
-def session(gateway: str = "ams-1", zone: str = "ams") -> dict[str, Any]:
-    return {
-        "gateway": gateway, "zone": zone, "session": SESSION, "highest_sequence": 0, "acked_sequence": 0,
-        "acked_hash": wire.CHAIN_START.hex(),
-    }  # fmt: skip
 
 
 async def test_a_gateway_acts_for_itself_and_its_zone_only(cluster: Registry) -> None:

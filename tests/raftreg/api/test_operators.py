@@ -10,7 +10,7 @@ import pytest
 from raftreg.config import Limits
 from raftreg.protocol import wire
 from tests.harness.registry import Http, Registry, registry
-from tests.raftreg.api.test_app import SESSION, create, session
+from tests.harness.registry_api.requests import SESSION, create, session
 
 pytestmark = pytest.mark.slow
 

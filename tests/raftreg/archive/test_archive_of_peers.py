@@ -22,8 +22,8 @@ from raftreg.storage.identity import initialise
 from raftreg.stored_peer import Configured
 from tests.harness import gateway, restoring
 from tests.harness.registry import STEADY, free_ports, registry, until
+from tests.harness.registry_api.checked_http import CheckedHttp
 from tests.harness.state_life import uuid_of
-from tests.raftreg.api.test_openapi import CheckedHttp
 from zonegw.database.store import TABLES
 
 pytestmark = pytest.mark.slow

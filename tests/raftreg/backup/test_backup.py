@@ -16,61 +16,21 @@ import pytest
 import zstandard
 
 from chaos.fuzz import parts
-from raftreg import config, stored_peer
+from raftreg import stored_peer
 from raftreg.backup import create as backup
 from raftreg.backup import file as backup_file
 from raftreg.backup.file import VERSION, Backup, BackupError, Label
 from raftreg.cli import progress as cli_progress
 from raftreg.config import MIB, PeerConfig
-from raftreg.offline import init as cluster_init
 from raftreg.offline import recovery
 from raftreg.raft.engine import regular_entry
 from raftreg.state import machine
 from raftreg.storage.store import Store
-from tests.harness.state_life import uuid_of
-from tests.raftreg.cli.test_main import peer_arguments, raftreg
+from tests.harness.cli.processes import peer_arguments, raftreg
+from tests.harness.state.stored_peers import IMAGES, entry_of, image, made
 
-IMAGES = 1500
-BATCH = 250
 REFUSED = r"is corrupt|is not a backup, or is incomplete|has format \d+, this release reads format"
 HEAD_BYTES, FOOTER_BYTES = 16, 28
-
-
-def image(number: int) -> dict[str, Any]:
-    attributes = {"name": f"backup of server {number}", "owner": uuid_of(f"owner {number % 50}"), "min_disk": 20}
-    properties = {"base_image_ref": uuid_of(f"base {number}"), "instance_uuid": uuid_of(f"instance {number}")}
-    return {"op": "create_image", "uuid": uuid_of(f"{number}"), "attributes": attributes, "properties": properties}
-
-
-def entry_of(*commands: dict[str, Any]) -> bytes:
-    packed: bytes = msgpack.packb([1, 1_700_000_000_000_000, list(commands)])
-    return packed
-
-
-def fill(settings: PeerConfig, images: int = IMAGES) -> None:
-    """As if this peer had been started and had applied these images; one entry more is in its log, not applied."""
-    store = Store(settings.data_dir, map_size_bytes=1 << 30)
-    store.put_log(1, 0, b"\1")
-    index = 1
-    for first in range(0, images, BATCH):
-        index += 1
-        entry = entry_of(*(image(number) for number in range(first, min(first + BATCH, images))))
-        assert all("ok" in result for result in machine.apply(store.view(), index, entry))
-        store.put_log(index, 3, regular_entry(entry))
-    store.put_hard_state(3, settings.name)
-    store.put_log(index + 1, 3, regular_entry(entry_of({"op": "register_zone", "zone": "ams"})))
-    store.put_commit_index(index)
-    store.commit()
-    store.close()
-
-
-def made(directory: Path, images: int = IMAGES) -> PeerConfig:
-    """A peer that is stopped and holds these images."""
-    peer = cluster_init.PlannedPeer("a", "127.0.0.1:9", "127.0.0.1:10")
-    cluster_init.initialise(directory, cluster_init.Plan([peer]), offline=True)
-    settings = config.load(directory / "a")
-    fill(settings, images)
-    return settings
 
 
 @pytest.fixture(scope="module")

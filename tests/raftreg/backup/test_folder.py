@@ -15,11 +15,12 @@ from raftreg.backup.file import BackupError, names_beside
 from raftreg.backup.folder import files_beside, folder_name
 from raftreg.cli.main import main
 from raftreg.offline import init
+from raftreg.raft.engine import regular_entry
 from raftreg.state import machine
 from raftreg.state.history.archived import File
 from raftreg.storage.store import Store
+from tests.harness.state.stored_peers import entry_of, fill
 from tests.harness.state_life import RAISES, delete
-from tests.raftreg.backup.test_backup import entry_of, fill, regular_entry
 
 HOUR_US = 3600 * 10**6
 

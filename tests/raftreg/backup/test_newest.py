@@ -8,8 +8,8 @@ import pytest
 from raftreg.backup import newest
 from raftreg.cli.main import main
 from raftreg.console.overview import Overview
+from tests.harness.cli.in_process import said
 from tests.harness.restoring import command
-from tests.system.test_first_gateway import said
 
 
 def peer(name, **fields):

@@ -33,13 +33,12 @@ from raftreg.cli.connection import format_time
 from raftreg.client.client import Client
 from raftreg.config import MIB, BackupSchedule, ConfigError, PeerConfig
 from raftreg.offline import init as cluster_init
+from tests.harness.cli.processes import end, raftreg, serving
 from tests.harness.gateway import until
 from tests.harness.registry import Registry, free_ports
 from tests.harness.registry import until as asked_until
 from tests.harness.serving_peers import READY_S
-from tests.raftreg.backup.test_backup import made
-from tests.raftreg.cli.test_main import raftreg, serving
-from tests.raftreg.cli.test_peer import end
+from tests.harness.state.stored_peers import made
 
 HOUR_US = 3_600_000_000
 DAY_US = 24 * HOUR_US

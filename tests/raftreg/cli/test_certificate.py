@@ -13,9 +13,9 @@ from raftreg.client.client import Client
 from raftreg.config import TlsFiles
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Subject, certificate_pem
+from tests.harness.certificates import certificate
+from tests.harness.cli.processes import peer_arguments, raftreg, serving
 from tests.harness.serving_peers import wait_until_ready
-from tests.raftreg.cli.test_main import peer_arguments, raftreg, serving
-from tests.raftreg.cli.test_observer import certificate
 
 
 @pytest.mark.slow

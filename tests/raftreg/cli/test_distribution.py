@@ -11,12 +11,12 @@ from raftreg.cli.connection import AT_RISK, FAILED
 from raftreg.protocol.zone_report import ZoneReport
 from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.base_images import NAME, edge_site
+from tests.harness.cli.in_process import run
 from tests.harness.holdings import holding, publish
-from tests.harness.registry import registry, until
+from tests.harness.registry import LONG_LEASES, registry, until
 from tests.harness.scrapes import samples
 from tests.harness.server_backups import ODD_NAMES, live_zones
 from tests.harness.state_life import update
-from tests.raftreg.cli.test_understood import LONG_LEASES, run
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ import pytest
 from raftreg import errors
 from raftreg.cli import connection, main
 from raftreg.client.client import Client
-from tests.raftreg.cli.test_main import parsers
+from tests.harness.cli.parsers import parsers
 
 
 @pytest.fixture

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
-import contextlib
 import os
 import re
 import shlex
@@ -11,68 +9,15 @@ import shutil
 import signal
 import socket
 import stat
-import subprocess
-import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from raftreg.cli import main
-from tests.harness.commands import forked_command, started
+from tests.harness.cli.parsers import parsers
+from tests.harness.cli.processes import new_registry, peer_arguments, raftreg, serving
 from tests.harness.registry import free_ports
 from tests.harness.serving_peers import wait_until_ready
-
-COMMAND = [sys.executable, "-m", "raftreg.cli.main"]
-
-
-def raftreg(*arguments: object, status: int | None = 0) -> str:
-    """Run one command to its end, whatever its status if that is None; its output, errors included.
-
-    A traceback is never an answer to a user.
-    """
-    done = subprocess.run(
-        forked_command("raftreg.cli.main", *arguments),
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-    assert status in (done.returncode, None), done.stdout
-    assert "Traceback" not in done.stdout
-    return done.stdout
-
-
-@contextlib.contextmanager
-def serving(directory: Path, *options: str) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a peer as a process, and kill it at the end if it is still running."""
-    with (directory.parent / f"{directory.name}.log").open("ab") as log:
-        process = started([*COMMAND, "serve", *options, str(directory)], stdout=log)
-        try:
-            yield process
-        finally:
-            if process.poll() is None:
-                process.kill()
-            process.wait(10)
-
-
-@contextlib.contextmanager
-def new_registry(
-    directory: Path, names: str, *options: str, away: str = ""
-) -> Iterator[dict[str, subprocess.Popen[bytes]]]:
-    """Create a registry, and run its voters as processes, except those that are `away`."""
-    raftreg("init", directory, *peer_arguments(names), *options)
-    present = "".join(name for name in names if name not in away)
-    with contextlib.ExitStack() as stack:
-        processes = {name: stack.enter_context(serving(directory / name)) for name in present}
-        wait_until_ready(directory, present)
-        yield processes
-
-
-def peer_arguments(names: str) -> list[str]:
-    ports = iter(free_ports(2 * len(names)))
-    return [part for n in names for part in ("--peer", f"{n}=127.0.0.1:{next(ports)},127.0.0.1:{next(ports)}")]
 
 
 @pytest.mark.slow
@@ -186,15 +131,6 @@ def test_without_a_configuration_every_command_says_how_to_set_one(
     assert "raftreg init" in raftreg("serve", tmp_path, status=2)
     monkeypatch.setenv("RAFTREG_CONFIG", str(tmp_path / "nowhere"))
     assert "nowhere" in raftreg("serve", status=2)
-
-
-def parsers(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
-    """Yield a parser and all its subparsers."""
-    yield parser
-    for action in parser._actions:
-        if isinstance(action, argparse._SubParsersAction):
-            for below in action.choices.values():
-                yield from parsers(below)
 
 
 def test_the_help_of_every_command_ends_with_valid_examples_and_exit_statuses() -> None:

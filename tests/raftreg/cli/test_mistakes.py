@@ -18,7 +18,7 @@ from raftreg.backup import create as backup
 from raftreg.cli.main import main as raftreg
 from raftreg.client.client import Client
 from tests.harness.registry import free_ports
-from tests.raftreg.backup.test_backup import fill
+from tests.harness.state.stored_peers import fill
 from zonegw.cli.main import main as zonegw
 
 PEER = ["--peer", "a=127.0.0.1:9,127.0.0.1:10"]

@@ -21,9 +21,9 @@ import pytest
 from raftreg.cli import main
 from raftreg.protocol import wire
 from raftreg.state.encoding.tables import FEATURE_LEVEL as LEVEL
+from tests.harness.cli.processes import COMMAND, peer_arguments, raftreg, serving
 from tests.harness.registry import free_ports
 from tests.harness.serving_peers import client, wait_until_ready
-from tests.raftreg.cli.test_main import COMMAND, peer_arguments, raftreg, serving
 
 UUID = "0b1c2d3e-0000-4000-8000-00000000000a"
 SESSION = "5e551017-0000-4000-8000-000000000001"

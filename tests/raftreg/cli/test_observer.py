@@ -13,11 +13,12 @@ from typing import Any
 import pytest
 
 from raftreg import config
-from raftreg.credentials.certificates import Subject, subject_of
+from raftreg.credentials.certificates import Subject
 from raftreg.storage.identity import read_identity
+from tests.harness.certificates import certificate
+from tests.harness.cli.processes import peer_arguments, raftreg, serving
 from tests.harness.registry import free_ports
 from tests.harness.serving_peers import READY_S, wait_until_ready
-from tests.raftreg.cli.test_main import peer_arguments, raftreg, serving
 
 
 def address() -> str:
@@ -34,13 +35,6 @@ def wait_until_caught_up(directory: Path, url: str) -> dict[str, Any]:
             assert answer["role"] == "observer"
             return answer
         assert time.monotonic() < deadline, shown
-
-
-def certificate(directory: Path) -> Subject | None:
-    import ssl
-
-    decoded: Any = ssl._ssl._test_decode_cert(str(directory / "tls" / "cert.pem"))  # type: ignore[attr-defined]
-    return subject_of(decoded)
 
 
 @pytest.mark.slow

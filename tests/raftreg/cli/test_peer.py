@@ -7,10 +7,8 @@ import contextlib
 import json
 import shlex
 import shutil
-import signal
 import subprocess
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -20,47 +18,10 @@ from raftreg.cli.main import main
 from raftreg.offline.voter_change import change_store
 from raftreg.raft.membership import Member, Membership, entry_of
 from raftreg.storage.store import Store
-from tests.harness.serving_peers import READY_S, answers, client, wait_until_ready
-from tests.raftreg.backup.test_backup import fill
-from tests.raftreg.cli.test_main import COMMAND, new_registry, peer_arguments, raftreg, serving
-
-
-def arguments_of(directory: Path, names: str) -> list[str]:
-    """--peer arguments with the addresses of existing peers, and unused ones for new peers."""
-    found: list[str] = []
-    for name in names:
-        if (directory / name).exists():
-            own = config.load(directory / name)
-            found += ["--peer", f"{name}={own.raft_listen},{own.api_listen}"]
-        else:
-            found += peer_arguments(name)
-    return found
-
-
-def listed(*arguments: object, status: int = 0) -> dict[str, dict[str, Any]]:
-    rows = json.loads(raftreg("peer", "list", *arguments, "--json", status=status))["peers"]
-    return {row["name"]: row for row in rows}
-
-
-def end(*processes: subprocess.Popen[bytes]) -> None:
-    for process in processes:
-        process.send_signal(signal.SIGTERM)
-    for process in processes:
-        assert process.wait(20) == 0
-
-
-async def create(directory: Path, uuid: str) -> int:
-    async with client(directory) as registry:
-        image = await registry.create_image(uuid=uuid, attributes={"name": uuid})
-        return int(image["number"])
-
-
-async def numbers(directory: Path) -> list[int]:
-    async with client(directory) as registry:
-        return sorted(image["number"] for image in (await registry.list_images(limit=100))["images"])
-
-
-UUIDS = [f"{number}0000000-0000-4000-8000-000000000000" for number in range(1, 5)]
+from tests.harness.cli.peers import UUIDS, arguments_of, create, listed, numbers
+from tests.harness.cli.processes import COMMAND, end, new_registry, peer_arguments, raftreg, serving
+from tests.harness.serving_peers import READY_S, answers, wait_until_ready
+from tests.harness.state.stored_peers import fill
 
 
 @pytest.mark.slow

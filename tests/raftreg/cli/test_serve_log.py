@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.cli.processes import COMMAND, peer_arguments, raftreg
 from tests.harness.serving_peers import wait_until_ready
-from tests.raftreg.cli.test_main import COMMAND, peer_arguments, raftreg
 
 
 @pytest.mark.slow

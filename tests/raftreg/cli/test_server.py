@@ -8,9 +8,9 @@ import pytest
 from raftreg import errors
 from raftreg.cli.connection import AT_RISK, format_time
 from raftreg.state.servers.rows import NO_DOUBTS
-from tests.harness.registry import registry, until
+from tests.harness.cli.in_process import run
+from tests.harness.registry import LONG_LEASES, registry, until
 from tests.harness.server_backups import BACKUPS, ODD_NAMES, back_up, deleted_server, finding, hours_ago, live_zones
-from tests.raftreg.cli.test_understood import LONG_LEASES, run
 
 pytestmark = pytest.mark.slow
 

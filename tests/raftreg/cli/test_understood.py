@@ -1,35 +1,21 @@
 """Commands for rules and quotas say what they understood, what that ends, and what they can't know."""
 
-import asyncio
-import contextlib
-import io
 import json
-import shlex
 import uuid
-from types import SimpleNamespace
 
 import pytest
 
 from raftreg import errors
-from raftreg.cli import main, rule, rule_mistakes, unreachable_zones
-from raftreg.config import Limits
+from raftreg.cli import rule, rule_mistakes, unreachable_zones
 from raftreg.protocol.zone_report import ZoneReport
 from raftreg.state.encoding.tables import FEATURE_LEVEL
-from tests.harness.registry import registry, until
+from tests.harness.cli.in_process import run
+from tests.harness.registry import LONG_LEASES, registry, until
 
 pytestmark = pytest.mark.slow
 
 DEMO, SHOP, ADMIN = "0b7e54a1d3c84e6e9a2f61c08d4b93f5", "5d1f0c6be2a94c0f8f3b7a41c9e0d277", "ad" * 16
 BACKUP = "--property image_type=backup"
-LONG_LEASES = Limits(zone_lease_s=600)
-
-
-async def run(cluster, line, status=0):
-    out, err = io.StringIO(), io.StringIO()
-    with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
-        ended = await asyncio.to_thread(main.main, [*shlex.split(line), "--config", str(cluster.directory)])
-    assert ended == status, err.getvalue()
-    return SimpleNamespace(out=out.getvalue(), err=err.getvalue())
 
 
 async def documented(cluster, line):

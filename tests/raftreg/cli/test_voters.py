@@ -17,10 +17,10 @@ from raftreg.credentials import certificates
 from raftreg.offline import joining
 from raftreg.offline.init import InitError
 from raftreg.offline.joining import Token
+from tests.harness.cli.peers import create, listed, numbers
+from tests.harness.cli.processes import COMMAND, end, new_registry, raftreg, serving
 from tests.harness.registry import free_ports
 from tests.harness.serving_peers import READY_S
-from tests.raftreg.cli.test_main import COMMAND, new_registry, raftreg, serving
-from tests.raftreg.cli.test_peer import create, end, listed, numbers
 
 UUIDS = [f"{number}0000000-0000-4000-8000-000000000000" for number in range(1, 9)]
 

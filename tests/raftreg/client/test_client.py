@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -18,24 +16,10 @@ from raftreg.client.requests import Attempt
 from raftreg.protocol import wire
 from tests.harness.gateway import until
 from tests.harness.registry import Registry, free_ports, registry
+from tests.harness.registry_api.endpoints import attempts_of, first_asks, server, silent
 
 UUID = "0b1c2d3e-0000-4000-8000-00000000000a"
 SESSION = "5e551017-0000-4000-8000-000000000001"
-
-
-def first_asks(client: Client, url: str) -> None:
-    """The client tries this endpoint first; normally the choice is random."""
-    client.endpoints.preferred = next(endpoint for endpoint in client.endpoints if endpoint.url == url)
-
-
-@contextlib.asynccontextmanager
-async def server(serve: object) -> AsyncIterator[str]:
-    """Start a TCP server; return its URL."""
-    listener = await asyncio.start_server(serve, "127.0.0.1", 0)  # type: ignore[arg-type]
-    try:
-        yield f"http://127.0.0.1:{listener.sockets[0].getsockname()[1]}"
-    finally:
-        listener.close()
 
 
 class Swallower:
@@ -52,24 +36,6 @@ class Swallower:
         self.passed += 1
         onward.close()
         writer.close()
-
-
-async def silent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """It accepts connections and never answers, like a peer behind a broken link."""
-    await reader.read()
-    writer.close()
-
-
-def attempts_of(client):
-    """A list that gets the URL and the timeout of each attempt of the client."""
-    made, once = [], client.once
-
-    def noted(attempt, endpoint, timeout_s):
-        made.append((endpoint.url, timeout_s))
-        return once(attempt, endpoint, timeout_s)
-
-    client.once = noted
-    return made
 
 
 async def test_an_endpoint_that_refuses_connections_is_left_without_waiting(plain: Registry) -> None:

@@ -8,7 +8,7 @@ from raftreg import errors
 from raftreg.client import Client
 from raftreg.protocol import wire
 from tests.harness.registry import registry
-from tests.raftreg.client.test_client import first_asks
+from tests.harness.registry_api.endpoints import first_asks
 
 
 async def test_a_peer_of_another_cluster_is_passed_over_and_applies_nothing(tmp_path):

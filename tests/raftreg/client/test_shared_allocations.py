@@ -10,7 +10,7 @@ from raftreg import errors
 from raftreg.client import Client
 from raftreg.state.limits import IDS_PER_COMMAND_MAX
 from tests.harness.gateway import until
-from tests.raftreg.client.test_client import attempts_of, server, silent
+from tests.harness.registry_api.endpoints import attempts_of, server, silent
 
 
 def held_responses(client):

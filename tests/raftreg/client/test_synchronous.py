@@ -13,7 +13,7 @@ from raftreg import errors
 from raftreg.client import Client, SyncClient, client_ssl_context
 from raftreg.config import ConfigError, load
 from tests.harness.gateway import until
-from tests.raftreg.client.test_client import server
+from tests.harness.registry_api.endpoints import server
 
 
 @pytest.fixture

@@ -17,35 +17,12 @@ from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Authority, Subject
 from raftreg.credentials.holder import CertificateHolder
 from raftreg.service.causes import cause_of
+from tests.harness.certificates import greet, issue
 
 
 @pytest.fixture
 def authority() -> Authority:
     return certificates.create_authority("c1")
-
-
-def issue(authority: Authority, directory: Path, subject: Subject) -> TlsFiles:
-    return certificates.issue(authority, subject, directory / subject.name / "tls")
-
-
-async def greet(server: ssl.SSLContext, client: ssl.SSLContext) -> tuple[Subject | None, Subject | None]:
-    """(who the server sees, who the client sees) after one byte each way."""
-    seen: asyncio.Future[Subject | None] = asyncio.get_running_loop().create_future()
-
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        seen.set_result(certificates.subject_of(writer.get_extra_info("peercert")))
-        writer.write(await reader.readexactly(1))
-        writer.close()
-
-    async with asyncio.timeout(10), await asyncio.start_server(serve, "127.0.0.1", 0, ssl=server) as listener:
-        port = listener.sockets[0].getsockname()[1]
-        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client)
-        try:
-            writer.write(b"x")
-            await reader.readexactly(1)
-            return await seen, certificates.subject_of(writer.get_extra_info("peercert"))
-        finally:
-            writer.close()
 
 
 async def test_both_ends_learn_each_others_name_role_and_zone(authority: Authority, tmp_path: Path) -> None:

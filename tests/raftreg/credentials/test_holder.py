@@ -26,8 +26,8 @@ from raftreg.credentials.certificates import Authority, Subject
 from raftreg.credentials.holder import CertificateHolder, LoadedCertificates
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.credentials.revocations import Revocation
+from tests.harness.certificates import greet, issue
 from tests.harness.gateway import until
-from tests.raftreg.credentials.test_certificates import greet, issue
 
 VOTER, GATEWAY = Subject("a", "peer"), Subject("fra-1", "gateway", "fra")
 ENDED = (ssl.SSLError, ConnectionError, asyncio.IncompleteReadError)

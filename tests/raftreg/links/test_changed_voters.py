@@ -10,8 +10,8 @@ import pytest
 
 from raftreg.raft.membership import Member, Membership
 from raftreg.storage.identity import initialise
+from tests.harness.raft.tls_peers import Group, until
 from tests.harness.registry import free_ports
-from tests.raftreg.links.test_peers_over_tls import Group, until
 
 
 async def with_new_voters(cluster: Group, founders: str, new: str, members: Membership) -> None:

@@ -19,8 +19,8 @@ from raftreg.peer.peer import Peer
 from raftreg.raft.messages import encode_frame
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import initialise
-from tests.raftreg.links.test_peers_over_tls import Group, group, hello, propose, say, until
-from tests.raftreg.raft.harness import applied_index
+from tests.harness.raft.tls_peers import Group, group, hello, propose, say, until
+from tests.harness.raft.voters import applied_index
 
 _ENDED_S = 10.0
 

@@ -10,7 +10,7 @@ import pytest
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Subject
 from raftreg.raft.membership import Member, Membership, encode
-from tests.raftreg.links.test_peers_over_tls import group, hello, say
+from tests.harness.raft.tls_peers import group, hello, say
 
 CLAIMS: dict[str, dict[str, Any]] = {
     "the truth": {},

@@ -20,7 +20,7 @@ from raftreg.backup import create as backup
 from raftreg.offline import init as cluster_init
 from raftreg.state import machine
 from tests.harness.registry import registry
-from tests.raftreg.backup.test_backup import fill
+from tests.harness.state.stored_peers import fill
 
 pytestmark = pytest.mark.needs("cc")
 SOURCE = Path(__file__).with_name("kill_at.c")

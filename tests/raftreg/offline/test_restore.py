@@ -21,9 +21,9 @@ from raftreg.offline import recovery
 from raftreg.state import machine
 from raftreg.state.limits import EPOCH_IDS
 from raftreg.stored_peer import StoredPeer
+from tests.harness.cli.processes import peer_arguments
 from tests.harness.registry import free_ports
-from tests.raftreg.backup.test_backup import fill
-from tests.raftreg.cli.test_main import peer_arguments
+from tests.harness.state.stored_peers import fill
 
 pytestmark = pytest.mark.slow
 

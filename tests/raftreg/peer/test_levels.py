@@ -29,9 +29,9 @@ from raftreg.stored_peer import require_readable
 from tests.harness.gateway import running
 from tests.harness.gateway import until as gateway_until
 from tests.harness.next_release import pretend
+from tests.harness.raft.tls_peers import Group, hello, say
 from tests.harness.registry import Registry, registry, until
 from tests.harness.state_life import Gateway, Life, a_state, create
-from tests.raftreg.links.test_peers_over_tls import Group, hello, say
 from zonegw.sync import uplink
 
 LEVEL = 2

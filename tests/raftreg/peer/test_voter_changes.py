@@ -13,16 +13,10 @@ from raftreg.errors import Conflict, NoQuorum, Unavailable
 from raftreg.links.addresses import Addresses
 from raftreg.peer.voter_changes import VoterChanges
 from raftreg.storage.program import REGISTRY
-from tests.raftreg.raft.conftest import make_cluster  # noqa: F401 - a fixture
-from tests.raftreg.raft.harness import write
-from tests.raftreg.raft.test_voter_changes import (
-    GrowingCluster,
-    MakeGrowing,
-    done,
-    learner,
-    make_growing,  # noqa: F401 - a fixture
-    without,
-)
+from tests.harness.raft.membership import GrowingCluster, MakeGrowing, done, learner, make_growing, without
+from tests.harness.raft.voters import make_cluster, write
+
+__all__ = ["make_cluster", "make_growing"]  # fixtures
 
 
 def changes_of(cluster: GrowingCluster, name: str) -> VoterChanges:
@@ -38,7 +32,7 @@ def changes_of(cluster: GrowingCluster, name: str) -> VoterChanges:
     return VoterChanges(cast("Any", peer))
 
 
-async def test_a_learner_that_has_acknowledged_nothing_is_not_promoted(make_growing: MakeGrowing) -> None:  # noqa: F811
+async def test_a_learner_that_has_acknowledged_nothing_is_not_promoted(make_growing: MakeGrowing) -> None:
     """A short log is no sign that it has caught up."""
     cluster = make_growing("A")
     assert write(cluster, "A", ["value"]) == []
@@ -48,7 +42,7 @@ async def test_a_learner_that_has_acknowledged_nothing_is_not_promoted(make_grow
         await changes_of(cluster, "A").promote("B")
 
 
-async def test_a_new_leader_first_hears_from_the_others(make_growing: MakeGrowing) -> None:  # noqa: F811
+async def test_a_new_leader_first_hears_from_the_others(make_growing: MakeGrowing) -> None:
     """It can't know yet who is up to date, and asks for another attempt."""
     cluster = make_growing("ABC")
     for name in "BC":
@@ -61,7 +55,7 @@ async def test_a_new_leader_first_hears_from_the_others(make_growing: MakeGrowin
         await changes_of(cluster, "A").remove("C")
 
 
-async def test_a_learner_is_not_promoted_for_the_log_of_a_removed_namesake(make_growing: MakeGrowing) -> None:  # noqa: F811
+async def test_a_learner_is_not_promoted_for_the_log_of_a_removed_namesake(make_growing: MakeGrowing) -> None:
     """The link to the removed peer lasts a moment longer. The new one has nothing yet, and would have to recover."""
     cluster = make_growing("ABC")
     done(cluster, "A", without("C"))
@@ -71,7 +65,7 @@ async def test_a_learner_is_not_promoted_for_the_log_of_a_removed_namesake(make_
         await changes_of(cluster, "A").promote("C")
 
 
-async def test_a_voter_whose_link_only_looks_open_is_no_part_of_the_new_quorum(make_growing):  # noqa: F811
+async def test_a_voter_whose_link_only_looks_open_is_no_part_of_the_new_quorum(make_growing):
     cluster = make_growing("ABC")
     removal = asyncio.create_task(changes_of(cluster, "A").remove("C"))
     await asyncio.sleep(0)

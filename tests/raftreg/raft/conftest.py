@@ -2,21 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from pathlib import Path
-from typing import Any
-
 import pytest
 
 from raftreg.raft import engine
-from tests.raftreg.raft.harness import Cluster, led
+from tests.harness.raft.voters import Cluster, MakeCluster, led, make_cluster
 
-MakeCluster = Callable[..., Cluster]
-
-
-def with_and_without(*replaced: tuple[Any, ...]) -> pytest.MarkDecorator:
-    """Run a test with a rule of the product, and without it: with these attributes replaced. `rule` says which."""
-    return pytest.mark.parametrize("rule", [None, replaced], ids=["rule-on", "rule-off"], indirect=True)
+__all__ = ["make_cluster"]  # a fixture
 
 
 @pytest.fixture
@@ -24,19 +15,6 @@ def rule(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> boo
     for one in request.param or ():
         monkeypatch.setattr(*one)
     return request.param is None
-
-
-@pytest.fixture
-def make_cluster(tmp_path: Path) -> Iterator[MakeCluster]:
-    made: list[Cluster] = []
-
-    def make(names: str, *, kind: type[Cluster] = Cluster, **options: Any) -> Cluster:
-        made.append(kind(tmp_path / str(len(made)), names, **options))
-        return made[-1]
-
-    yield make
-    for cluster in reversed(made):  # each restores the clock that it found
-        cluster.close()
 
 
 @pytest.fixture

@@ -11,8 +11,7 @@ from hypothesis import strategies as st
 
 from raftreg.config import CLOCK_SKEW_MAX_S
 from raftreg.peer.registry_time import RegistryTime
-from tests.raftreg.raft.conftest import MakeCluster
-from tests.raftreg.raft.harness import A_HEARTBEAT_LATER, LONG_AFTER, Cluster, led, write
+from tests.harness.raft.voters import A_HEARTBEAT_LATER, LONG_AFTER, Cluster, MakeCluster, led, write
 
 DAY_S = 86_400.0
 

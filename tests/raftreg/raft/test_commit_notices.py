@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.raftreg.raft.harness import ask, led
+from tests.harness.raft.voters import ask, led
 
 
 def commit(cluster, value):

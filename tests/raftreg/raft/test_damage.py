@@ -9,9 +9,8 @@ import pytest
 from raftreg.config import Limits
 from raftreg.raft.damage import Damage
 from raftreg.storage.store import Store
-from tests.raftreg.raft.conftest import MakeCluster, with_and_without
-from tests.raftreg.raft.harness import A_HEARTBEAT_LATER, LONG_AFTER, write
-from tests.raftreg.raft.test_digests import a_period, compared_often, rot, with_values
+from tests.harness.raft.digests import a_period, compared_often, rot, with_values
+from tests.harness.raft.voters import A_HEARTBEAT_LATER, LONG_AFTER, MakeCluster, with_and_without, write
 
 
 @pytest.fixture(autouse=True)

@@ -13,8 +13,18 @@ from raftreg.raft.node import RaftNode
 from raftreg.raft.snapshots import Snapshots
 from raftreg.raft.transport import RaftTransport
 from raftreg.storage.store import Store
-from tests.raftreg.raft.conftest import MakeCluster, with_and_without
-from tests.raftreg.raft.harness import A_HEARTBEAT_LATER, LONG_AFTER, WHOLE_SNAPSHOTS, Cluster, led, stand, write
+from tests.harness.raft.snapshots import diverged_then_behind_a_snapshot, lost, served_by_b
+from tests.harness.raft.voters import (
+    A_HEARTBEAT_LATER,
+    LONG_AFTER,
+    WHOLE_SNAPSHOTS,
+    Cluster,
+    MakeCluster,
+    led,
+    stand,
+    with_and_without,
+    write,
+)
 
 
 def forget_the_hidden_tail(journal: Journal) -> None:
@@ -27,10 +37,6 @@ def forget_the_hidden_tail(journal: Journal) -> None:
 def repeated_resets(monkeypatch: pytest.MonkeyPatch) -> None:
     """The leader sends its data again for every reset, as release 0.4.0 does. Safety must not depend on that."""
     monkeypatch.setattr(RaftTransport, "is_repeated_reset", lambda *_: False)
-
-
-def lost(acknowledged: list[str], survivors: list[str]) -> list[str]:
-    return [value for value in acknowledged if value not in survivors]
 
 
 @with_and_without((Journal, "end_message", forget_the_hidden_tail))
@@ -175,34 +181,6 @@ def test_a_kill_at_any_moment_of_log_compaction_forgets_no_acknowledged_entry(ma
         assert lost(acknowledged, cluster.values("A")) == []
         assert len(cluster.log("A")) <= 10
     assert len(acknowledged) >= 20
-
-
-def diverged_then_behind_a_snapshot(cluster: Cluster, tail: int) -> list[str]:
-    """A holds an uncommitted tail whose clients wait; B led on with C, and trimmed the log that A would need."""
-    cluster.elect("A")
-    cluster.settle()
-    cluster.isolate("A")
-    waiting = write(cluster, "A", [f"uncommitted{number}" for number in range(tail)])
-    cluster.tick("A")
-    cluster.elect("B", voters="C", after=3)
-    write(cluster, "B", [f"B{number}" for number in range(40)])
-    cluster.pump("BC", rounds=6, step=A_HEARTBEAT_LATER)
-    assert cluster.log("B")[0][0] > 10
-    assert cluster.log("A")[-1][0] == 2 + tail
-    return waiting
-
-
-def served_by_b(cluster: Cluster) -> list[str]:
-    """A lags and is connected with B alone, which takes three writes meanwhile. Those that are acknowledged."""
-    cluster.isolate("C")
-    cluster.connect("A", "B")
-    acknowledged: list[str] = []
-    for round_ in range(20):
-        if round_ == 10:
-            acknowledged = write(cluster, "B", [f"new{number}" for number in range(3)])
-        cluster.tick("B", after=A_HEARTBEAT_LATER)
-        cluster.exchange("B", "A")
-    return acknowledged
 
 
 @with_and_without()

@@ -3,8 +3,8 @@
 import pytest
 
 from raftreg.peer.proposer import ENTRY_COMMANDS_MIN
-from tests.raftreg.raft.harness import led
-from tests.raftreg.raft.services import Request, Services, entries, go_on, written
+from tests.harness.raft.services import Request, Services, entries, go_on, written
+from tests.harness.raft.voters import led
 
 
 @pytest.mark.parametrize(("command_s", "entry_count"), [(1e-5, 1), (1.9e-4, 2), (1.0, 4)])

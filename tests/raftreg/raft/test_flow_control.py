@@ -10,8 +10,7 @@ from raftreg.raft import flow_control
 from raftreg.raft.flow_control import SLOW_MESSAGE_BYTES, Flow
 from raftreg.raft.messages import Message
 from raftreg.raft.transport import RaftTransport
-from tests.raftreg.raft.conftest import MakeCluster, with_and_without
-from tests.raftreg.raft.harness import A_HEARTBEAT_LATER, Cluster, led, write
+from tests.harness.raft.voters import A_HEARTBEAT_LATER, Cluster, MakeCluster, led, with_and_without, write
 
 VALUE_BYTES = 4000
 VALUES = [f"{number:0{VALUE_BYTES}}" for number in range(40)]

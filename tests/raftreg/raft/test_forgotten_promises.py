@@ -19,9 +19,18 @@ from raftreg.raft.recovery import VoterRecovery
 from raftreg.storage.identity import initialise
 from raftreg.storage.records import Position
 from raftreg.storage.store import Store
-from tests.raftreg.raft.conftest import MakeCluster, with_and_without
-from tests.raftreg.raft.harness import A_HEARTBEAT_LATER, LONG_AFTER, SMALL_SNAPSHOTS, Cluster, led, stand, write
-from tests.raftreg.raft.test_directed_faults import lost
+from tests.harness.raft.snapshots import lost
+from tests.harness.raft.voters import (
+    A_HEARTBEAT_LATER,
+    LONG_AFTER,
+    SMALL_SNAPSHOTS,
+    Cluster,
+    MakeCluster,
+    led,
+    stand,
+    with_and_without,
+    write,
+)
 
 LONG_LOG = Limits(snapshot_chunk_bytes=64, log_keep_entries=1000)
 

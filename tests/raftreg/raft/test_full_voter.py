@@ -8,8 +8,7 @@ import pytest
 
 from raftreg.raft import storage_reports
 from raftreg.raft.storage_reports import StorageReports
-from tests.raftreg.raft.conftest import with_and_without
-from tests.raftreg.raft.harness import led
+from tests.harness.raft.voters import led, with_and_without
 
 
 def report(cluster, full):

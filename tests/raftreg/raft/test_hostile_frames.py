@@ -20,8 +20,7 @@ from hypothesis import strategies as st
 from raftreg.config import MIB
 from raftreg.raft import messages
 from raftreg.raft.messages import NUMBER_MAX, is_well_formed
-from tests.raftreg.raft.conftest import MakeCluster
-from tests.raftreg.raft.harness import A_HEARTBEAT_LATER, Cluster, led, takes_a_write, write
+from tests.harness.raft.voters import A_HEARTBEAT_LATER, Cluster, MakeCluster, led, takes_a_write, write
 
 CHECKSUM_OF_NOTHING = blake2b(digest_size=16).digest()
 TYPES = messages._FIELDS

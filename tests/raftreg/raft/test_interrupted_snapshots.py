@@ -14,22 +14,18 @@ from raftreg.raft.snapshots import Snapshots
 from raftreg.raft.transport import RaftTransport
 from raftreg.storage.errors import StoreError
 from raftreg.storage.store import Store
-from tests.raftreg.raft.conftest import MakeCluster, with_and_without
-from tests.raftreg.raft.harness import A_HEARTBEAT_LATER, SMALL_SNAPSHOTS, Cluster, behind_a_snapshot
-from tests.raftreg.raft.test_directed_faults import diverged_then_behind_a_snapshot, served_by_b
+from tests.harness.raft.snapshots import diverged_then_behind_a_snapshot, one_round, served_by_b
+from tests.harness.raft.voters import (
+    A_HEARTBEAT_LATER,
+    SMALL_SNAPSHOTS,
+    Cluster,
+    MakeCluster,
+    behind_a_snapshot,
+    with_and_without,
+)
 
 SLOW_DELETION = replace(SMALL_SNAPSHOTS, reclaim_rows_max=1)
 FLAPS = 30
-
-
-def one_round(cluster: Cluster, leader: str, *, to: str, frames: int | None = None) -> None:
-    """The leader and everybody else exchange what waits; of its frames to one voter only some."""
-    cluster.tick(leader, after=A_HEARTBEAT_LATER)
-    for peer in cluster.names:
-        if peer not in (leader, to):
-            cluster.exchange(leader, peer)
-    cluster.deliver(leader, to, frames)
-    cluster.deliver(to, leader)
 
 
 def begin_a_snapshot(cluster: Cluster, leader: str, follower: str) -> None:

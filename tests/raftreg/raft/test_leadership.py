@@ -8,9 +8,17 @@ from dataclasses import replace
 import pytest
 
 from raftreg import errors
-from tests.raftreg.raft.conftest import MakeCluster, with_and_without
-from tests.raftreg.raft.harness import A_HEARTBEAT_LATER, LONG_AFTER, SMALL_SNAPSHOTS, TIMING, Cluster, led
-from tests.raftreg.raft.services import Request, Services, go_on, settle_tasks, written
+from tests.harness.raft.services import Request, Services, go_on, settle_tasks, written
+from tests.harness.raft.voters import (
+    A_HEARTBEAT_LATER,
+    LONG_AFTER,
+    SMALL_SNAPSHOTS,
+    TIMING,
+    Cluster,
+    MakeCluster,
+    led,
+    with_and_without,
+)
 
 WAIT_S = SMALL_SNAPSHOTS.leader_wait_s
 AN_ELECTION_S = 3 * TIMING.raft_max_timeout_s

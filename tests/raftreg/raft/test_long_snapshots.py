@@ -14,17 +14,18 @@ from raftreg.raft.append_window import AppendWindow
 from raftreg.raft.snapshots import Snapshots
 from raftreg.service.settings import ConfigError
 from raftreg.storage.store import Store
-from tests.raftreg.raft.conftest import MakeCluster, with_and_without
-from tests.raftreg.raft.harness import (
+from tests.harness.raft.snapshots import one_round
+from tests.harness.raft.voters import (
     A_HEARTBEAT_LATER,
     SMALL_SNAPSHOTS,
     Cluster,
+    MakeCluster,
     behind_a_snapshot,
     led,
     takes_a_write,
+    with_and_without,
     write,
 )
-from tests.raftreg.raft.test_interrupted_snapshots import one_round
 
 FLAPS = 25
 ROUNDS_BETWEEN_FLAPS = 8

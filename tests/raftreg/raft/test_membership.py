@@ -23,8 +23,16 @@ from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import initialise
 from raftreg.storage.records import Position
 from raftreg.storage.store import Store
-from tests.raftreg.raft.conftest import with_and_without
-from tests.raftreg.raft.harness import A_HEARTBEAT_LATER, LONG_AFTER, SMALL_SNAPSHOTS, Cluster, led, stand, write
+from tests.harness.raft.voters import (
+    A_HEARTBEAT_LATER,
+    LONG_AFTER,
+    SMALL_SNAPSHOTS,
+    Cluster,
+    led,
+    stand,
+    with_and_without,
+    write,
+)
 
 MAP_BYTES = 1 << 26
 LONG_LOG = Limits(snapshot_chunk_bytes=64)

@@ -8,9 +8,8 @@ from hashlib import blake2b
 import pytest
 
 from raftreg.raft.observers import Observers
-from tests.raftreg.raft.conftest import MakeCluster, with_and_without
-from tests.raftreg.raft.harness import A_HEARTBEAT_LATER, SMALL_SNAPSHOTS, write
-from tests.raftreg.raft.test_observers import A_TRICKLE, LONG_LOG, observed, run
+from tests.harness.raft.observers import A_TRICKLE, LONG_LOG, observed, run
+from tests.harness.raft.voters import A_HEARTBEAT_LATER, SMALL_SNAPSHOTS, MakeCluster, with_and_without, write
 
 
 @with_and_without((Observers, "ration", lambda *_, **__: None))

@@ -6,7 +6,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -14,32 +13,19 @@ import pytest
 from raftreg.raft.node import RaftNode
 from raftreg.raft.read_rounds import Freshness
 from raftreg.raft.status import Status
-from tests.raftreg.raft.conftest import MakeCluster, with_and_without
-from tests.raftreg.raft.harness import (
+from tests.harness.raft.observers import A_TRICKLE, LONG_LOG, observed, run
+from tests.harness.raft.voters import (
     A_HEARTBEAT_LATER,
     LONG_AFTER,
-    SMALL_SNAPSHOTS,
     TIMING,
     Cluster,
+    MakeCluster,
     ask,
-    led,
     staleness,
     stand,
+    with_and_without,
     write,
 )
-
-LONG_LOG = replace(SMALL_SNAPSHOTS, log_keep_entries=1000)
-# Ten bytes of entries in a heartbeat period, for all observers together.
-A_TRICKLE = replace(LONG_LOG, observers_bytes_per_s_max=100)
-
-
-def observed(make_cluster: MakeCluster, observers: str = "O", **options: Any) -> Cluster:
-    return led(make_cluster, observers=observers, **options)
-
-
-def run(cluster: Cluster, *, rounds: int = 40) -> None:
-    cluster.pump(rounds=rounds, step=A_HEARTBEAT_LATER)
-
 
 # -- log and snapshots --------------------------------------------------------------------------------------------
 

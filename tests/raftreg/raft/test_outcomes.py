@@ -7,8 +7,8 @@ from typing import Any
 
 from raftreg import errors
 from raftreg.state.encoding.tables import View
-from tests.raftreg.raft.harness import A_HEARTBEAT_LATER, LONG_AFTER, SMALL_SNAPSHOTS, Cluster, write
-from tests.raftreg.raft.services import Request, Services, entries, go_on, written
+from tests.harness.raft.services import Request, Services, entries, go_on, written
+from tests.harness.raft.voters import A_HEARTBEAT_LATER, LONG_AFTER, SMALL_SNAPSHOTS, Cluster, write
 
 
 async def test_an_entry_under_way_has_an_unknown_outcome_when_leadership_is_lost_and_one_that_waited_a_definite_one(

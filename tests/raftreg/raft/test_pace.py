@@ -6,8 +6,7 @@ import pytest
 
 from raftreg.config import Timing
 from raftreg.raft.pace import Pace
-from tests.raftreg.raft.conftest import MakeCluster, with_and_without
-from tests.raftreg.raft.harness import A_HEARTBEAT_LATER, Cluster, write
+from tests.harness.raft.voters import A_HEARTBEAT_LATER, Cluster, MakeCluster, with_and_without, write
 
 
 def make_slow(cluster: Cluster, name: str, commit_s: float) -> None:

@@ -7,8 +7,7 @@ import shutil
 import pytest
 
 from raftreg.raft.node import RaftNode
-from tests.raftreg.raft.conftest import MakeCluster, with_and_without
-from tests.raftreg.raft.harness import A_HEARTBEAT_LATER, LONG_AFTER, Cluster, write
+from tests.harness.raft.voters import A_HEARTBEAT_LATER, LONG_AFTER, Cluster, MakeCluster, with_and_without, write
 
 
 def acknowledged_by_a_and_b(cluster: Cluster) -> list[str]:

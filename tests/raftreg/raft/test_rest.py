@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from raftreg.raft.clock import now
 from raftreg.raft.read_rounds import ROUNDS_IN_FLIGHT_MAX
-from tests.raftreg.raft.harness import (
+from tests.harness.raft.voters import (
     A_HEARTBEAT_LATER,
     HEARTBEAT_S,
     SMALL_SNAPSHOTS,

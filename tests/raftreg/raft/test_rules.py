@@ -10,12 +10,12 @@ import pytest
 
 from raftreg.config import Limits
 from raftreg.state.encoding.tables import View
-from tests.raftreg.raft.conftest import MakeCluster
-from tests.raftreg.raft.harness import (
+from tests.harness.raft.voters import (
     A_HEARTBEAT_LATER,
     LONG_AFTER,
     TIMING,
     Cluster,
+    MakeCluster,
     ask,
     behind_a_snapshot,
     led,

@@ -4,8 +4,8 @@ import pytest
 
 from raftreg.config import Limits, Timing
 from raftreg.peer.succession import Succession
-from tests.raftreg.raft.harness import led
-from tests.raftreg.raft.services import Services
+from tests.harness.raft.services import Services
+from tests.harness.raft.voters import led
 
 
 class Voters:

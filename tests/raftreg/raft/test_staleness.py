@@ -7,8 +7,17 @@ import pytest
 from raftreg.config import Limits
 from raftreg.raft.status import Status
 from raftreg.raft.transport import RaftTransport
-from tests.raftreg.raft.conftest import MakeCluster, with_and_without
-from tests.raftreg.raft.harness import A_HEARTBEAT_LATER, LONG_AFTER, Cluster, led, staleness, stand, write
+from tests.harness.raft.voters import (
+    A_HEARTBEAT_LATER,
+    LONG_AFTER,
+    Cluster,
+    MakeCluster,
+    led,
+    staleness,
+    stand,
+    with_and_without,
+    write,
+)
 
 LONG_LOG = Limits(snapshot_chunk_bytes=64, log_keep_entries=1000)
 AN_HOUR_S = 3600.0

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from raftreg.peer.stuck import why_no_leader, why_recovery_waits
-from tests.raftreg.raft.conftest import MakeCluster
-from tests.raftreg.raft.harness import Cluster, led
+from tests.harness.raft.voters import Cluster, MakeCluster, led
 
 
 def put_back(cluster: Cluster, names: str) -> None:

@@ -8,9 +8,6 @@ from __future__ import annotations
 import dataclasses
 import shutil
 from collections.abc import Callable
-from typing import Any
-
-import pytest
 
 from raftreg.raft.engine import Core
 from raftreg.raft.hellos import Hellos
@@ -19,9 +16,10 @@ from raftreg.raft.membership_changes import MembershipChanges
 from raftreg.raft.positions import Positions
 from raftreg.raft.status import Status
 from raftreg.raft.voter_set import VoterSet
-from raftreg.storage.identity import initialise
-from tests.raftreg.raft.conftest import with_and_without
-from tests.raftreg.raft.harness import A_HEARTBEAT_LATER, LONG_AFTER, Cluster, led, stand, write
+from tests.harness.raft.membership import GrowingCluster, MakeGrowing, done, learner, make_growing, new, without
+from tests.harness.raft.voters import A_HEARTBEAT_LATER, LONG_AFTER, stand, with_and_without, write
+
+__all__ = ["make_growing"]  # a fixture
 
 AT_ANY_TIME = MembershipChanges, "objection", lambda _changes, _wanted: None
 RECOVERY_AT_ANY_TIME = MembershipChanges, "none_pending", lambda _changes: True
@@ -31,71 +29,8 @@ WITH_AN_EMPTY_STORE = VoterSet, "may_elect", lambda rule, _message: rule.settled
 AT_ANY_DEADLINE = Status, "may_stand", lambda _status: True
 
 
-class GrowingCluster(Cluster):
-    """Peers are added and removed while the others run."""
-
-    def add(self, name: str, incarnation: int = 1, *, near: str = "") -> None:
-        """Start a new peer on an empty disk, as `raftreg join` makes it; `near`: it reaches this one only."""
-        initialise(
-            self.directory / name, cluster_id="test", peer=name, peers=self.names, joined=True, incarnation=incarnation
-        )
-        self.start(name)
-        if near:
-            self.connect(near, name)
-        else:
-            self.heal(name)
-
-    def change(self, leader: str, make: Callable[[Membership], Membership]) -> list[str | None]:
-        """Ask a leader for a change; the outcome lands in the list."""
-        outcomes: list[str | None] = []
-        self.nodes[leader].membership_changes.request(make(self.nodes[leader].members.effect), outcomes.append)
-        return outcomes
-
-    def voters(self, name: str) -> str:
-        return "".join(sorted(self.nodes[name].members.effect.voters))
-
-    def leaders(self) -> str:
-        return "".join(sorted(name for name, node in self.nodes.items() if node.is_leader))
-
-    def stand(self, name: str, among: str) -> None:
-        """Let `name` alone ask for votes, by way of the pre-vote, as far as the rules let it."""
-        self.clock.now += LONG_AFTER
-        for _ in range(3):
-            for node in self.nodes.values():
-                node.core.set_election_deadline(self.clock.now + 3)
-            if not self.nodes[name].is_leader:
-                self.nodes[name].core.set_election_deadline(0)
-            self.pump(among, rounds=4)
-
-
 def voter(name: str) -> Callable[[Membership], Membership]:
     return lambda members: members.with_member(name, members.members.get(name, new(members, name))._replace(votes=True))
-
-
-def learner(name: str) -> Callable[[Membership], Membership]:
-    return lambda members: members.with_member(name, new(members, name))
-
-
-def new(members: Membership, name: str) -> Member:
-    return Member(votes=False, incarnation=members.incarnation(name) + 1)
-
-
-def without(name: str) -> Callable[[Membership], Membership]:
-    return lambda members: members.without(name)
-
-
-MakeGrowing = Callable[..., GrowingCluster]
-
-
-@pytest.fixture
-def make_growing(make_cluster: Any) -> MakeGrowing:
-    return lambda names, **options: led(make_cluster, names, kind=GrowingCluster, **options)
-
-
-def done(cluster: GrowingCluster, leader: str, make: Callable[[Membership], Membership]) -> None:
-    outcomes = cluster.change(leader, make)
-    cluster.settle()
-    assert outcomes == [None]
 
 
 def grown(make_growing: MakeGrowing, names: str, new: str) -> GrowingCluster:

@@ -9,23 +9,26 @@ from raftreg.model.server_disks import TEMPORARY, shares_value, stated_size
 from raftreg.state.servers import changes, standing
 from tests.harness.disks import disk_properties
 from tests.harness.seeds import SEED
-from tests.harness.state_life import delete, update
-from tests.raftreg.state import test_servers
-from tests.raftreg.state.test_findings import finding, restores_from, states, sums, with_data
-from tests.raftreg.state.test_rules import copy, rule, settle
-from tests.raftreg.state.test_servers import (
+from tests.harness.state.replication import BACKUPS, copy, lease, rule, settle
+from tests.harness.state.servers import (
     ADMIN,
-    BACKUPS,
     HOUR_US,
     backup,
     doubts,
+    finding,
     last_in,
-    lease,
+    life,
     listed,
+    restores_from,
+    states,
+    sums,
     the_server,
+    with_data,
 )
+from tests.harness.state_life import delete, update
 
-life = test_servers.life
+__all__ = ["life"]  # a fixture
+
 RARELY = [pytest.mark.slow, pytest.mark.release]
 
 

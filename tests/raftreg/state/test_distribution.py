@@ -6,15 +6,16 @@ from raftreg.state import commands
 from raftreg.state.copies import base_images, distribution
 from raftreg.state.images import listing
 from raftreg.state.validators.values import Invalid
-from tests.harness.holdings import base_image
+from tests.harness.holdings import base_image, prefetched, report
+from tests.harness.state.replication import lease, retire
+from tests.harness.state.servers import HOUR_US, life
 from tests.harness.state_life import update
-from tests.raftreg.state.test_prefetched import prefetched, report
-from tests.raftreg.state.test_rules import retire
-from tests.raftreg.state.test_servers import HOUR_US, lease, life  # noqa: F401
+
+__all__ = ["life"]  # a fixture
 
 
 @pytest.fixture
-def state(life):  # noqa: F811
+def state(life):
     life.ok(base_image("debian"))
     return life
 

@@ -1,50 +1,28 @@
 """What the report makes of the findings of backup runs, and of what a backup's properties claim."""
 
-import hashlib
-
 import pytest
 
 from raftreg.model.server_description import described
-from raftreg.state.servers.report import Report
-from tests.harness.state_life import RAISES, Life, a_state, create, delete, location, update
-from tests.raftreg.state import test_servers
-from tests.raftreg.state.test_rules import ZONES, copy, joining, retire, rule, settle
-from tests.raftreg.state.test_servers import (
+from tests.harness.state.replication import BACKUPS, ZONES, copy, joining, lease, retire, rule, settle
+from tests.harness.state.servers import (
     ADMIN,
-    BACKUPS,
     HOUR_US,
     TENANT,
     backup,
+    finding,
     last_in,
-    lease,
+    life,
     listed,
     naming,
+    restores_from,
+    states,
+    sums,
     the_server,
-)  # fmt: skip
+    with_data,
+)
+from tests.harness.state_life import RAISES, Life, a_state, create, delete, location, update
 
-life = test_servers.life
-
-
-def finding(life, server, result, *, zone="fra", lacks=(), reason="", **more):
-    found = {"server": server, "project": "p", "name": "shop", "result": result, "reason": reason, "lacks": [*lacks]}
-    life.ok({"op": "report_servers", "zone": zone, "findings": [found | {"time": life.now_us + 1}], **more})
-
-
-def sums(life):
-    return Report(life.view, life.now_us).sums()
-
-
-def states(life):
-    return [server["state"] for server in listed(life)]
-
-
-def with_data(life, data, **more):
-    digest = hashlib.sha256(data.encode()).hexdigest()
-    return backup(life, os_hash_algo="sha256", os_hash_value=digest, **{"to": ["ams"]} | more)
-
-
-def restores_from(life, number):
-    return the_server(life)["copy"]["uuid"] == life.image(number)["uuid"]
+__all__ = ["life"]  # a fixture
 
 
 @pytest.mark.parametrize(

@@ -8,16 +8,18 @@ from ops.bench.archive import archive_all
 from raftreg.archive.directory import Directory
 from raftreg.state import queries
 from raftreg.state.servers.standing import standing_of
+from tests.harness.state.replication import copy, joining, lease, offer, retire, rule, settle
+from tests.harness.state.servers import backup, doubts, last_in, life, listed, the_server
 from tests.harness.state_life import RAISES, Gateway, Life, a_state, create, delete, location, update, uuid_of
-from tests.raftreg.state.test_rules import copy, joining, retire, rule, settle
-from tests.raftreg.state.test_servers import backup, doubts, last_in, lease, life, listed, the_server  # noqa: F401
+
+__all__ = ["life"]  # a fixture
 
 RESTORE = {"op": "begin_epoch", "epoch": 2}
 WEB = {"server": "web", "project": "p"}
 
 
 @pytest.fixture
-def state(life):  # noqa: F811
+def state(life):
     life.ok(RESTORE)
     doubts(life)
     return life
@@ -25,16 +27,6 @@ def state(life):  # noqa: F811
 
 def lost(state, **more):
     return {"uuid": uuid_of("lost"), "number": 77, "created_at": state.now_us} | more
-
-
-def offer(image, zone="ams", *, record=(), **more):
-    fields = {
-        "uuid": image["uuid"], "created_at": image["created_at"], "updated_at": 1, "owner": "p", "status": "active",
-        "size": 1, "properties": {"image_type": "backup", "instance_uuid": "web"},
-        "locations": [location(f"{image['uuid']} {zone}", zone)],
-    } | dict(record)  # fmt: skip
-    known = {"number": image["number"], "home": "fra", "replica": {"origin": "fra", "keep_s": 9}}
-    return {"op": "offer_copy", "zone": zone, "actor": {"zone": zone}, "image": fields, **known, **more}
 
 
 def standing(state, image):
@@ -63,7 +55,7 @@ def test_only_its_retirement_lets_another_zone_register_the_image_of_a_zone(stat
 
 @pytest.mark.parametrize("has_older", [False, True])
 def test_a_copy_that_is_missing_at_its_rotation_neither_counts_nor_replaces_another_until_it_is_offered(
-    life,  # noqa: F811
+    life,
     has_older,
 ):
     older = life.image(backup(life, to=["ams"] * has_older))
@@ -87,7 +79,7 @@ def test_a_copy_that_is_missing_at_its_rotation_neither_counts_nor_replaces_anot
     assert "is_missing" not in standing_of(life.view, "ams", image)
 
 
-def test_a_gateway_forges_no_image_no_data_and_no_number_of_another_zone(life):  # noqa: F811
+def test_a_gateway_forges_no_image_no_data_and_no_number_of_another_zone(life):
     theirs = Gateway(life, "lon-1", "lon")
     theirs.open()
     number = theirs.grant(10)["first"]

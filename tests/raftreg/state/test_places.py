@@ -3,11 +3,11 @@
 import pytest
 
 from raftreg.state.copies import places, replication
+from tests.harness.state.replication import lease, retire, rule, settle
+from tests.harness.state.servers import backup, life, the_server
 from tests.harness.state_life import delete, imported, update
-from tests.raftreg.state.test_rules import retire, rule, settle
-from tests.raftreg.state.test_servers import backup, lease, life, the_server
 
-__all__ = ["life"]
+__all__ = ["life"]  # a fixture
 
 
 def report(life, zone, **stores):

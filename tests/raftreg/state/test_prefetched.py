@@ -5,31 +5,21 @@ import pytest
 from raftreg.model.public_images import LOCATIONS_MAX
 from raftreg.state.context import Context
 from raftreg.state.copies import holdings
-from tests.harness.holdings import holding
+from tests.harness.holdings import prefetched, report
+from tests.harness.state.replication import lease, offer, retire, rule, settle
+from tests.harness.state.servers import backup, life, the_server
 from tests.harness.state_life import RAISES, Life, a_state, create, location, update, uuid_of
-from tests.raftreg.state.test_offers import offer
-from tests.raftreg.state.test_rules import retire, rule, settle
-from tests.raftreg.state.test_servers import backup, lease, life, the_server  # noqa: F401
 
-UUID = uuid_of("debian")
+__all__ = ["life"]  # a fixture
 
 
 @pytest.fixture
-def state(life):  # noqa: F811
+def state(life):
     """Image 1 has its data in fra."""
     life.ok(create("debian", home_zone="fra", owner="p", visibility="public"))
     life.ok(update(1, set={"status": "active", "size": 1}, add_locations=[location("original")]))
     life.now_us += 1
     return life
-
-
-def prefetched(key, zone="ams", uuid=UUID, **fields):
-    copy = key and location(key, zone) | fields
-    return {"op": "set_prefetched", "zone": zone, "actor": {"zone": zone}, "uuid": uuid, "location": copy}
-
-
-def report(zone, held=(), **more):
-    return {"op": "report_holdings", "zone": zone, "holdings": holding(*held, **more)}
 
 
 def flags(state):

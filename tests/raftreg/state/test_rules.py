@@ -8,9 +8,8 @@ from raftreg.state import queries
 from raftreg.state.copies import replication
 from raftreg.state.validators.rule_format import RULES_MAX
 from raftreg.state.zones import retirement
+from tests.harness.state.replication import ZONES, copy, joining, retire, rule, settle
 from tests.harness.state_life import RAISES, Life, a_state, create, delete, location, update
-
-ZONES = ("ams", "ber", "fra", "lon")
 
 
 @pytest.fixture
@@ -22,33 +21,10 @@ def life(tmp_path, monkeypatch):
         yield life
 
 
-def joining(zone):
-    return {"op": "register_gateway", "zone": zone, "gateway": f"{zone}-1", "endpoint": f"https://{zone}"}
-
-
-def rule(name="r", **fields):
-    return {"op": "set_rule", "name": name, "rule": fields or None}
-
-
 def backup(life, zone="fra", **more):
     alias = f"backup {life.index}"
     fields = {"owner": "p", "status": "active", "size": 1, "home_zone": zone, "locations": [location(alias, zone)]}
     return life.ok(create(alias, **fields | more))["number"]
-
-
-def copy(number, zone, **more):
-    return update(number, add_locations=[location(f"{number} {zone}", zone) | more], actor={"zone": zone})
-
-
-def settle(life):
-    while life.ok({"op": "apply_rules"})["more"]:
-        pass
-
-
-def retire(life, zone, new_home):
-    while life.ok({"op": "retire_zone", "zone": zone, "new_home": new_home})["more"]:
-        pass
-    settle(life)
 
 
 def wanted(life, number):

@@ -1,78 +1,29 @@
 """Servers in apply. After each entry, `Life` compares their indexes and sums with their backups."""
 
-import itertools
-
 import pytest
 
 from ops.bench import servers as bench
-from raftreg.model.server_description import described
-from raftreg.state import levels, queries
+from raftreg.state import levels
 from raftreg.state.copies import replication
 from raftreg.state.servers import changes, retained_copies
-from raftreg.state.servers.report import Report, Selection
+from raftreg.state.servers.report import Report
+from tests.harness.state.replication import BACKUPS, ZONES, copy, joining, lease, retire, rule, settle
+from tests.harness.state.servers import (
+    ADMIN,
+    HOUR_US,
+    NO_DOUBTS,
+    TENANT,
+    backup,
+    doubts,
+    last_in,
+    life,
+    listed,
+    naming,
+    the_server,
+)
 from tests.harness.state_life import RAISES, Life, a_state, create, delete, location, update
-from tests.raftreg.state.test_rules import ZONES, copy, joining, retire, rule, settle
 
-HOUR_US = 3_600_000_000
-BACKUPS = {"properties": {"image_type": "backup"}, "to_zones": ["ams"]}
-TENANT, ADMIN = {"project": "p", "roles": ["member"]}, {"project": "admin", "roles": ["admin"]}
-NO_DOUBTS = {"problem": None, "owners": [], "kept": []}
-_aliases = itertools.count()
-
-
-def lease(zone, live=True):
-    return {"op": "set_zone_lease", "zone": zone, "live": live}
-
-
-@pytest.fixture
-def life(tmp_path, monkeypatch):
-    monkeypatch.setattr(changes, "_STEP_SERVERS", 2)
-    with a_state(tmp_path) as view:
-        life = Life(view)
-        life.do(*RAISES, *map(joining, ZONES), *map(lease, ZONES), rule(**BACKUPS))
-        settle(life)
-        yield life
-
-
-def backup(life, server="web", *, to=(), properties=None, members=(), actor=None, zone="fra", **more):
-    """As Nova makes it, an hour after the last; then copied."""
-    life.now_us += HOUR_US
-    alias, named = f"backup {next(_aliases)}", {"image_type": "backup", "instance_uuid": server} | (properties or {})
-    size = more.pop("size", 1)
-    number = life.ok(create(alias, properties=named, home_zone=zone, **{"owner": "p"} | more))["number"]
-    life.ok(
-        update(
-            number, set={"status": "active", "size": size}, add_locations=[location(alias, zone) | {"size": size}],
-            set_members={member: {} for member in members}, actor=actor,
-        )
-    )  # fmt: skip
-    for target in to:
-        life.ok(copy(number, target, size=size))
-    return number
-
-
-def listed(life, **selection):
-    report, found, after = Report(life.view, life.now_us, Selection(**selection)), [], b""
-    while after is not None:
-        page, after = report.page(after, 2)
-        found += page
-    assert report.sums()["servers"] + sum(report.sums()["exempt"].values()) == len(found)
-    return found
-
-
-def the_server(life):
-    (server,) = listed(life)
-    return server
-
-
-def last_in(life, number):
-    uuid = queries.get_image(life.view, {"number": number})["uuid"]
-    return queries.deletion_status(life.view, {"number": number, "uuid": uuid}).get("last_in", [])
-
-
-def doubts(life, zone="ams", **some):
-    life.ok({"op": "set_doubts", "zone": zone, "doubts": NO_DOUBTS | some})
-    settle(life)
+__all__ = ["life"]  # a fixture
 
 
 def test_the_last_copy_outlives_several_rotations_until_a_newer_backup_has_arrived(life):
@@ -389,11 +340,6 @@ def test_the_migration_finds_all_servers_while_they_rotate(tmp_path, monkeypatch
         settle(life)
         assert [last_in(life, number) for number in rotated] == [["ams"]] * len(rotated)
         assert [one["state"] for one in listed(life)] == ["behind"] * len(rotated) + ["safe"] * len(old)
-
-
-def naming(life, name, server="web"):
-    """The description for the next `backup`."""
-    return {"server_name": name, "server_described": described(server, (life.now_us + HOUR_US) / 1e6)}
 
 
 def drill(life, number, failure=None):

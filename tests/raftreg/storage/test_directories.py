@@ -13,7 +13,7 @@ from raftreg.offline import joining
 from raftreg.offline.init import InitError
 from raftreg.storage.directories import fill_directory, is_vacant, move_aside
 from raftreg.storage.identity import read_identity
-from tests.raftreg.cli.test_main import peer_arguments, raftreg
+from tests.harness.cli.processes import peer_arguments, raftreg
 from zonegw.group.directory import PeerDirectory, PeerRecord
 
 

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from tests.harness.gateway import FORMATS, Zone, running
+from tests.harness.images_api.routes import NAMED, SENT, routes_of_images
 from tests.harness.registry import registry
-from tests.zonegw.access.test_tenancy import NAMED, SENT, routes_of_images
 from zonegw.access.policy import DEFAULTS
 
 pytestmark = pytest.mark.slow

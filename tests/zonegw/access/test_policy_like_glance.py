@@ -13,7 +13,7 @@ from oslo_policy import policy as oslo
 
 from raftreg.service import mistakes
 from tests.harness.gateway import running
-from tests.zonegw.identity.test_keystone_answers import EXPIRES, Keystone, serving, status
+from tests.harness.keystone.scripted import EXPIRES, Keystone, serving, status
 from zonegw.access.identity import Identity, Scope, Service
 from zonegw.access.policy import DEFAULTS, Policy
 

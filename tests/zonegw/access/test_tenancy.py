@@ -2,39 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
-from tests.harness.gateway import OCTETS, PATCH_TYPE, Zone
+from tests.harness.gateway import Zone
+from tests.harness.images_api.routes import NAMED, SENT, routes_of_images
 
 UNKNOWN = "00000000-0000-4000-8000-000000000000"
 SECRET = "nobody-else-may-read-this"
-RENAME = b'[{"op": "replace", "path": "/name", "value": "mine"}]'
-# Method and route -> what a correct request of its owner sends.
-SENT: dict[str, dict[str, Any]] = {
-    "PATCH /v2/images/{id}": {"headers": {"Content-Type": PATCH_TYPE}, "data": RENAME},
-    "PUT /v2/images/{id}/file": {"headers": OCTETS, "data": b"x"},
-    "PUT /v2/images/{id}/stage": {"headers": OCTETS, "data": b"x"},
-    "POST /v2/images/{id}/import": {"json": {"method": {"name": "glance-direct"}}},
-    "POST /v2/images/{id}/locations": {"json": {"url": "https://images.example/1"}},
-    "POST /v2/images/{id}/members": {"json": {"member": "other"}},
-    "PUT /v2/images/{id}/members/{member}": {"json": {"status": "accepted"}},
-    "PUT /v1/images/{id}": {"headers": {"x-image-meta-name": "mine"}},
-    "PUT /v1/images/{id}/members": {"json": {"memberships": [{"member_id": "other"}]}},
-}
-NAMED = {"member": "other", "tag": "old", "store": "fra"}
-
-
-def routes_of_images(zone: Zone) -> list[str]:
-    """METHOD PATTERN of every route that names an image."""
-    app = zone.gateway.listeners.runners[0].app
-    found = []
-    for route in app.router.routes():
-        pattern = route.resource.canonical if route.resource else ""
-        if ("{id}" in pattern or "{image}" in pattern) and not pattern.startswith("/v2/tasks"):
-            found.append(f"{route.method} {pattern}")
-    return found
 
 
 async def test_no_route_admits_that_another_tenants_private_image_exists(zone: Zone) -> None:

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from tests.harness.copies.cache import cached
 from tests.harness.gateway import Zone, until
-from tests.zonegw.blobs.test_cache import cached
 
 PUBLIC: dict[str, Any] = {"user": "root", "visibility": "public"}
 

@@ -2,13 +2,15 @@
 
 import pytest
 
+from tests.harness.copies.two_zones import site
 from tests.harness.gateway import running
 from tests.harness.group import group
 from tests.harness.registry import from_level_1, until
 from tests.harness.restoring import restorable
 from tests.harness.server_backups import finding
-from tests.zonegw.copies.test_last_copies import site  # noqa: F401
 from zonegw.copies import findings
+
+__all__ = ["site"]  # a fixture
 
 pytestmark = pytest.mark.slow
 FINDINGS = "/zonegw/v1/findings"
@@ -68,7 +70,7 @@ async def test_a_request_is_stored_whole_and_only_if_it_is_valid_and_an_administ
         assert await stored(zone) == {"web": web}
 
 
-async def test_the_largest_findings_outlast_a_partition_and_a_restart(site):  # noqa: F811
+async def test_the_largest_findings_outlast_a_partition_and_a_restart(site):
     await site.links["fra"].disable()
     await site.fra.cut_off()
     long = "\N{GRINNING FACE}" * 254
@@ -83,7 +85,7 @@ async def test_the_largest_findings_outlast_a_partition_and_a_restart(site):  # 
     await reported(site.client, 400, has_run=True)
 
 
-async def test_what_was_forgotten_returns_with_a_new_report_and_not_with_a_restart(site):  # noqa: F811
+async def test_what_was_forgotten_returns_with_a_new_report_and_not_with_a_restart(site):
     await post(site.fra, web := finding("web"), run="began")
     await reported(site.client, 1, has_run=True)
     await post(site.fra, finding("db"))
@@ -116,7 +118,7 @@ async def test_findings_wait_for_the_level_and_those_of_servers_long_gone_are_pr
     await post(fra, *map(finding, "abc"))
 
 
-async def test_the_registry_gets_the_catalogues_id_of_a_project(site):  # noqa: F811
+async def test_the_registry_gets_the_catalogues_id_of_a_project(site):
     await site.restart("fra", more='[auth.projects]\nlocal = "shared"\n')
     await post(site.fra, finding("web", project="local"))
     assert (await site.server("no_backup", "web"))["project"] == "shared"

@@ -11,13 +11,13 @@ import pytest
 
 from raftreg.api import metadefs
 from tests.harness.gateway import Zone, running, until
+from tests.harness.images_api.metadefs import NAMESPACES, sent
 from tests.harness.registry import Registry
 from tests.harness.registry import registry as a_registry
 from zonegw.access.identity import Identity
 
 pytestmark = pytest.mark.slow
 
-NAMESPACES = "/v2/metadefs/namespaces"
 PINNING: dict[str, Any] = {
     "namespace": "OS::Compute::CPUPinning",
     "display_name": "CPU Pinning",
@@ -53,13 +53,6 @@ async def zone(tmp_path: Path, registry: Registry) -> AsyncIterator[Zone]:
     async with running(tmp_path / "fra", registry=registry) as fra:
         await fra.drained()
         yield fra
-
-
-async def sent(zone: Zone, method: str, path: str, body: Any = None, *, user: str = "root", status: int = 200) -> Any:
-    """The answer to a request that must have this status."""
-    async with zone.ask(method, path, json=body, user=user) as answer:
-        assert answer.status == status, await answer.text()
-        return await answer.json() if status in (200, 201) else None
 
 
 @pytest.mark.parametrize(

@@ -11,12 +11,13 @@ import aiohttp
 import pytest
 
 from raftreg.service import logs
+from tests.harness.cli.processes import process
 from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, Zone, plain_tokens, running, until
 from tests.harness.group import group
 from tests.harness.registry import Registry
-from tests.harness.request_lines import RequestLines
+from tests.harness.request_lines import RequestLines, id_of
+from tests.harness.stores.data_files import only_file
 from tests.harness.web_source import web_source
-from tests.zonegw.test_crash import process
 
 pytestmark = pytest.mark.slow
 
@@ -27,17 +28,6 @@ WRONG_MD5 = OCTETS | {"Content-MD5": "0" * 32}
 @pytest.fixture
 def log(caplog: pytest.LogCaptureFixture) -> RequestLines:
     return RequestLines(caplog)
-
-
-async def id_of(zone: Zone, status: int, method: str, path: str, **options: Any) -> str:
-    async with zone.ask(method, path, **options) as answer:
-        assert answer.status == status, await answer.text()
-        return answer.headers["X-Openstack-Request-Id"]
-
-
-def only_file(directory: Path) -> Path:
-    (file,) = directory.glob("data/data/??/*")
-    return file
 
 
 async def send(zone: Zone, text: str) -> asyncio.StreamWriter:

@@ -9,8 +9,8 @@ import pytest
 from yarl import URL
 
 from tests.harness.gateway import running, seed_block
+from tests.harness.images_api.metadefs import NAMESPACES, sent
 from tests.harness.registry import registry as a_registry
-from tests.zonegw.api.test_metadefs import NAMESPACES, sent
 from zonegw.database import markers
 
 

@@ -5,10 +5,12 @@ import ssl
 
 import pytest
 
+from tests.harness.cli.first_gateway import edit
+from tests.harness.cli.in_process import said
 from tests.harness.gateway import FORMATS, running
 from tests.harness.private_ca import by_openssl
-from tests.system.test_first_gateway import edit, said, zonegw
 from zonegw import main
+from zonegw.cli.main import main as zonegw
 from zonegw.errors import ConfigError
 
 DATA = bytes(range(256)) * 8192

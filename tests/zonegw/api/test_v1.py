@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import os
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -12,54 +11,11 @@ from typing import Any
 import pytest
 
 from tests.harness.gateway import OCTETS, Zone, queued_commands, running, seed_block, until
-from zonegw.config.limits import MIB
+from tests.harness.images_api.v1 import BLOB, RAW, create, head, meta, names, put, zone
+
+__all__ = ["zone"]  # a fixture
 
 pytestmark = pytest.mark.slow
-
-BLOB = os.urandom(2 * MIB + 17)
-RAW = {"x-image-meta-disk_format": "raw", "x-image-meta-container_format": "bare"}
-
-
-@pytest.fixture
-async def zone(tmp_path: Path) -> AsyncIterator[Zone]:
-    seed_block(tmp_path, 41, 1000)
-    async with running(tmp_path) as started:
-        yield started
-
-
-def meta(**attributes: Any) -> dict[str, str]:
-    """Headers; a name in capitals is a property."""
-    return {
-        f"x-image-meta-{'property-' if name.isupper() else ''}{name.lower()}": str(value)
-        for name, value in attributes.items()
-    }
-
-
-async def create(zone: Zone, data: bytes | None = None, *, user: str = "alice", **attributes: Any) -> dict[str, Any]:
-    headers = meta(**attributes) | (OCTETS | RAW if data is not None else {})
-    async with zone.ask("POST", "/v1/images", user=user, headers=headers, data=data) as answer:
-        assert answer.status == 201, await answer.text()
-        image: dict[str, Any] = (await answer.json())["image"]
-        assert answer.headers["Location"] == f"/v1/images/{image['id']}"
-        assert answer.headers.get("ETag") == image["checksum"]
-        return image
-
-
-async def head(zone: Zone, number: int, *, user: str = "alice") -> dict[str, str]:
-    """The metadata headers, without their prefix."""
-    async with zone.ask("HEAD", f"/v1/images/{number}", user=user) as answer:
-        assert answer.status == 200
-        prefix = "x-image-meta-"
-        found = {name.lower(): value for name, value in answer.headers.items()}
-        return {name.removeprefix(prefix): value for name, value in found.items() if name.startswith(prefix)}
-
-
-async def put(zone: Zone, number: int, *, user: str = "alice", **options: Any) -> int:
-    return await zone.status("PUT", f"/v1/images/{number}", user=user, **options)
-
-
-async def names(zone: Zone, query: str = "", *, user: str = "alice") -> list[str]:
-    return [image["name"] for image in (await zone.get(f"/v1/images{query}", user=user))["images"]]
 
 
 async def test_an_image_is_created_with_its_data_shown_read_and_deleted(zone: Zone) -> None:

@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 
 from tests.harness.gateway import Zone, running, seed_block
-from tests.zonegw.api.test_v1 import create, names, zone
+from tests.harness.images_api.v1 import create, names, zone
 
 __all__ = ["zone"]  # a fixture
+
 
 LATER, EARLIER = "2100-01-01T00:00:00", "2001-01-01T00:00:00"
 

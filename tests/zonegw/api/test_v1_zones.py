@@ -6,7 +6,7 @@ import pytest
 
 from raftreg.client.client import Client
 from tests.harness.gateway import Zone
-from tests.zonegw.api.test_v1 import BLOB, create, head, meta, put
+from tests.harness.images_api.v1 import BLOB, create, head, meta, put
 
 
 @pytest.mark.slow

@@ -6,18 +6,12 @@ import shutil
 import pytest
 
 from tests.harness.gateway import FORMATS, running, until
+from tests.harness.images_api.locations import adopted
 from tests.harness.uploads import ALICE
 from zonegw.blobs import keys
 from zonegw.blobs.ledger import owners
 from zonegw.errors import BadRequest, Conflict, DataUnavailable
 from zonegw.stores.interface import mint_key
-
-
-async def adopted(zone, is_borrowed):
-    image = await zone.create(**FORMATS)
-    (path := zone.gateway.blobs.own_stores.local.directory / image["id"]).write_bytes(b"data")
-    await zone.gateway.data.image_data.adopt(ALICE, image["id"], "default", path.name, is_borrowed=is_borrowed)
-    return image, path, zone.known(image)["locations"][0]["key"]
 
 
 @pytest.mark.slow

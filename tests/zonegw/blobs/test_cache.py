@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import os
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -13,40 +12,21 @@ from typing import Any
 import aiohttp
 import pytest
 
+from tests.harness.cli.in_process import operator
+from tests.harness.copies.cache import PUBLIC, ams_of, cached, is_cached
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
+from tests.harness.images_api.imports import imported, method
 from tests.harness.registry import Registry, free_ports, registry
-from tests.zonegw.imports.test_imports import files, imported, method
+from tests.harness.stores.data_files import files
 from zonegw.blobs.cache import data_cache
 from zonegw.cli import main as cli
 from zonegw.errors import Conflict
 from zonegw.stores import filesystem
 
-PUBLIC: dict[str, Any] = {"user": "root", "visibility": "public"}
 BIG = bytes(range(256)) * (1 << 16)  # 16 MiB: more than sockets hold
 SLOW = f"[cache]\nbandwidth_max_bytes_per_s = {6 << 20}"
 # Waiting for silent servers would exceed the test's time.
 IMPATIENT: dict[str, Any] = {"fetch_idle_max_s": 1000, "store_probe_max_s": 0.2, "zone_away_keep_s": 1000}
-
-
-async def operator(zone: Zone, capsys: pytest.CaptureFixture[str], *words: str) -> Any:
-    """The JSON output of a command; None if it fails."""
-    config = zone.gateway.config.data_dir.parent / "zonegw.toml"
-    status = await asyncio.to_thread(cli.main, [*words, "--json", "--config", str(config)])
-    printed = capsys.readouterr().out
-    return json.loads(printed) if status == 0 else None
-
-
-async def cached(zone: Zone, image: dict[str, Any]) -> None:
-    def here() -> bool:
-        known = zone.gateway.machine.blobs.cached.get(image["id"])
-        return known is not None and known.key is not None
-
-    await until(here, f"the bytes of {image['name']} to be kept")
-
-
-def is_cached(zone: Zone, image: dict[str, Any]) -> bool:
-    known = zone.gateway.machine.blobs.cached.get(image["id"])
-    return known is not None and known.key is not None
 
 
 @pytest.mark.slow
@@ -172,13 +152,6 @@ async def test_a_pin_survives_a_restart_and_ends_with_its_image(cluster: Registr
             assert await ams.status("DELETE", image["self"], user="root") == 204
             await until(lambda: fra.gateway.machine.blobs.cached.all() == [], "the pin to go with the image")
             assert fra.gateway.blobs.cache.used_bytes == 0
-
-
-@contextlib.asynccontextmanager
-async def ams_of(tmp_path: Path, cluster: Registry, gateway: str = "ams-1", **options: Any) -> AsyncIterator[Zone]:
-    async with running(tmp_path / gateway, registry=cluster, zone="ams", gateway=gateway, **options) as zone:
-        await zone.drained()
-        yield zone
 
 
 @pytest.mark.slow

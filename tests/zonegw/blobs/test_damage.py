@@ -8,7 +8,7 @@ import pytest
 
 from tests.harness.gateway import running, until
 from tests.harness.group import group
-from tests.zonegw.imports.test_imports import imported, method
+from tests.harness.images_api.imports import imported, method
 from zonegw.blobs import checks, scrub
 
 pytestmark = pytest.mark.slow

@@ -1,90 +1,32 @@
 """Gateways with a deduplicating store."""
 
 import asyncio
-import contextlib
 import hashlib
-import io
-import json
-import random
 import shutil
 
 import pytest
 
+from tests.harness.cli.in_process import command
+from tests.harness.dedup.backups import (
+    PLAIN,
+    SIZE,
+    STORE,
+    back_up,
+    day,
+    objects,
+    quick_and_small,
+    rotation,
+    size_of,
+    swept,
+    upgraded,
+)
+from tests.harness.dedup.corruption import spoil
 from tests.harness.gateway import FORMATS, OCTETS, running, until
 from tests.harness.group import group
-from tests.zonegw.imports.test_imports import imported, method
-from zonegw.blobs import scrub
-from zonegw.blobs.dedup import upkeep, writer
-from zonegw.cli import main as cli
+from tests.harness.images_api.imports import imported, method
+from zonegw.blobs.dedup import writer
 
-PLAIN = '[[stores]]\nname = "default"\ntype = "filesystem"\ndirectory = "images"\n'
-STORE = f"{PLAIN}deduplicate = true\n"
-SIZE = 600_000
-
-
-@pytest.fixture(autouse=True)
-def quick_and_small(monkeypatch):
-    monkeypatch.setattr(scrub, "POLL_S", 0.02)
-    monkeypatch.setattr(upkeep, "POLL_S", 0.02)
-    monkeypatch.setattr(upkeep, "_RETRY_S", 0.1)
-    monkeypatch.setattr(upkeep, "_REST", 0)
-    monkeypatch.setattr(writer, "PACK_BYTES", 250_000)
-
-
-def day(number):
-    """Each day replaces a further tenth of the disk."""
-    changed = number * SIZE // 10
-    return random.Random(2).randbytes(SIZE)[:changed] + random.Random(1).randbytes(SIZE)[changed:]
-
-
-async def back_up(zone, number):
-    return await zone.create_active(day(number), name=f"day {number}", instance_uuid="server")
-
-
-def objects(directory, pattern="*"):
-    return sorted(directory.glob(f"images/??/{pattern}"))
-
-
-def size_of(directory):
-    return sum(file.stat().st_size for file in objects(directory))
-
-
-def spoil(directory, data):
-    """Change a byte of these data in the pack that has them."""
-    (pack,) = (file for file in objects(directory, "*.pack") if data in file.read_bytes())
-    pack.write_bytes(pack.read_bytes().replace(data, bytes([data[0] ^ 1]) + data[1:]))
-    return pack
-
-
-async def swept(role, images):
-    wanted = {"dedup_images": images, "dedup_sweeps_due": 0}
-    await until(
-        lambda: wanted.items() <= role.blobs.upkeep.document().items(), "a sweep", lambda: role.blobs.upkeep.problem
-    )
-    return role.blobs.upkeep.document()["dedup_stored_bytes"]
-
-
-async def upgraded(zone):
-    await until(lambda: all(zone.gateway(name).stores.deduplicates("default") for name in "abc"), "known releases")
-
-
-async def command(*arguments, status=0):
-    chosen = cli.parser().parse_args(["data", *map(str, arguments), "--json"])
-    with contextlib.redirect_stdout(io.StringIO()) as printed:
-        assert await asyncio.to_thread(chosen.run, chosen) == status, printed.getvalue()
-    return json.loads(printed.getvalue())
-
-
-async def rotation(zone):
-    """Four backups, of which the last is left; returns it."""
-    images = [await back_up(zone, number) for number in range(4)]
-    assert await swept(zone.gateway, 4) < 1.5 * SIZE
-    for number in (1, 0, 2):
-        assert await zone.data(images[number]) == day(number)
-        assert await zone.status("DELETE", images[number]["self"]) == 204
-    assert SIZE < await swept(zone.gateway, 1) < 1.1 * SIZE
-    assert await zone.data(images[3], headers={"Range": "bytes=70001-400000"}) == day(3)[70_001:400_001]
-    return images[3]
+__all__ = ["quick_and_small"]  # a fixture
 
 
 @pytest.mark.slow

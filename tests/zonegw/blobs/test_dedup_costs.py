@@ -3,48 +3,30 @@
 import asyncio
 import random
 import shutil
-from collections import Counter
 
 import pytest
 
-from tests.harness.gateway import running, until
-from tests.harness.group import group
-from tests.harness.seeds import SEED
-from tests.zonegw.blobs.test_dedup import (  # noqa: F401
+from tests.harness.dedup.backups import (
     SIZE,
     STORE,
     back_up,
     day,
     objects,
     quick_and_small,
+    reads,
     size_of,
     swept,
     upgraded,
 )
+from tests.harness.gateway import running, until
+from tests.harness.group import group
+from tests.harness.seeds import SEED
 from zonegw.blobs.dedup import chunks, matching, sweep
 from zonegw.blobs.dedup.layout import Span
 from zonegw.blobs.dedup.maintained_store import MaintainedStore
-from zonegw.blobs.dedup.pack_store import Copy
 from zonegw.blobs.ledger import manifests
-from zonegw.stores.filesystem import FilesystemStore
 
-
-@pytest.fixture
-def reads(monkeypatch):
-    """Bytes by object; and the listings."""
-    found, pieces, names = Counter(), Copy.pieces, FilesystemStore.names
-
-    def counted(copy, start, end):
-        found[copy.name] += end - start
-        return pieces(copy, start, end)
-
-    def listed(store, prefix=""):
-        found["listings"] += not prefix
-        return names(store, prefix)
-
-    monkeypatch.setattr(Copy, "pieces", counted)
-    monkeypatch.setattr(FilesystemStore, "names", listed)
-    return found
+__all__ = ["quick_and_small", "reads"]  # fixtures
 
 
 def test_an_unchanged_stretch_is_one_part_and_any_change_is_seen():

@@ -6,28 +6,16 @@ from contextlib import suppress
 import aiohttp
 import pytest
 
+from tests.harness.cli.in_process import command
+from tests.harness.dedup.backups import STORE, back_up, day, objects, quick_and_small, size_of
+from tests.harness.dedup.corruption import late_repair, spoil, withheld
 from tests.harness.gateway import running, until
-from tests.zonegw.blobs.test_dedup import (  # noqa: F401
-    SIZE,
-    STORE,
-    back_up,
-    command,
-    day,
-    objects,
-    quick_and_small,
-    size_of,
-    spoil,
-    swept,
-)
-from tests.zonegw.blobs.test_dedup_format import pieces, with_flips
 from zonegw.blobs.dedup.sweep import Sweep
 from zonegw.blobs.ledger import manifests
 
+__all__ = ["quick_and_small"]  # a fixture
+
 pytestmark = pytest.mark.slow
-
-
-async def withheld(zone, count):
-    await until(lambda: len(zone.gateway.blobs.scrub.damaged()) == count, f"{count} images to be withheld")
 
 
 async def test_only_images_that_lack_a_chunk_are_withheld_and_their_delete_ends_the_damage(tmp_path, caplog):
@@ -123,44 +111,6 @@ async def test_a_deleted_backup_that_is_withheld_is_not_undeleted_until_its_pack
         await command(*undelete, image["id"])
         (new,) = (await zone.get("/v2/images"))["images"]
         assert await zone.data(new) == day(0)
-
-
-async def late_repair(directory, cluster, settings):
-    """A gateway stops during the write of a partial repair. The store applies it after the complete repair."""
-    data, held = day(0)[:240_000], asyncio.Future()
-
-    async def hold(name, body, size):
-        if name.endswith((".0.pack", ".manifest")):
-            return await write(name, body, size)
-        held.set_result((name, b"".join([piece async for piece in body])))
-        return await asyncio.Event().wait()
-
-    async def removed(name):
-        while await store.size(name) is not None:  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
-
-    async with running(directory, registry=cluster, more=settings) as zone:
-        await zone.drained()
-        image, own = await zone.create_active(data, instance_uuid="server"), zone.gateway.blobs.own_stores
-        store, pack_store = own.get("default"), own.pack_stores["default"]
-        ((pack, size, _),) = [found async for found in store.names() if found[0].endswith(".pack")]
-        intact = b"".join([piece async for piece in store.read(pack, 0, size)])
-        await store.write(pack, pieces(with_flips(intact, [0, 200_000])), size)
-        await zone.gateway.blobs.scrub.begin()
-        await withheld(zone, 1)
-        write, pack_store.write = pack_store.write, hold
-        await zone.create_active(data[:100_000], instance_uuid="server")
-        late_name, late_data = await held
-        await zone.create_active(data, instance_uuid="server")
-    async with running(directory, registry=cluster, more=settings) as zone:
-        store = zone.gateway.blobs.own_stores.get("default")
-        await withheld(zone, 0)
-        await removed(pack)
-        await store.write(late_name, pieces(late_data), len(late_data))
-        assert await zone.data(image) == data
-        await zone.gateway.blobs.scrub.begin()
-        await removed(late_name)
-        assert await zone.data(image) == data
 
 
 async def test_a_late_partial_repair_does_not_replace_the_complete_one(tmp_path, cluster):

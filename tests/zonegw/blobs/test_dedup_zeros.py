@@ -5,8 +5,8 @@ import random
 
 import pytest
 
+from tests.harness.dedup.simulated_store import KEY, Disk, pieces, read
 from tests.harness.seeds import SEED
-from tests.zonegw.blobs.test_dedup_format import KEY, Disk, pieces, read
 from zonegw.blobs.dedup import layout, writer
 from zonegw.blobs.dedup.pack_store import PackStore
 

@@ -9,11 +9,10 @@ from typing import Any
 
 import pytest
 
+from tests.harness.copies.cache import POLICY, PUBLIC, ams_of, cached, fra_of
 from tests.harness.gateway import Zone, running, until
+from tests.harness.images_api.imports import imported, method
 from tests.harness.registry import Registry
-from tests.zonegw.blobs.test_cache import PUBLIC, ams_of, cached
-from tests.zonegw.copies.test_prefetch import POLICY, fra_of
-from tests.zonegw.imports.test_imports import imported, method
 
 Change = Callable[[Zone, Zone, dict[str, Any]], Awaitable[None]]
 

@@ -10,11 +10,11 @@ from uuid import uuid4
 import aiohttp
 import pytest
 
+from tests.harness.copies.cache import PUBLIC, ams_of, cached
 from tests.harness.gateway import until
 from tests.harness.group import group
-from tests.zonegw.blobs.test_cache import PUBLIC, ams_of, cached
-from tests.zonegw.group.test_any_gateway import status_becomes_visible
-from tests.zonegw.imports.test_imports import files
+from tests.harness.images_api.imports import status_becomes_visible
+from tests.harness.stores.data_files import files
 from zonegw.blobs.cache import incoming
 from zonegw.blobs.remote.expected import WrongData, expected_of
 from zonegw.errors import DataUnavailable

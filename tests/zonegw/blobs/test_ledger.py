@@ -9,8 +9,8 @@ from contextlib import suppress
 import pytest
 
 from tests.harness.gateway import FORMATS, OCTETS, running, until
+from tests.harness.images_api.imports import method, start
 from tests.harness.uploads import written
-from tests.zonegw.imports.test_imports import method, start
 from zonegw.blobs import ledger
 from zonegw.database.local_store import _LocalTxn
 from zonegw.database.store import unpack

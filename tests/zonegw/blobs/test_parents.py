@@ -5,9 +5,9 @@ import random
 
 import pytest
 
+from tests.harness.dedup.backups import SIZE, STORE, back_up, day, size_of, swept, upgraded
 from tests.harness.gateway import FORMATS, running, until
 from tests.harness.group import group
-from tests.zonegw.blobs.test_dedup import SIZE, STORE, back_up, day, size_of, swept, upgraded
 from zonegw.blobs.dedup import parents, samples, upkeep, writer
 from zonegw.blobs.ledger import manifests
 

@@ -8,14 +8,17 @@ import pytest
 
 from raftreg.service.logs import LINES_MAX, RepeatFilter
 from raftreg.state.schema import Standing as OfRegistry
+from tests.harness.cli.in_process import retire
+from tests.harness.copies.replication import backup, disk, files
+from tests.harness.copies.two_zones import WEEK_S, site
 from tests.harness.gateway import until
 from tests.harness.registry import until as until_registry
 from tests.harness.restoring import Restorable, in_epoch
-from tests.zonegw.copies.test_last_copies import WEEK_S, site  # noqa: F401
-from tests.zonegw.copies.test_replication import BACKUPS, backup, disk, files
-from tests.zonegw.test_zones_that_end import retire
+from tests.harness.state.replication import BACKUPS
 from zonegw.blobs.retention import OF_OPERATOR, Evidence, Reason, reasons
 from zonegw.records import Standing
+
+__all__ = ["site"]  # a fixture
 
 
 def test_only_positive_evidence_permits_a_deletion():
@@ -27,7 +30,7 @@ def test_only_positive_evidence_permits_a_deletion():
 
 
 @pytest.fixture
-def zones(site):  # noqa: F811
+def zones(site):
     return site
 
 

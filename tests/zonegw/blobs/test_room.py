@@ -10,7 +10,8 @@ from contextlib import redirect_stdout
 import pytest
 
 from tests.harness.gateway import running, until
-from tests.zonegw.imports.test_imports import files, imported, method
+from tests.harness.images_api.imports import imported, method
+from tests.harness.stores.data_files import files
 from zonegw.blobs import unconfirmed_deletes
 from zonegw.cli import main as cli
 from zonegw.stores.sparse import BLOCK_BYTES, write_sparse

@@ -1,7 +1,5 @@
 """When the report by server calls a store verified, and when a gateway says that its scrub is too slow."""
 
-# ruff: noqa: F811
-
 import asyncio
 import random
 import shutil
@@ -9,21 +7,16 @@ import shutil
 import pytest
 
 from raftreg.state.servers.rows import NO_DOUBTS
+from tests.harness.copies.replication import QUICK, ams_with, backed_up, errors, reported
 from tests.harness.gateway import running, until
 from tests.harness.group import group
 from tests.harness.registry import until as until_registry
-from tests.zonegw.copies.test_replication import reported
-from tests.zonegw.copies.test_unreadable_copies import (  # noqa: F401
-    QUICK,
-    ams_with,
-    backed_up,
-    errors,
-    in_files,
-    in_s3,
-    s3,
-)
+from tests.harness.stores.buckets import in_s3, s3
+from tests.harness.stores.entries import in_files
 from zonegw.blobs import checks, scrub, scrub_report
 from zonegw.copies import health_report
+
+__all__ = ["ams_with", "in_s3", "s3"]  # fixtures
 
 pytestmark = pytest.mark.slow
 DAY_US = 86_400_000_000

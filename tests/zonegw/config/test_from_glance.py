@@ -7,14 +7,17 @@ from pathlib import Path
 import pytest
 
 from raftreg.service.settings import to_toml
+from tests.harness.cli.first_gateway import file, registry, token
+from tests.harness.cli.in_process import said
 from tests.harness.gateway import FORMATS, OCTETS, running
 from tests.harness.guide import Guide
-from tests.system.test_first_gateway import file, registry, said, token, zonegw
 from zonegw.access.identity import Identity
 from zonegw.cli.from_glance.translation import translate_config
+from zonegw.cli.main import main as zonegw
 from zonegw.config.gateway import load
 
-__all__ = ["file", "registry", "token"]
+__all__ = ["file", "registry", "token"]  # fixtures
+
 
 SAMPLE = (Path(__file__).parent / "glance/glance-api.conf").read_text()
 PROTECTED = "[DEFAULT]\nproperty_protection_file = protections\n"

@@ -4,13 +4,15 @@ import random
 
 import pytest
 
+from tests.harness.copies.transfers import received, zone_of
 from tests.harness.gateway import until
-from tests.zonegw.copies.test_copier import MIB, received
-from tests.zonegw.copies.test_missing_chunks import DEDUP, zone_of  # noqa: F401
+from tests.harness.sizes import MIB
+from tests.harness.stores.entries import DEDUPLICATED
 from zonegw.blobs.dedup import parents, samples, upkeep, writer
 from zonegw.blobs.ledger import manifests, series
 
-# ruff: noqa: F811
+__all__ = ["zone_of"]  # a fixture
+
 pytestmark = pytest.mark.slow
 
 SIZE = 4 * MIB
@@ -65,7 +67,7 @@ def replace(**attributes):
 @pytest.mark.parametrize("name", ["{system} (2026010{number})", "build {number}"])
 @pytest.mark.release
 async def test_each_of_five_base_images_sends_and_stores_what_changed(zone_of, name):
-    async with zone_of("fra", DEDUP + TRASH) as fra, zone_of("ams", DEDUP + TRASH) as ams:
+    async with zone_of("fra", DEDUPLICATED + TRASH) as fra, zone_of("ams", DEDUPLICATED + TRASH) as ams:
 
         async def publish(system, number):
             def totals():

@@ -1,50 +1,23 @@
 """Copies into a store of this zone, and what they cost on the link."""
 
 import asyncio
-import random
 
 import pytest
 
+from tests.harness.copies.transfers import COPY, NOISE, Gate, known_to, received
 from tests.harness.gateway import running, until
 from tests.harness.group import group
-from tests.zonegw.imports.test_imports import files, imported, job_is_over, method, start
+from tests.harness.images_api.imports import imported, job_is_over, start
+from tests.harness.sizes import MIB
+from tests.harness.stores.data_files import files
 from zonegw.copies.steps import totals
 from zonegw.errors import DataUnavailable, NotFound
 
 pytestmark = pytest.mark.slow
 
-MIB = 1 << 20
-NOISE = random.Random(1).randbytes(3 * MIB)
-COPY = method("copy-image")
-
-
-class Gate:
-    """Holds a gateway's transfers once they have taken `after` bytes of its bandwidth."""
-
-    def __init__(self, zone, after):
-        self.taken, self.after, self.is_reached, self.is_open = 0, after, asyncio.Event(), asyncio.Event()
-        zone.gateway.machine.blobs.link.bandwidth.take = self.take
-
-    async def take(self, size, *, urgent):
-        self.taken += size
-        if self.taken > self.after:
-            self.is_reached.set()
-            await self.is_open.wait()
-
-
-def received(zone):
-    return zone.gateway.machine.traffic.received.total()
-
 
 def journals(zone):
     return list((zone.gateway.config.data_dir / "copies").glob("*"))
-
-
-async def known_to(zone, home, data, **attributes):
-    image = await home.create_active(data, **attributes)
-    await zone.seen(image, status="active")
-    await zone.gateway.sync.zones.refresh()
-    return image
 
 
 async def test_simultaneous_callers_share_one_copy_and_holes_do_not_cross_the_link(fra, ams):

@@ -7,15 +7,17 @@ import pytest
 
 from raftreg.cli.connection import AT_RISK
 from raftreg.model import recovery_points
+from tests.harness.cli.in_process import raftreg
+from tests.harness.copies.replication import disk, files
+from tests.harness.copies.two_zones import site
 from tests.harness.disks import disk_properties
 from tests.harness.gateway import until
-from tests.zonegw.copies import test_last_copies
-from tests.zonegw.copies.test_last_copies import DEDUPLICATED
-from tests.zonegw.copies.test_replication import MIB, disk, files
-from tests.zonegw.test_zones_that_end import raftreg
+from tests.harness.sizes import MIB
+from tests.harness.stores.entries import DEDUPLICATED
+
+__all__ = ["site"]  # a fixture
 
 pytestmark = pytest.mark.slow
-site = test_last_copies.site
 BEGAN_S = time.time() - 100
 
 

@@ -1,104 +1,23 @@
 """A protected server can come back (P12), with a real registry and real gateways."""
 
 import asyncio
-import contextlib
 import json
 import shutil
-from types import SimpleNamespace
 
 import pytest
 
-from chaos.cluster.tcp_proxy import Link
 from raftreg import errors
-from tests.harness.gateway import running, until
-from tests.harness.registry import until as until_registry
-from tests.zonegw.copies.test_replication import BACKUPS, MIB, backup, disk, files, reported
-from tests.zonegw.test_zones_that_end import PROMPT, output, raftreg, retire
-from zonegw.blobs.ledger import trash
-from zonegw.cli import main as zonegw_command
+from tests.harness.cli.in_process import raftreg, retire
+from tests.harness.copies.replication import backup, disk, files, reported
+from tests.harness.copies.two_zones import WEEK_S, site
+from tests.harness.gateway import until
+from tests.harness.sizes import MIB
+from tests.harness.state.replication import BACKUPS
+from tests.harness.stores.entries import DEDUPLICATED
+
+__all__ = ["site"]  # a fixture
 
 pytestmark = pytest.mark.slow
-QUICK = PROMPT | {"store_probe_keep_s": 0.1, "retry_delay_min_s": 0.02}
-WEEK_S = 7 * 86_400
-DEDUPLICATED = '[[stores]]\nname = "default"\ntype = "filesystem"\ndirectory = "data/data"\ndeduplicate = true\n'
-
-
-class Site:
-    """The zones fra and ams, each with a link to the registry that can be cut. A stopped zone is None."""
-
-    def __init__(self, directory, cluster, client):
-        self.directory, self.cluster, self.client = directory, cluster, client
-        self.fra = self.ams = None
-        self.links = {
-            zone: Link(zone, cluster.url("a").removeprefix("https://"), "127.0.0.1:0") for zone in ("fra", "ams")
-        }
-        self._stacks, self._options = {}, {}
-
-    async def start(self, zone, **options):
-        self._options[zone] = options = self._options.get(zone, {}) | options
-        registry = SimpleNamespace(urls=[f"https://{self.links[zone].listen}"], tls=self.cluster.tls)
-        stack = self._stacks[zone] = contextlib.AsyncExitStack()
-        started = running(self.directory / zone, registry=registry, zone=zone, **QUICK | options)
-        setattr(self, zone, await stack.enter_async_context(started))
-
-    async def stop(self, zone):
-        setattr(self, zone, None)
-        if stack := self._stacks.pop(zone, None):
-            await stack.aclose()
-
-    async def restart(self, zone, **options):
-        await self.stop(zone)
-        await self.start(zone, **options)
-        await getattr(self, zone).drained()
-
-    async def rotate(self, day, server="server", **more):
-        """As Nova does with --rotate 1."""
-        image = await backup(self.fra, day, instance_uuid=server, **more)
-        for old in (await self.backups(server))[1:]:
-            assert await self.fra.status("DELETE", old["self"]) == 204
-        return image
-
-    async def backups(self, server):
-        query = f"image_type=backup&instance_uuid={server}&sort_key=created_at&sort_dir=desc"
-        return (await self.fra.get(f"/v2/images?{query}"))["images"]
-
-    async def server(self, state, name="server"):
-        async def is_so():
-            return any(
-                (one["server"], one["state"]) == (name, state) for one in (await self.client.servers())["servers"]
-            )
-
-        await until_registry(is_so, 60)
-        return (await self.client.server(name))[0]
-
-    def trashed(self):
-        """By UUID: whether it is a last copy."""
-        rows = self.ams.gateway.blobs.ledger.trash.all(self.ams.gateway.store.committed())
-        return {row["image"]["uuid"]: trash.is_last(row) for row in rows}
-
-    async def serves(self, image, **options):
-        async def does():
-            return await self.ams.status("GET", image["self"], **options) == 200
-
-        await until_registry(does, 60)
-        return await self.ams.data(image, **options)
-
-    async def zonegw(self, *arguments, status=0):
-        settings = self.directory / "ams" / "zonegw.toml"
-        return await output(zonegw_command.main, [*arguments, "--config", settings], status)
-
-
-@pytest.fixture
-async def site(tmp_path, cluster, client):
-    site = Site(tmp_path, cluster, client)
-    async with contextlib.AsyncExitStack() as stack:
-        for zone, link in site.links.items():
-            await link.enable()
-            stack.push_async_callback(link.disable)
-            stack.push_async_callback(site.stop, zone)
-            await site.restart(zone)
-        await client.set_rule("backups", BACKUPS)
-        yield site
 
 
 @pytest.mark.parametrize("home", ["connected", "cut off", "over its quota"])

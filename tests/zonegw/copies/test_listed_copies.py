@@ -5,17 +5,19 @@ import re
 
 import pytest
 
+from tests.harness.copies.transfers import COPY, NOISE, Gate, day, known_to, received, zone_of
+from tests.harness.dedup.backups import reads
 from tests.harness.gateway import until
-from tests.zonegw.blobs.test_dedup_costs import reads  # noqa: F401
-from tests.zonegw.copies.test_copier import COPY, MIB, NOISE, Gate, known_to, received
-from tests.zonegw.copies.test_missing_chunks import cost, day, zone_of  # noqa: F401
-from tests.zonegw.imports.test_imports import files, job_is_over, start
+from tests.harness.images_api.imports import job_is_over, start
+from tests.harness.sizes import MIB
+from tests.harness.stores.data_files import files
 from zonegw.api.interzone import InterzoneHandlers
 from zonegw.blobs import scrub
 from zonegw.blobs.dedup import upkeep, writer
 from zonegw.blobs.ledger import manifests
 
-# ruff: noqa: F811
+__all__ = ["reads", "zone_of"]  # fixtures
+
 pytestmark = pytest.mark.slow
 
 

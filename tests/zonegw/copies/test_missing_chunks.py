@@ -1,50 +1,23 @@
 """Copies into a deduplicating store: only the missing chunks cross the link."""
 
-import contextlib
 import random
 
 import pytest
 
-from tests.harness.gateway import running, until
-from tests.zonegw.copies.test_copier import COPY, MIB, NOISE, Gate, known_to, received
-from tests.zonegw.imports.test_imports import files, imported, job_is_over, start
-from zonegw.blobs.remote import chunk_lists, client
+from tests.harness.copies.transfers import COPY, NOISE, Gate, cost, day, known_to, received, zone_of
+from tests.harness.gateway import until
+from tests.harness.images_api.imports import job_is_over, start
+from tests.harness.sizes import MIB
+from tests.harness.stores.data_files import files
+from tests.harness.stores.entries import DEDUPLICATED
+from zonegw.blobs.remote import client
 
-DEDUP = '[[stores]]\nname = "default"\ntype = "filesystem"\ndirectory = "data/data"\ndeduplicate = true\n'
+__all__ = ["zone_of"]  # a fixture
+
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture
-def zone_of(tmp_path, cluster, monkeypatch):
-    monkeypatch.setattr(chunk_lists, "PAGE_BYTES", MIB)
-
-    @contextlib.asynccontextmanager
-    async def zone_of(name, more=DEDUP):
-        async with running(tmp_path / name, registry=cluster, zone=name, more=more) as zone:
-            await zone.drained()
-            yield zone
-
-    return zone_of
-
-
-def day(number):
-    at = number * 700_000
-    return NOISE[:at] + b"a change that moves the rest" + NOISE[at:] + bytes(MIB) + b"end"
-
-
-async def cost(ams, fra, data, *, asked=None, user="alice", server="server"):
-    """The bytes in both directions of one copy from fra to ams."""
-    traffic = ams.gateway.machine.traffic
-    image = await known_to(ams, fra, data, user=user, instance_uuid=server)
-    await fra.gateway.sync.zones.refresh()
-    before = received(ams) + traffic.sent.total()
-    assert not (await imported(asked or ams, image, COPY | {"stores": ["ams"]}, user=user))["os_glance_failed_import"]
-    await ams.seen(image, stores={"fra", "ams"})
-    assert await ams.data(image, user=user) == data
-    return received(ams) + traffic.sent.total() - before
-
-
-@pytest.mark.parametrize("source", ["", DEDUP], ids=["whole", "deduplicated"])
+@pytest.mark.parametrize("source", ["", DEDUPLICATED], ids=["whole", "deduplicated"])
 async def test_a_further_day_costs_what_changed_but_never_builds_on_another_project(zone_of, source):
     async with zone_of("fra", source) as fra, zone_of("ams") as ams:
         assert len(NOISE) < await cost(ams, fra, day(0)) < 1.02 * len(NOISE)

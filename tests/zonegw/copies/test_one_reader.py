@@ -12,14 +12,16 @@ import aiohttp
 import pytest
 
 from tests.harness import registry
+from tests.harness.copies.transfers import COPY, received
 from tests.harness.gateway import FORMATS, running, until
+from tests.harness.images_api.imports import imported
+from tests.harness.sizes import MIB
+from tests.harness.stores.data_files import files
+from tests.harness.stores.entries import DEDUPLICATED, entry
+from tests.harness.stores.kinds import NEEDS
+from tests.harness.stores.s3_servers import seaweed
+from tests.harness.stores.streams import pieces
 from tests.harness.uploads import ALICE
-from tests.zonegw.copies.test_copier import COPY, MIB, received
-from tests.zonegw.copies.test_missing_chunks import DEDUP
-from tests.zonegw.imports.test_imports import files, imported
-from tests.zonegw.stores.s3_servers import seaweed
-from tests.zonegw.stores.test_contract import NEEDS, pieces
-from tests.zonegw.stores.test_in_gateways import entry
 from zonegw.blobs.dedup.known import ChunkIndex
 from zonegw.blobs.remote import client
 from zonegw.errors import DataUnavailable, StorageFull
@@ -267,7 +269,7 @@ def backup(day):
 
 
 async def test_only_the_missing_chunks_of_a_backup_cross_the_link(cloud_with):
-    async with cloud_with(DEDUP) as cloud:
+    async with cloud_with(DEDUPLICATED) as cloud:
         await cloud.rule(await cloud.image(backup(0), instance_uuid="server"))
         assert await cloud.read(await cloud.image(backup(1), instance_uuid="server")) == backup(1)
         assert 0 < cloud.cost < 0.05 * len(DATA)
@@ -281,7 +283,7 @@ async def test_a_download_does_not_need_the_store_of_its_own_zone(cloud_with, mo
         await asyncio.sleep(600 if fault == "hangs" else 0)
         raise StorageFull("the disk is full")
 
-    async with cloud_with(DEDUP, fetch_idle_max_s=2) as cloud:
+    async with cloud_with(DEDUPLICATED, fetch_idle_max_s=2) as cloud:
         await cloud.rule(await cloud.image(backup(0), instance_uuid="server"))
         monkeypatch.setattr(ChunkIndex, method, broken)
         assert await cloud.read(await cloud.image(backup(1), instance_uuid="server")) == backup(1)
@@ -291,7 +293,7 @@ async def test_a_download_does_not_need_the_store_of_its_own_zone(cloud_with, mo
 @pytest.mark.parametrize("loses", ["store", "store and database"])
 @pytest.mark.release
 async def test_a_zone_gets_seven_like_backups_back_for_little_more_than_they_take(tmp_path, cluster, fra, loses):
-    async with running(tmp_path / "ams", zone="ams", registry=cluster, more=DEDUP) as ams:
+    async with running(tmp_path / "ams", zone="ams", registry=cluster, more=DEDUPLICATED) as ams:
         await ams.drained()
         images = [await ams.create_active(backup(day), instance_uuid="server") for day in range(7)]
         await fra.seen(images[-1], status="active")
@@ -305,7 +307,7 @@ async def test_a_zone_gets_seven_like_backups_back_for_little_more_than_they_tak
         file.unlink()
     if loses != "store":
         shutil.rmtree(tmp_path / "ams/data")
-    async with running(tmp_path / "ams", zone="ams", registry=cluster, more=DEDUP, lost_data_retry_s=0.1) as ams:
+    async with running(tmp_path / "ams", zone="ams", registry=cluster, more=DEDUPLICATED, lost_data_retry_s=0.1) as ams:
         await until(lambda: sum(file.name.endswith(".manifest") for file in files(ams)) == 7, "the repair")
         await until(lambda: not ams.gateway.copies.lost_data.count, "its end")
         print(f"{received(ams)} bytes crossed the link for {taken}")

@@ -3,27 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.harness.gateway import Zone, running, until
+from tests.harness.cli.in_process import operator
+from tests.harness.copies.cache import POLICY, PUBLIC, ams_of, cached, fra_of, is_cached
+from tests.harness.gateway import Zone, until
 from tests.harness.registry import Registry, registry
-from tests.zonegw.blobs.test_cache import PUBLIC, ams_of, cached, is_cached, operator
 from zonegw.stores.interface import mint_key
-
-POLICY = '[cache.prefetch]\nvisibility = ["public"]\nmax_image_bytes = 1000\n'
-SOON: dict[str, Any] = {"prefetch_retry_min_s": 0.05, "prefetch_scan_s": 0.2, "retry_delay_min_s": 0.01}
-
-
-@contextlib.asynccontextmanager
-async def fra_of(tmp_path: Path, cluster: Registry, policy: str = POLICY, **limits: Any) -> AsyncIterator[Zone]:
-    async with running(tmp_path / "fra", registry=cluster, more=policy, **SOON, **limits) as zone:
-        await zone.drained()
-        yield zone
 
 
 @pytest.mark.slow

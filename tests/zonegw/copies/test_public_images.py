@@ -7,10 +7,10 @@ import pytest
 
 from raftreg.model import public_images
 from tests.harness.base_images import NAME, PINS, SIZE, edge_site
+from tests.harness.cli.in_process import output, raftreg, retire
 from tests.harness.gateway import FORMATS, OCTETS, size_of, until
+from tests.harness.images_api.imports import job_is_over, start
 from tests.harness.recovery_site import FILES
-from tests.zonegw.imports.test_imports import job_is_over, start
-from tests.zonegw.test_zones_that_end import output, raftreg, retire
 from zonegw.cli import main as zonegw_command
 from zonegw.copies.builds import Build, ranked
 from zonegw.database import usage

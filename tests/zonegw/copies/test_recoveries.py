@@ -11,15 +11,15 @@ import msgspec
 import pytest
 
 from raftreg.model import recovery_points
+from tests.harness.cli.in_process import retire
+from tests.harness.dedup.backups import quick_and_small
 from tests.harness.disks import disk_properties
 from tests.harness.gateway import until
 from tests.harness.recovery_site import FILES, GroupZone, image_in, recovery_site
 from tests.harness.seeds import SEED
-from tests.zonegw.blobs.test_dedup import quick_and_small  # noqa: F401
-from tests.zonegw.copies.test_replication import BACKUPS
-from tests.zonegw.stores.s3_servers import seaweed
-from tests.zonegw.stores.test_in_gateways import entry
-from tests.zonegw.test_zones_that_end import retire
+from tests.harness.state.replication import BACKUPS
+from tests.harness.stores.entries import entry
+from tests.harness.stores.s3_servers import seaweed
 from zonegw.blobs.collector import Collector
 from zonegw.blobs.dedup.sweep import Sweep
 from zonegw.blobs.deletions import Deletions
@@ -29,6 +29,8 @@ from zonegw.servers.jobs import Outcome
 from zonegw.servers.model import backups
 from zonegw.servers.restore.options import RestoreOptions
 from zonegw.servers.restore.point_selection import choose_point
+
+__all__ = ["quick_and_small"]  # a fixture
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 WEEK_S = 7 * 86_400

@@ -2,49 +2,25 @@
 
 import asyncio
 import json
-import random
 import socket
 
 import pytest
 
 from raftreg.errors import Conflict
-from tests.harness.gateway import running, until
+from tests.harness.cli.in_process import raftreg, retire
+from tests.harness.copies.replication import backup, disk, files, reported
+from tests.harness.gateway import PROMPT, running, until
 from tests.harness.group import group
 from tests.harness.registry import GATEWAYS, registry
-from tests.harness.registry import until as until_registry
-from tests.zonegw.test_zones_that_end import PROMPT, raftreg, retire
+from tests.harness.sizes import MIB
+from tests.harness.state.replication import BACKUPS
 from zonegw.copies.replicator import Replicator
 from zonegw.database import replicas, usage
-
-BACKUPS = {"properties": {"image_type": "backup"}, "to_zones": ["ams"]}
-MIB = 1 << 20
 
 
 @pytest.fixture
 def limits():
     return PROMPT
-
-
-def disk(day, size=20_000):
-    return random.Random(day).randbytes(size)
-
-
-async def backup(zone, day, size=20_000, **more):
-    fields = {"name": f"day {day}", "image_type": "backup", "instance_uuid": "server"}
-    return await zone.create_active(disk(day, size), **fields | more)
-
-
-async def reported(client, images, missing=0, rule="backups"):
-    async def is_so():
-        report = await client.rules()
-        sums = report["rules"][rule]
-        return not report["applying"] and (sums["images"], sums["missing"]) == (images, missing)
-
-    await until_registry(is_so, 60)
-
-
-def files(zone):
-    return list(zone.gateway.config.data_dir.glob("data/??/*"))
 
 
 @pytest.mark.slow

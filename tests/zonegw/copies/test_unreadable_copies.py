@@ -1,35 +1,28 @@
 """The registry's reports never call a copy safe that its zone can't read. Zone ams holds the backups of zone fra."""
 
 import asyncio
-import contextlib
 import shutil
 
 import pytest
 
-from tests.harness.gateway import running, until
+from tests.harness.cli.in_process import zonegw
+from tests.harness.copies.replication import QUICK, ams_with, backed_up, backup, disk, errors, reported, servers_are
+from tests.harness.gateway import until
 from tests.harness.group import group
 from tests.harness.registry import until as until_registry
-from tests.zonegw.copies.test_replication import BACKUPS, backup, disk, reported
-from tests.zonegw.stores.s3_servers import seaweed
-from tests.zonegw.stores.test_hanging_disk import CALLS, hanging
-from tests.zonegw.stores.test_in_gateways import entry
-from tests.zonegw.test_operators_questions import zonegw
-from tests.zonegw.test_zones_that_end import PROMPT
+from tests.harness.state.replication import BACKUPS
+from tests.harness.stores.buckets import in_s3, s3
+from tests.harness.stores.entries import entry, in_files
+from tests.harness.stores.hanging_disk import CALLS, hanging
 from zonegw.blobs.mounts import IDENTITY_FILE
 from zonegw.copies import health_report
 from zonegw.stores.interface import is_container, mint_key
 
+__all__ = ["ams_with", "in_s3", "s3"]  # fixtures
+
 pytestmark = pytest.mark.slow
-QUICK = PROMPT | {"lost_data_retry_s": 1, "lost_remote_pause_s": 1e-3, "store_attempts_max": 1}
 # No spot check after the first, and no doubt that lasts.
 PATIENT = QUICK | {"lost_data_retry_s": 3600}
-
-
-def in_files(name="default", *, deduplicate=False):
-    return (
-        f'[[stores]]\nname = "{name}"\ntype = "filesystem"\ndirectory = "{name}"\n'
-        f"deduplicate = {str(deduplicate).lower()}\n"
-    )
 
 
 @pytest.fixture
@@ -37,66 +30,8 @@ def limits():
     return QUICK
 
 
-@pytest.fixture(scope="module")
-def s3(tmp_path_factory):
-    with seaweed(tmp_path_factory.mktemp("weed")) as server:
-        yield server
-
-
-@pytest.fixture
-def in_s3(s3):
-    """Returns the TOML of a store in a new bucket."""
-
-    async def made(**more):
-        await s3.ask("PUT", bucket := f"images-{mint_key()}")
-        return entry("s3", s3, bucket, name="default", **more)
-
-    return made
-
-
-@pytest.fixture
-async def ams_with(tmp_path, cluster, client, fra):
-    """Starts zone ams with these stores."""
-    await client.register_zone("ams")
-    await client.set_rule("backups", BACKUPS)
-
-    @contextlib.asynccontextmanager
-    async def started(stores, limits=QUICK):
-        async with running(tmp_path / "ams", registry=cluster, zone="ams", more=stores, **limits) as ams:
-            await ams.drained()
-            await ams.gateway.sync.zones.refresh()
-            yield ams
-
-    return started
-
-
-async def servers_are(client, *states, reason=""):
-    """Wait until the report by server has these states, in the order of the servers' IDs."""
-    seen = []
-
-    async def is_so():
-        seen[:] = sorted((await client.servers())["servers"], key=lambda one: one["server"])
-        return tuple(one["state"] for one in seen) == states and any(reason in one["reason"] for one in seen)
-
-    try:
-        await until_registry(is_so, 60)
-    except TimeoutError:
-        pytest.fail(f"the report has {[(one['state'], one['reason']) for one in seen]}")
-
-
-async def backed_up(client, fra):
-    images = [await backup(fra, day) for day in range(2)]
-    await reported(client, 2)
-    await servers_are(client, "safe")
-    return images
-
-
 def here(zone, image):
     return [at for at in zone.known(image)["locations"] if at["zone"] == zone.gateway.config.zone]
-
-
-def errors(zone):
-    return zone.gateway.status.document()["errors"]
 
 
 async def remove(zone, chosen=lambda name: True):

@@ -6,9 +6,9 @@ import random
 import pytest
 
 from tests.harness.base_images import NAME, PINS, edge_site
+from tests.harness.cli.in_process import output, raftreg
 from tests.harness.registry import until
 from tests.harness.seeds import SEED
-from tests.zonegw.test_zones_that_end import output, raftreg
 from zonegw.cli import main as zonegw_command
 from zonegw.database import former_names
 

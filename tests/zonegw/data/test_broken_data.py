@@ -18,7 +18,7 @@ import pytest
 from aiohttp.test_utils import make_mocked_request
 
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
-from tests.zonegw.imports.test_imports import files
+from tests.harness.stores.data_files import files
 from zonegw.api.file_response import send_file
 from zonegw.config.limits import MIB, Limits
 from zonegw.errors import DataUnavailable

@@ -11,8 +11,8 @@ import pytest
 from raftreg.client.client import Client
 from tests.harness.gateway import Zone, running, until
 from tests.harness.registry import Registry
+from tests.harness.uplink import hold
 from tests.harness.uploads import written
-from tests.zonegw.sync.test_drainer import hold
 from zonegw.errors import DataUnavailable
 from zonegw.records import Location
 from zonegw.stores import file_writer

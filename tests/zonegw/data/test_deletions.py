@@ -9,15 +9,16 @@ from uuid import UUID, uuid4
 
 import pytest
 
-from raftreg import errors
 from raftreg.client.client import Client
+from tests.harness.copies.deletions import confirmed, holders
 from tests.harness.gateway import FORMATS, Zone, running, until
+from tests.harness.images_api.imports import imported, method
+from tests.harness.images_api.uploads import TO_AMS
 from tests.harness.registry import Registry
 from tests.harness.registry import until as until_so
 from tests.harness.restoring import PROMPT, in_epoch, restorable, zone_of
-from tests.zonegw.data.test_store_names import TO_AMS
-from tests.zonegw.imports.test_imports import files, imported, method, no_bytes
-from tests.zonegw.sync.test_drainer import LossyLink, hold, lose
+from tests.harness.stores.data_files import files, no_bytes
+from tests.harness.uplink import LossyLink, hold, lose
 from zonegw.blobs.evidence import OFFERS_LEVEL
 from zonegw.database.store import unpack
 from zonegw.records import OperationResult, SessionOperation
@@ -29,21 +30,6 @@ AT_ONCE: dict[str, Any] = {**PROMPT, "more": "[deletion]\nstrangers_delay_h = 0"
 
 def rows(zone: Zone, table: str) -> int:
     return zone.gateway.store.committed().count(table)
-
-
-async def holders(client: Client, image: dict[str, Any]) -> list[str]:
-    """The zones that may still have data of a deleted image, as operators see them."""
-    with pytest.raises(errors.ImageDeleted) as deleted:
-        await client.get_image(image["id"])
-    found: list[str] = deleted.value.details["holders"]
-    return found
-
-
-async def confirmed(client: Client, image: dict[str, Any]) -> None:
-    async def by_all() -> bool:
-        return await holders(client, image) == []
-
-    await until_so(by_all)
 
 
 async def forgotten(cluster: Registry) -> None:

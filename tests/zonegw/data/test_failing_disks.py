@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.gateway import Zone
-from tests.zonegw.imports.test_imports import files
+from tests.harness.stores.data_files import files
 
 
 def spoil(directory: Path) -> None:

@@ -16,9 +16,10 @@ from raftreg.client.client import Client
 from raftreg.credentials.certificates import server_context
 from raftreg.state.validators.image_rules import LOCATIONS_MAX
 from tests.harness.gateway import FORMATS, OCTETS, Zone
+from tests.harness.images_api.locations import location
 from tests.harness.registry import Registry
-from tests.zonegw.data.test_owners import evil, location
-from tests.zonegw.imports.test_imports import files
+from tests.harness.stores.data_files import files
+from tests.harness.stores.streams import evil
 from zonegw.blobs.remote.client import RESPONSE_BYTES_MAX, STORE_NAMES_MAX
 from zonegw.database import usage
 from zonegw.errors import DataUnavailable, StorageFull

@@ -21,22 +21,15 @@ from oslo_utils.imageutils.format_inspector import ALL_FORMATS, QcowInspector, V
 
 from raftreg.service.settings import read
 from tests.harness import disk_images as disks
+from tests.harness.disk_images import SAFE
 from tests.harness.gateway import OCTETS, Zone, running, until
+from tests.harness.images_api.imports import imported, last_message, method, stage
+from tests.harness.stores.data_files import files, no_bytes
 from tests.harness.web_source import web_source
-from tests.zonegw.imports.test_imports import files, imported, last_message, method, no_bytes, stage
 from zonegw.config.inspection import InspectionRules
 from zonegw.data.inspection import HEAD_BYTES, Inspection
 from zonegw.errors import BadRequest, ConfigError
 
-SAFE = {
-    "qcow2": (disks.qcow2(), disks.GIB),
-    "vmdk": (disks.vmdk(), disks.GIB),
-    "vdi": (disks.vdi(), disks.GIB),
-    "vhdx": (disks.vhdx(), disks.GIB),
-    "vhd": (disks.dynamic_vhd(), disks.GIB),
-    "iso": (disks.iso(), 2_048_000),
-    "raw": (disks.partitioned(), 8704),
-}
 # Declared format, and data.
 DIFFERENT = [(declared, real) for declared in SAFE for real in SAFE if declared not in ("raw", real)]
 UNSAFE = {

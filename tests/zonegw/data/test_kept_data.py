@@ -16,10 +16,11 @@ import pytest
 
 from raftreg.config import Limits
 from tests.harness.gateway import FORMATS, Zone, running, until
+from tests.harness.images_api.imports import imported, method, staged
 from tests.harness.parked import operator, places, retry, taken
 from tests.harness.registry import Registry, registry
 from tests.harness.restoring import restorable, zone_of
-from tests.zonegw.imports.test_imports import files, imported, method, no_bytes, staged
+from tests.harness.stores.data_files import files, no_bytes
 from zonegw.database.feed_state import FeedState
 from zonegw.errors import Conflict, Degraded
 from zonegw.stores.interface import mint_key

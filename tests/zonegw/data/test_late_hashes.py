@@ -6,9 +6,9 @@ from uuid import uuid4
 import pytest
 
 from tests.harness.gateway import FORMATS, running, until
+from tests.harness.images_api.locations import adopted
 from tests.harness.registry import from_level_1
 from tests.harness.state_life import RAISES, Life, a_state, create, location, update
-from tests.zonegw.blobs.test_adopted_data import adopted
 from zonegw.blobs import keys
 from zonegw.blobs.checks import Copy
 

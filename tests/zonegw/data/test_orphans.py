@@ -12,12 +12,13 @@ from typing import Any
 import pytest
 
 from raftreg.client.client import Client
+from tests.harness.cli.in_process import operator
 from tests.harness.gateway import OCTETS, Zone, running, until
+from tests.harness.images_api.imports import stage
 from tests.harness.registry import Registry
 from tests.harness.restoring import in_epoch, restorable, zone_of
-from tests.zonegw.blobs.test_cache import operator
-from tests.zonegw.imports.test_imports import files, stage
-from tests.zonegw.sync.test_drainer import HeldLink, hold
+from tests.harness.stores.data_files import files
+from tests.harness.uplink import HeldLink, hold
 from zonegw.blobs.evidence import OFFERS_LEVEL
 from zonegw.stores.interface import mint_key
 

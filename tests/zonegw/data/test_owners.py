@@ -4,27 +4,19 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from raftreg.client.client import Client
 from tests.harness.gateway import FORMATS, Zone, running, until
+from tests.harness.images_api.imports import imported, method
+from tests.harness.images_api.locations import location
 from tests.harness.registry import Registry
-from tests.zonegw.imports.test_imports import files, imported, method, no_bytes
-from tests.zonegw.sync.test_drainer import hold
+from tests.harness.stores.data_files import files, no_bytes
+from tests.harness.stores.streams import evil
+from tests.harness.uplink import hold
 from zonegw.blobs.ledger import owners
 from zonegw.stores.interface import mint_key
-
-
-def location(zone: Zone, image: dict[str, Any]) -> dict[str, Any]:
-    """The location of the data of an image, as its zone knows it."""
-    (found,) = zone.known(image)["locations"]
-    return dict(found)
-
-
-async def evil() -> AsyncIterator[bytes]:
-    yield b"EVIL"
 
 
 @pytest.mark.slow

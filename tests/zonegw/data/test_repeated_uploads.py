@@ -19,6 +19,7 @@ from ops.dev import setup
 from tests.harness import network
 from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, running, seed_block, until
 from tests.harness.group import group
+from tests.harness.images_api.uploads import DATA, SIZE, send, stream
 from tests.harness.seeds import SEED
 from tests.harness.uploads import ALICE, HeldUpload
 from zonegw.blobs.ledger import attempts
@@ -33,22 +34,8 @@ from zonegw.main import Gateway
 pytestmark = pytest.mark.slow
 
 MIB, GIB = 1 << 20, 1 << 30
-DATA = random.Random(1).randbytes(700 * 512)
-SIZE = "X-OpenStack-Image-Size"
 DEDUPLICATING = '[[stores]]\nname = "default"\ntype = "filesystem"\ndirectory = "data/data"\ndeduplicate = true\n'
 QCOW2 = (b"QFI\xfb" + struct.pack(">IQIIQ", 3, 0, 0, 16, GIB)).ljust(512, b"\0")
-
-
-async def stream(data):
-    for start in range(0, len(data), 50_000):
-        yield data[start : start + 50_000]
-
-
-async def send(zone, image, data, *, chunked=True, verb="file", headers=None):
-    """Status and text. Nova sends chunks; `requests` sends the length of what is left of a file."""
-    options = {"data": stream(data) if chunked else data, "headers": OCTETS | (headers or {})}
-    async with zone.ask("PUT", f"{image['self']}/{verb}", **options) as answer:
-        return answer.status, await answer.text()
 
 
 @contextlib.asynccontextmanager

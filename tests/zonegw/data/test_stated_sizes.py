@@ -5,13 +5,13 @@ import time
 import pytest
 
 from raftreg.model.server_disks import DISK_BYTES, stated_size
+from tests.harness.disk_images import SAFE
 from tests.harness.disks import disk_properties
 from tests.harness.gateway import FORMATS, OCTETS, running, seed_block
+from tests.harness.images_api.imports import imported, last_message, method
+from tests.harness.images_api.uploads import DATA, SIZE, send
 from tests.harness.uploads import ALICE
 from tests.harness.web_source import web_source
-from tests.zonegw.data.test_inspection import SAFE
-from tests.zonegw.data.test_repeated_uploads import DATA, SIZE, send
-from tests.zonegw.imports.test_imports import imported, last_message, method
 from zonegw.errors import BadRequest
 
 

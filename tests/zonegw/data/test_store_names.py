@@ -11,27 +11,17 @@ import pytest
 
 from raftreg.client.client import Client
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
+from tests.harness.images_api.imports import BLOB, imported, job_is_over, last_message, method, staged, start
+from tests.harness.images_api.uploads import TO_AMS
 from tests.harness.parked import places, retry
 from tests.harness.registry import Registry
+from tests.harness.stores.data_files import files, no_bytes
+from tests.harness.uplink import hold
 from tests.harness.uploads import written
-from tests.zonegw.imports.test_imports import (
-    BLOB,
-    files,
-    imported,
-    job_is_over,
-    last_message,
-    method,
-    no_bytes,
-    staged,
-    start,
-)
-from tests.zonegw.sync.test_drainer import hold
 from zonegw.errors import DataUnavailable, GatewayError, StorageFull
 from zonegw.stores.interface import Stored, mint_key
 
 pytestmark = pytest.mark.slow
-
-TO_AMS = OCTETS | {"X-Image-Meta-Store": "ams"}
 
 
 @pytest.mark.parametrize("limits", [{"store_probe_keep_s": 1e-6}])

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from raftreg.client.client import Client
+from tests.harness.cli.in_process import operator
+from tests.harness.copies.deletions import confirmed, holders
 from tests.harness.gateway import Zone, running, until
 from tests.harness.registry import Registry
-from tests.zonegw.blobs.test_cache import operator
-from tests.zonegw.data.test_deletions import confirmed, holders
-from tests.zonegw.imports.test_imports import files, no_bytes
+from tests.harness.stores.data_files import files, no_bytes
 from zonegw.config.limits import Limits
 from zonegw.database.local_store import LocalStore
 from zonegw.database.running_clock import RunningClock

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.zonegw.database.test_catalogue import UUID, Side, image, update
+from tests.harness.database.catalogue import UUID, Side, image, update
 from zonegw.database import folding, overlay
 from zonegw.database.catalogue import key_of
 from zonegw.database.store import Store

@@ -6,13 +6,14 @@ from uuid import UUID
 
 import pytest
 
-from tests.zonegw.database.test_catalogue import image
-from tests.zonegw.group import test_replicated_store
+from tests.harness.database.catalogue import image
+from tests.harness.database.group_log import log
 from zonegw.database import listing, repair, usage
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.group.store import ReplicatedStore
 
-log = test_replicated_store.log
+__all__ = ["log"]  # a fixture
+
 OWNERS = ("p", "q", None)
 
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.harness.gateway import running
-from tests.zonegw.copies.test_replication import BACKUPS, backup, reported
-from tests.zonegw.test_zones_that_end import PROMPT
+from tests.harness.copies.replication import backup, reported
+from tests.harness.gateway import PROMPT, running
+from tests.harness.state.replication import BACKUPS
 
 
 @pytest.mark.slow

@@ -17,9 +17,9 @@ from aiohttp import web
 
 from raftreg.client.client import Client
 from tests.harness.gateway import FORMATS, WAIT_S, Zone, running, seed_block, until
-from tests.zonegw.identity.test_keystone_answers import Keystone, serving, status
-from tests.zonegw.imports.test_imports import job_is_over, method, stage, start
-from tests.zonegw.stores.test_contract import pieces
+from tests.harness.images_api.imports import job_is_over, method, stage, start
+from tests.harness.keystone.scripted import Keystone, serving, status
+from tests.harness.stores.streams import pieces
 from zonegw.config.limits import Limits
 from zonegw.database import local_store
 from zonegw.database.local_store import EXIT_STORAGE, LocalStore

@@ -11,16 +11,10 @@ import pytest
 
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
 from tests.harness.group import Group, group
+from tests.harness.images_api.imports import DIRECT, status_becomes, status_becomes_visible
 from tests.harness.registry import Registry
 
 DATA = random.Random(1).randbytes(3_000_000)
-DIRECT = {"method": {"name": "glance-direct"}}
-
-
-async def status_becomes(zone: Zone, image: dict[str, Any], status: str) -> None:
-    async with asyncio.timeout(60):
-        while (await zone.get(image["self"]))["status"] != status:  # noqa: ASYNC110 - clients poll
-            await asyncio.sleep(0.01)
 
 
 @pytest.mark.slow
@@ -207,13 +201,6 @@ async def test_the_group_is_one_gateway_for_the_registry_and_for_other_zones(tmp
         assert await fra["a"].data(theirs) == DATA
         assert await ams.status("DELETE", theirs["self"]) == 204
         await until(lambda: not any(fra.gateway(name).machine.blobs.cache.used_bytes for name in "abc"), "empty caches")
-
-
-async def status_becomes_visible(zone: Zone, image: dict[str, Any]) -> None:
-    async with asyncio.timeout(60):
-        while await zone.status("GET", image["self"]) != 200:  # noqa: ASYNC110 - clients poll
-            await asyncio.sleep(0.01)
-    await status_becomes(zone, image, "active")
 
 
 @pytest.mark.slow

@@ -12,7 +12,7 @@ import pytest
 from raftreg.raft.pace import Pace
 from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, until
 from tests.harness.group import Group, group
-from tests.zonegw.group.test_any_gateway import DIRECT, status_becomes
+from tests.harness.images_api.imports import DIRECT, status_becomes
 from zonegw.blobs.ledger.garbage import COPIES_TABLE
 from zonegw.group.copies import COPIES_PATH
 

@@ -14,8 +14,8 @@ from raftreg.credentials import certificates
 from raftreg.offline.joining import Token
 from tests.harness.gateway import FORMATS, OCTETS, running, until
 from tests.harness.group import Group, group
+from tests.harness.keystone import scripted
 from tests.harness.registry import Registry, free_ports
-from tests.zonegw.identity import test_keystone_answers as keystones
 from zonegw.errors import ConfigError, DiskDamaged
 from zonegw.group import offline, state
 from zonegw.group.directory import PeerDirectory
@@ -288,19 +288,19 @@ async def test_mistakes_of_an_operator_are_refused_with_what_to_do(tmp_path: Pat
 
 @pytest.mark.slow
 async def test_a_token_that_one_gateway_has_seen_is_good_at_all_while_keystone_is_away(tmp_path: Path) -> None:
-    keystone = keystones.Keystone()
+    keystone = scripted.Keystone()
     keystone.tokens["known"] = ["reader"]
     async with (
-        keystones.listening(tmp_path, keystone) as keys,
+        scripted.listening(tmp_path, keystone) as keys,
         group(tmp_path, methods=("keystone",), more=keys + "token_cache_max_s = 0.001\n") as zone,
     ):
-        assert await keystones.status(zone["b"], "known") == 200
+        assert await scripted.status(zone["b"], "known") == 200
         rows = zone.gateway("c").replica.rows
         await until(lambda: rows.count("tokens") == 1, "the token to reach c")
         working, keystone.tokens = keystone.tokens, dict.fromkeys(("own", "known", "new"), (500, ""))
-        assert [await keystones.status(zone["c"], token) for token in ("known", "new")] == [200, 503]
+        assert [await scripted.status(zone["c"], token) for token in ("known", "new")] == [200, 503]
         keystone.tokens = working | {"known": (404, "")}
-        assert await keystones.status(zone["b"], "known") == 401
+        assert await scripted.status(zone["b"], "known") == 401
         await until(lambda: rows.count("tokens") == 0, "its revocation to reach c")
 
 

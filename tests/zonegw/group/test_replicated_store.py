@@ -3,14 +3,14 @@
 import asyncio
 import contextlib
 import random
-from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import lmdb
 import pytest
 
-from raftreg.storage.view import UnknownLevel, View
+from raftreg.storage.view import UnknownLevel
+from tests.harness.database.group_log import Log, log
 from zonegw.config.limits import Limits
 from zonegw.database.local_store import LocalStore
 from zonegw.database.store import TABLES, Txn
@@ -18,48 +18,10 @@ from zonegw.errors import NotLeader, OutcomeUnknown
 from zonegw.group import state
 from zonegw.group.store import ReplicatedStore, Rows
 
+__all__ = ["log"]  # a fixture
+
 NEIGHBOURS = (TABLES[1], TABLES[2], TABLES[-1])
 KEYS = [b"\x00", b"a", b"a\x00", b"ab", b"b", b"\xff", b"\xff\xff"]
-
-
-class Log:
-    """A state on the disk, and a log whose entries are applied when the test says so."""
-
-    def __init__(self, view: View) -> None:
-        self._view, self._index = view, 0
-        self.waiting: list[tuple[bytes, Callable[[Any], None]]] = []
-
-    def view(self) -> View:
-        return self._view
-
-    def append(self, payload: bytes, done: Callable[[Any], None]) -> None:
-        self.waiting.append((payload, done))
-
-    def wake(self) -> None: ...
-
-    def refusal(self) -> None: ...
-
-    def free_bytes_of_others(self) -> int:
-        return 0
-
-    def damaged(self, table: str) -> None:
-        raise AssertionError(table)
-
-    def apply(self, payload: bytes | None) -> state.Changes | None:
-        self._index += 1
-        return state.apply(self._view, self._index, payload)
-
-    def commit_one(self) -> None:
-        payload, done = self.waiting.pop(0)
-        done(self.apply(payload))
-
-
-@pytest.fixture
-def log(tmp_path: Path) -> Iterator[Log]:
-    with lmdb.open(str(tmp_path / "state"), map_size=1 << 26) as env:
-        database = env.open_db()
-        with env.begin(write=True) as txn:
-            yield Log(View(txn, database))
 
 
 def leader(log: Log, directory: Path) -> ReplicatedStore:

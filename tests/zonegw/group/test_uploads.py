@@ -7,9 +7,9 @@ import pytest
 
 from tests.harness.gateway import FORMATS, OCTETS, until
 from tests.harness.group import group
+from tests.harness.images_api.imports import DIRECT, status_becomes
 from tests.harness.uploads import HeldUpload
 from tests.harness.web_source import web_source
-from tests.zonegw.group.test_any_gateway import DIRECT, status_becomes
 from zonegw.blobs import leases
 from zonegw.blobs.ingest import Ingest
 from zonegw.blobs.ledger.arrivals import Ticket

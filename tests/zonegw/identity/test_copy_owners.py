@@ -12,15 +12,15 @@ import pytest
 from ops.dev.keystone import Keystone, keystone
 from raftreg.client import Client
 from raftreg.service.settings import literal
-from tests.harness.gateway import FORMATS, Zone, running, until
-from tests.zonegw.copies.test_replication import BACKUPS, reported
-from tests.zonegw.copies.test_unreadable_copies import servers_are
-from tests.zonegw.identity import test_keystone
-from tests.zonegw.test_zones_that_end import PROMPT, retire
+from tests.harness.cli.in_process import retire
+from tests.harness.copies.replication import reported, servers_are
+from tests.harness.gateway import FORMATS, PROMPT, Zone, running, until
+from tests.harness.keystone.real import KEYSTONE_MARKS
+from tests.harness.state.replication import BACKUPS
 from zonegw.copies import health_report
 from zonegw.identity import copy_owners
 
-pytestmark = test_keystone.pytestmark
+pytestmark = KEYSTONE_MARKS
 OF_FRA = "0b7e54a1d3c84e6e9a2f61c08d4b93f5"
 
 

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from ops.dev.keystone import PASSWORD, Keystone, keystone
-from raftreg.service.settings import literal
-from tests.harness.gateway import FORMATS, Zone, running
+from tests.harness.gateway import FORMATS, Zone
+from tests.harness.keystone.real import KEYSTONE_MARKS, zone_with
 
-pytestmark = [pytest.mark.needs("openstack"), pytest.mark.timeout(600)]
+pytestmark = KEYSTONE_MARKS
 
 
 @pytest.fixture(scope="module")
@@ -24,18 +23,6 @@ def users(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Keystone]:
         server.add_user("alice", "demo", "member")
         server.add_user("bob", "other", "member")
         yield server
-
-
-@contextlib.asynccontextmanager
-async def zone_with(users: Keystone, directory: Path, *lines: str) -> AsyncIterator[Zone]:
-    """A gateway that accepts static tokens and those of this Keystone; `lines` are further settings of
-    [auth.keystone]."""
-    text = "\n".join([
-        "[auth.keystone]", f"url = {literal(users.auth_url)}", 'user = "zonegw"', 'project = "service"',
-        f"password_file = {literal(str(users.password_file))}", "wait_max_s = 60", *lines,
-    ])  # fmt: skip
-    async with running(directory, methods=("tokens", "keystone"), more=text) as zone:
-        yield zone
 
 
 async def status(zone: Zone, token: str, path: str = "/v2/images", method: str = "GET", **headers: str) -> int:

@@ -8,8 +8,8 @@ from pathlib import Path
 from aiohttp import web
 
 from tests.harness.gateway import until
-from tests.zonegw.identity.test_keystone_answers import Keystone as Answers
-from tests.zonegw.identity.test_keystone_answers import serving, status
+from tests.harness.keystone.scripted import Keystone as Answers
+from tests.harness.keystone.scripted import serving, status
 
 
 async def test_fresh_tokens_of_one_address_wait_for_a_slow_keystone_and_keep_their_connections(tmp_path):

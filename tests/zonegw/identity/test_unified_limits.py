@@ -9,12 +9,11 @@ from typing import Any
 import pytest
 
 from ops.dev.keystone import Keystone, keystone
+from tests.harness.images_api.quotas import usage_shown
+from tests.harness.keystone.real import KEYSTONE_MARKS, zone_with
 from tests.harness.registry import until
-from tests.zonegw.identity import test_keystone
-from tests.zonegw.identity.test_keystone import zone_with
-from tests.zonegw.images.test_quotas import usage_shown
 
-pytestmark = test_keystone.pytestmark
+pytestmark = KEYSTONE_MARKS
 
 
 @pytest.fixture

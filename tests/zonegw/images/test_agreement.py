@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from raftreg.state import commands
 from raftreg.state.validators import image_rules
 from tests.harness.gateway import Zone, queued_commands
+from tests.harness.state.validation import valid_for_the_registry
 from zonegw.images.attributes import CONTAINER_FORMATS, DISK_FORMATS, VISIBILITIES
 
 BODIES: list[dict[str, Any]] = [
@@ -20,11 +20,6 @@ BODIES: list[dict[str, Any]] = [
     {"tags": [str(n) for n in range(128)]},
     {"min_disk": 2**31 - 1, "min_ram": 0, "protected": True, "os_hidden": True},
 ]
-
-
-def valid_for_the_registry(command: dict[str, Any]) -> None:
-    image = {name: value for name, value in command.get("image", {}).items() if value is not None}
-    commands.validate(command | ({"image": image} if image else {}))
 
 
 @pytest.mark.slow

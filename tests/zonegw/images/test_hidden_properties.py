@@ -10,20 +10,9 @@ from typing import Any
 import pytest
 
 from tests.harness.gateway import PATCH_TYPE, Zone, running, seed_block
-from zonegw.access.property_protection import OPERATIONS
+from tests.harness.images_api.protections import rules
 
 HIDDEN = {"x_secret": "hunter2", "x_billing": "b" * 3000, **{f"x_billing{n}": "1" for n in range(30)}}
-
-
-def rules(**roles: list[str]) -> str:
-    """Protections: `roles` may do something with x_secret, all may do all with the properties that are not hidden."""
-    secret = {operation: roles.get(operation, ["admin"]) for operation in OPERATIONS}
-    billing, free = ({operation: [role] for operation in OPERATIONS} for role in ("admin", "@"))
-    text = ""
-    for pattern, row in (("x_secret", secret), ("x_billing.*", billing), (".*", free)):
-        text += f'[[property_protections]]\npattern = "{pattern}"\n'
-        text += "".join(f"{operation} = {json.dumps(allowed)}\n" for operation, allowed in row.items())
-    return text
 
 
 def patch(*operations: tuple[str, str, str]) -> dict[str, Any]:

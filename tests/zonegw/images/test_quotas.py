@@ -11,9 +11,11 @@ import pytest
 from raftreg.client.client import Client
 from raftreg.service.settings import read
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, size_of, until
+from tests.harness.images_api.imports import imported, last_message, method, stage, staged, start
+from tests.harness.images_api.quotas import usage_shown
 from tests.harness.registry import Registry
+from tests.harness.stores.data_files import files, no_bytes
 from tests.harness.web_source import web_source
-from tests.zonegw.imports.test_imports import files, imported, last_message, method, no_bytes, stage, staged, start
 from zonegw.config.limits import MIB
 from zonegw.config.quotas import QuotaRules
 from zonegw.database import usage
@@ -22,12 +24,6 @@ from zonegw.errors import ConfigError
 
 async def put(zone: Zone, image: dict[str, Any], data: Any, **options: Any) -> int:
     return await zone.status("PUT", f"{image['self']}/file", data=data, headers=OCTETS, **options)
-
-
-async def usage_shown(zone: Zone, **options: Any) -> dict[str, tuple[int, int]]:
-    """(limit, usage) by name."""
-    rows = (await zone.get("/v2/info/usage", **options))["usage"]
-    return {name: (row["limit"], row["usage"]) for name, row in rows.items()}
 
 
 def counted(zone: Zone) -> dict[str, usage.Usage]:

@@ -21,9 +21,9 @@ from raftreg.state.validators.image_rules import (
 )
 from raftreg.state.validators.image_rules import WIDE as WIDE_RULES
 from tests.harness.gateway import FORMATS, Zone, queued_commands, running, settings
-from tests.zonegw.images.test_agreement import valid_for_the_registry
-from tests.zonegw.images.test_hidden_properties import rules
-from tests.zonegw.imports.test_imports import stage
+from tests.harness.images_api.imports import stage
+from tests.harness.images_api.protections import rules
+from tests.harness.state.validation import valid_for_the_registry
 from zonegw.access.identity import ACTOR_ROLES_MAX, Identity
 from zonegw.config.limits import ITEMS_MAX, METADATA_MAX_BYTES, NAME_MAX_CHARS
 from zonegw.database.store import pack

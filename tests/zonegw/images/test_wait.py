@@ -9,7 +9,7 @@ import pytest
 
 from raftreg.client.client import Client
 from tests.harness.gateway import OCTETS, PATCH_TYPE, Zone, queued_commands, running
-from tests.zonegw.sync.test_drainer import fence, hold
+from tests.harness.uplink import fence, hold
 
 WAIT = "?wait=registry&timeout=10"
 SHARED = {"name": "n", "disk_format": "raw", "container_format": "bare", "visibility": "shared"}

@@ -1,6 +1,5 @@
 """Staging and imports into this zone, without a registry."""
 
-import os
 import ssl
 from pathlib import Path
 from typing import Any
@@ -10,65 +9,13 @@ import pytest
 
 from raftreg.offline import init as cluster_init
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
+from tests.harness.images_api.imports import BLOB, imported, job_is_over, last_message, method, stage, staged, start
 from tests.harness.registry import registry
+from tests.harness.stores.data_files import files, no_bytes
 from tests.harness.web_source import INTERNAL, web_source
-from zonegw.blobs.mounts import IDENTITY_FILE
 from zonegw.config.limits import MIB
 
 pytestmark = pytest.mark.slow
-
-BLOB = os.urandom(2 * MIB + 11)
-
-
-def method(name: str, **more: Any) -> dict[str, Any]:
-    return {"method": {"name": name, **more}}
-
-
-async def stage(zone: Zone, image: dict[str, Any], data: Any, **options: Any) -> int:
-    return await zone.status("PUT", f"{image['self']}/stage", data=data, headers=OCTETS, **options)
-
-
-async def staged(zone: Zone, data: Any) -> dict[str, Any]:
-    """A new image with staged data."""
-    image = await zone.create(name="n", **FORMATS)
-    assert await stage(zone, image, data) == 204
-    return image
-
-
-async def start(zone: Zone, image: dict[str, Any], body: Any, **options: Any) -> int:
-    return await zone.status("POST", f"{image['self']}/import", json=body, **options)
-
-
-def job_is_over(zone: Zone, image: dict[str, Any]) -> bool:
-    job = zone.gateway.activity.jobs.latest_committed(image["id"])
-    return job is not None and job.done
-
-
-async def imported(zone: Zone, image: dict[str, Any], body: Any, **options: Any) -> dict[str, Any]:
-    """Import and wait for the end. Returns the image."""
-    assert await start(zone, image, body, **options) == 202
-    await until(lambda: job_is_over(zone, image), "the import to end")
-    shown: dict[str, Any] = await zone.get(image["self"], user=options.get("user", "alice"))
-    return shown
-
-
-async def last_message(zone: Zone, image: dict[str, Any]) -> str:
-    task = (await zone.get(f"{image['self']}/tasks"))["tasks"][0]
-    assert task["status"] == "failure"
-    return str(task["message"])
-
-
-def files(zone: Zone) -> list[Path]:
-    """All files with data in the data store, complete and incomplete."""
-    return data_files(zone.gateway.blobs.own_stores.local.directory)
-
-
-def data_files(directory: Path) -> list[Path]:
-    return [path for path in directory.rglob("*") if path.is_file() and path.name != IDENTITY_FILE]
-
-
-async def no_bytes(zone: Zone) -> None:
-    await until(lambda: not files(zone) and zone.gateway.blobs.own_stores.local.used_bytes == 0, "all bytes to go")
 
 
 async def test_staged_data_can_be_imported_while_the_zone_is_offline(zone: Zone) -> None:

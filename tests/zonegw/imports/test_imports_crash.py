@@ -11,11 +11,12 @@ import aiohttp
 import pytest
 
 from chaos.cluster import processes
+from tests.harness.cli.processes import process
 from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, plain_tokens, running, until
+from tests.harness.images_api.imports import BLOB, imported, job_is_over, method
 from tests.harness.registry import Registry
+from tests.harness.stores.data_files import files, no_bytes
 from tests.harness.web_source import web_source
-from tests.zonegw.imports.test_imports import BLOB, files, imported, job_is_over, method, no_bytes
-from tests.zonegw.test_crash import process
 from zonegw.stores.interface import Stored
 
 # Processes are started, killed and restarted.

@@ -6,8 +6,9 @@ from pathlib import Path
 from typing import Any
 
 from tests.harness.gateway import FORMATS, Zone, running, until
+from tests.harness.images_api.imports import BLOB, imported, job_is_over, method, staged, start
+from tests.harness.stores.data_files import files
 from tests.harness.web_source import web_source
-from tests.zonegw.imports.test_imports import BLOB, files, imported, job_is_over, method, staged, start
 from zonegw.database.store import Txn
 from zonegw.errors import Conflict, StorageFull
 from zonegw.images.import_jobs import Job

@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 from tests.harness.gateway import FORMATS, Zone, running, until
+from tests.harness.images_api.imports import job_is_over
+from tests.harness.stores.data_files import files, no_bytes
 from tests.harness.web_source import INTERNAL, WebSource, web_source
-from tests.zonegw.imports.test_imports import files, job_is_over, no_bytes
 
 pytestmark = pytest.mark.slow
 

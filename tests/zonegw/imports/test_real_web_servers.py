@@ -12,11 +12,11 @@ import uvloop
 from raftreg.listeners.event_loop import Loop
 from tests.harness.closing_server import FRAMINGS
 from tests.harness.gateway import FORMATS, running
+from tests.harness.images_api.imports import imported, last_message, method
 from tests.harness.private_ca import certified
 from tests.harness.registry import free_ports
 from tests.harness.web_servers import nginx, tinyproxy
-from tests.zonegw.imports.test_imports import imported, last_message, method
-from tests.zonegw.imports.test_whole_downloads import RULES
+from tests.harness.web_source import RULES
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, DataUnavailable
 from zonegw.imports import web_download

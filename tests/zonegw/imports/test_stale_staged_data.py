@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
+from tests.harness.copies.cache import ams_of
 from tests.harness.gateway import FORMATS, OCTETS, Zone, until
+from tests.harness.images_api.imports import imported, method, stage
 from tests.harness.registry import Registry
-from tests.zonegw.blobs.test_cache import ams_of
-from tests.zonegw.imports.test_imports import files, imported, method, stage
+from tests.harness.stores.data_files import files
 from zonegw.errors import Conflict
 from zonegw.imports.runner import Import
 

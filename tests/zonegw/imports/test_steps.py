@@ -21,9 +21,9 @@ import zstandard
 from tests.harness import disk_images
 from tests.harness.gateway import OCTETS, running, settings, until
 from tests.harness.group import group
+from tests.harness.images_api.imports import imported, job_is_over, last_message, method, stage, start, status_becomes
+from tests.harness.stores.data_files import files, no_bytes
 from tests.harness.web_source import web_source
-from tests.zonegw.group.test_any_gateway import status_becomes
-from tests.zonegw.imports.test_imports import files, imported, job_is_over, last_message, method, no_bytes, stage, start
 from zonegw.errors import ConfigError
 from zonegw.imports import preparation, runner, worker, workspace
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import gzip
-import ipaddress
 import random
 
 import pytest
@@ -10,13 +9,12 @@ import pytest
 from raftreg.listeners.event_loop import Loop
 from tests.harness.closing_server import FRAMINGS, closing_server, framed
 from tests.harness.private_ca import certified
-from zonegw.config.imports import WebRules
+from tests.harness.web_source import RULES
 from zonegw.config.limits import Limits
 from zonegw.errors import DataUnavailable
 from zonegw.imports.web_download import WebDownload
 
 DATA = random.Random(1).randbytes(1_500_000)
-RULES = WebRules(allowed_ports=(), allow_internal=(ipaddress.ip_network("127.0.0.1"),))
 
 
 @pytest.fixture(scope="module")

@@ -4,18 +4,14 @@ import pytest
 
 from chaos.cluster.ports import Reservation
 from tests.harness.gateway import running, until
-from tests.zonegw.blobs.test_adopted_data import adopted
+from tests.harness.images_api.locations import adopted
+from tests.harness.rabbitmq import table
 from zonegw.access.identity import Identity
 from zonegw.blobs.data import Data
 from zonegw.config.notifications import NotificationRules
 from zonegw.errors import ConfigError, OutcomeUnknown
 from zonegw.images.writes import Request
 from zonegw.notifications import broker, outbox
-
-
-def table(directory, url, more=""):
-    (directory / "url").write_text(url)
-    return f'[notifications]\ntransport_url_file = "{directory}/url"\n{more}\n'
 
 
 @pytest.fixture

@@ -19,8 +19,7 @@ from ops.dev.rabbitmq import RabbitMq
 from raftreg.service.settings import to_toml
 from tests.harness.gateway import FORMATS, WAIT_S, running, until
 from tests.harness.group import group
-from tests.harness.rabbitmq import rabbitmq
-from tests.zonegw.notifications.test_outbox import table
+from tests.harness.rabbitmq import rabbitmq, table
 from zonegw.cli.from_glance.translation import translate_config
 from zonegw.notifications import broker
 

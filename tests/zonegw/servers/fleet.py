@@ -11,10 +11,10 @@ from msgspec.structs import replace
 from raftreg.model.server_description import DELETED, described
 from raftreg.state import queries
 from raftreg.state.servers import retained_copies
+from tests.harness.servers.examples import nova_server, own_backups
+from tests.harness.state.replication import ZONES, copy, joining, lease, rule, settle
+from tests.harness.state.servers import ADMIN, HOUR_US
 from tests.harness.state_life import RAISES, create, delete, location, update
-from tests.raftreg.state.test_rules import ZONES, copy, joining, rule, settle
-from tests.raftreg.state.test_servers import ADMIN, HOUR_US, lease
-from tests.zonegw.servers.examples import nova_server, own_backups
 from zonegw.data.backups import is_made_in, row_of
 from zonegw.servers.adapters.cinder_records import CinderVolume
 from zonegw.servers.backup.new_point import NewPoint

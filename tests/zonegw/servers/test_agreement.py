@@ -14,10 +14,9 @@ from raftreg.state import queries
 from raftreg.state.copies import places
 from raftreg.state.servers import retained_copies, rows
 from raftreg.state.servers.report import Report
+from tests.harness.state.replication import BACKUPS, ZONES, copy, joining, lease, retire, rule, settle
+from tests.harness.state.servers import ADMIN, HOUR_US, NO_DOUBTS, TENANT, finding, listed
 from tests.harness.state_life import RAISES, Life, a_state, create, delete, location, update
-from tests.raftreg.state.test_findings import finding
-from tests.raftreg.state.test_rules import ZONES, copy, joining, retire, rule, settle
-from tests.raftreg.state.test_servers import ADMIN, BACKUPS, HOUR_US, NO_DOUBTS, TENANT, lease, listed
 from tests.zonegw.servers.fleet import Fleet, Guest
 from zonegw.data.backups import is_made_in, row_of
 from zonegw.servers.jobs import Outcome, VolumeOutcome

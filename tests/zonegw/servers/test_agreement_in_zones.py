@@ -6,22 +6,23 @@ import time
 import pytest
 
 from raftreg.model.server_description import described
+from tests.harness.cli.in_process import raftreg
+from tests.harness.copies.replication import backup, disk
+from tests.harness.copies.two_zones import WEEK_S, site
 from tests.harness.gateway import FORMATS, until
 from tests.harness.registry import until as until_registry
-from tests.zonegw.copies import test_last_copies
-from tests.zonegw.copies.test_last_copies import WEEK_S
-from tests.zonegw.copies.test_replication import BACKUPS, backup, disk
-from tests.zonegw.servers.examples import ID
-from tests.zonegw.servers.test_gateway import listed
-from tests.zonegw.test_zones_that_end import raftreg
+from tests.harness.servers.backup_list import listed
+from tests.harness.servers.examples import ID
+from tests.harness.state.replication import BACKUPS
 from zonegw.blobs import places
 from zonegw.servers.jobs import Outcome
 from zonegw.servers.model.backups import by_server
 from zonegw.servers.restore.options import RestoreOptions
 from zonegw.servers.restore.point_selection import choose_point
 
+__all__ = ["site"]  # a fixture
+
 pytestmark = pytest.mark.slow
-site = test_last_copies.site
 
 
 async def planned(site, **wanted):

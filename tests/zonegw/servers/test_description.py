@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S, address, properties, server, typed
+from tests.harness.servers.examples import DAY_S, ID, MONDAY_S, address, properties, server, typed
 from zonegw.database.store import pack
 from zonegw.servers.backup.server_settings import describe
 from zonegw.servers.model.description import Network, description_in

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S, backup, nova_server
-from tests.zonegw.servers.test_networks import SOURCE, matched
+from tests.harness.servers.examples import DAY_S, ID, MONDAY_S, backup, nova_server
+from tests.harness.servers.restore_plans import SOURCE, matched
 from zonegw.servers.backup.free_text import TextFilter
 from zonegw.servers.backup.new_point import NewPoint
 from zonegw.servers.backup.options import NO_BACKUP, Selection

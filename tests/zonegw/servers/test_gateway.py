@@ -1,29 +1,23 @@
 """What a gateway tells `zonegw server`, with a real registry."""
 
-import msgspec
 import pytest
 
 from raftreg.service.settings import to_toml
+from tests.harness.copies.replication import disk
+from tests.harness.copies.two_zones import WEEK_S, site
 from tests.harness.gateway import until
-from tests.zonegw.copies.test_last_copies import DEDUPLICATED, WEEK_S, site  # noqa: F401
-from tests.zonegw.copies.test_replication import BACKUPS, disk
+from tests.harness.servers.backup_list import listed
+from tests.harness.state.replication import BACKUPS
+from tests.harness.stores.entries import DEDUPLICATED
 from zonegw.blobs.ledger import owners, trash
 from zonegw.data import backups
-from zonegw.servers.model.backups import Backup
+
+__all__ = ["site"]  # a fixture
 
 pytestmark = pytest.mark.slow
 
 
-async def listed(zone, made_in):
-    found, query = [], ""
-    while query is not None:
-        page = await zone.get(f"/zonegw/v1/backups?zone={made_in}{query}", user="root")
-        found += msgspec.convert(page["backups"], list[Backup])
-        query = page["next"] and f"&after={page['next']}"
-    return sorted(found, key=lambda one: one.created_us)
-
-
-async def test_a_zone_lists_and_lends_its_copies_without_the_registry_and_only_for_administrators(site, monkeypatch):  # noqa: F811
+async def test_a_zone_lists_and_lends_its_copies_without_the_registry_and_only_for_administrators(site, monkeypatch):
     monkeypatch.setattr(backups, "_PAGE_IMAGES", 2)
     await site.client.set_rule("backups", BACKUPS | {"keep_s": WEEK_S})
     await site.fra.create_active(b"no backup")
@@ -64,7 +58,7 @@ async def test_a_zone_lists_and_lends_its_copies_without_the_registry_and_only_f
 
 
 @pytest.mark.needs("ceph")
-async def test_nova_on_ceph_is_told_to_download_a_backup_that_cannot_be_copied(site, ceph):  # noqa: F811
+async def test_nova_on_ceph_is_told_to_download_a_backup_that_cannot_be_copied(site, ceph):
     """Nova downloads an image after a 409 for its copy, and fails the build after any other refusal."""
     await site.client.set_rule("backups", BACKUPS | {"keep_s": WEEK_S})
     stores = f"{DEDUPLICATED}default = true\n[[stores]]\n{to_toml(ceph.store(pool=ceph.new_pool()))}"
@@ -87,7 +81,7 @@ async def test_nova_on_ceph_is_told_to_download_a_backup_that_cannot_be_copied(s
     assert (await copy(tuesday), await site.ams.data(tuesday)) == (409, disk(1))
 
 
-async def test_a_policy_that_lets_everybody_operate_lets_nobody_lend_the_backup_of_another(site):  # noqa: F811
+async def test_a_policy_that_lets_everybody_operate_lets_nobody_lend_the_backup_of_another(site):
     await site.client.set_rule("backups", BACKUPS | {"keep_s": WEEK_S})
     await site.restart("ams", more='[policy]\noperate_zone = ""\n')
     monday = await site.rotate(0, visibility="community")

@@ -2,8 +2,9 @@
 
 import pytest
 
+from tests.harness.state.replication import lease
+from tests.harness.state.servers import listed
 from tests.harness.state_life import Life, a_state
-from tests.raftreg.state.test_servers import lease, listed
 from tests.zonegw.servers.fleet import Fleet, Guest
 from zonegw.servers.backup.deleted_servers import inherited_points
 from zonegw.servers.model.lineage import Lineage

@@ -10,50 +10,27 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from tests.zonegw.servers.examples import ID, MONDAY_S, address, backup, nova_server
-from tests.zonegw.servers.test_plan import flavor
-from zonegw.servers.adapters.neutron_records import Backend
+from tests.harness.servers.examples import ID, MONDAY_S, address, backup, nova_server
+from tests.harness.servers.restore_plans import DETAILS, FLAVOR, PORT, PUBLIC, SOURCE, matched
 from zonegw.servers.backup.server_settings import details_of
 from zonegw.servers.model.backups import by_server
-from zonegw.servers.model.description import Description, Flavor, properties_of
+from zonegw.servers.model.description import Description, properties_of
 from zonegw.servers.model.details import FORMAT, UNATTACHED_FORMAT, KeyPair, details_in, pieces_of
 from zonegw.servers.model.topology import (
-    FloatingIp,
     Group,
     Interface,
     Network,
     Pair,
-    Pool,
     Port,
     Router,
     Rule,
-    ServerGroup,
     Subnet,
     Topology,
 )
-from zonegw.servers.restore.matching import Matcher, Offer
 from zonegw.servers.restore.networks.counterparts import Counterparts
 from zonegw.servers.restore.networks.firewall import uncovered_rules
 from zonegw.servers.restore.networks.missing_resources import plan_missing_resources
 from zonegw.servers.restore.newer_backups import NewerBackups, added_exposures
-from zonegw.servers.restore.options import NameMap
-
-FLAVOR = Flavor("m1.small", 1, 2048, 20)
-PUBLIC = Network(id="public", name="public", owner="admin", is_external=True)
-PORT = Port(id="port", network_id="net", mac_address="fa:16:3e:00:00:01", addresses=["192.168.1.77"], device=ID)
-SOURCE = [
-    PUBLIC,
-    Network(id="net", name="private"),
-    Subnet(id="subnet", network_id="net", cidr="192.168.1.0/24", allocation_pools=[Pool("192.168.1.2", "192.168.1.9")]),
-    Router(id="router", gateway="public"),
-    Interface(id="link", router_id="router", subnet_id="subnet", address="192.168.1.1"),
-    Group(id="www", name="www", rules=[Rule("ingress", "IPv4", "tcp", 80, 80, None, "www")]),
-    Group(id="unused", name="unused", rules=[Rule("ingress", "IPv4", remote_ip_prefix="10.0.0.0/8")]),
-    ServerGroup(id="apart", name="apart", policy="anti-affinity", members=[ID]),
-    replace(PORT, security_groups=["www"]),
-    FloatingIp(id="ip", floating_network_id="public", port_id="port", fixed_ip_address="192.168.1.77"),
-]
-DETAILS = details_of(nova_server(), Topology(SOURCE))
 
 
 def read(pieces, version=FORMAT):
@@ -66,12 +43,6 @@ def packed(data):
 
 def supplied(target, details=DETAILS, names=None):
     return plan_missing_resources(details.topology(), Counterparts(details.topology(), target, names or {}, []))
-
-
-def matched(target, details=DETAILS, hosts=1, pairs=None, **backend):
-    offer = Offer([flavor("m1.small", extra_specs={})], target, hosts, pairs or {}, bool, backend=Backend(**backend))
-    matcher = Matcher(offer, NameMap(), [], [])
-    return matcher.match_details(backup(), FLAVOR, details, None, floating=True)
 
 
 def test_details_hold_the_whole_project_and_count_only_in_their_format_and_complete():

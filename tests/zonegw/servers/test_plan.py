@@ -5,9 +5,9 @@ import re
 import pytest
 
 from raftreg.model.server_description import described
-from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S, address, backup, server
+from tests.harness.servers.examples import DAY_S, ID, MONDAY_S, address, backup, server
+from tests.harness.servers.restore_plans import flavor
 from zonegw.errors import ConfigError
-from zonegw.servers.adapters.nova_records import NovaFlavor
 from zonegw.servers.jobs import Outcome
 from zonegw.servers.model.backups import by_server
 from zonegw.servers.model.topology import Group, Network, Pool, Subnet, Topology
@@ -110,10 +110,6 @@ def test_only_an_administrators_image_can_be_the_backup_of_another_projects_serv
 def test_edited_names_and_ids_reach_nova_only_in_a_form_that_it_accepts():
     assert chosen(backup(shown=server(name=' "a"\n\x1b語😀 '))).name == '"a"  語'
     assert chosen(backup(server="../flavors?x,y")).result == "left out"
-
-
-def flavor(name, ram=2048, disk=20, **more):
-    return NovaFlavor(f"id of {name}", name, 1, ram, disk, **more)
 
 
 def network(name, **fields):

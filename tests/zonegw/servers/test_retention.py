@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from raftreg.model.recovery_points import DISK, ORDER
 from raftreg.model.server_description import DESCRIBED, described
-from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S, own_backups
+from tests.harness.servers.examples import DAY_S, ID, MONDAY_S, own_backups
 from zonegw.servers.backup.rotation import to_delete
 from zonegw.servers.model.retention import Policy, decide
 

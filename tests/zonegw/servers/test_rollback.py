@@ -4,7 +4,7 @@ from itertools import product
 
 import pytest
 
-from tests.zonegw.servers.examples import ID
+from tests.harness.servers.examples import ID
 from zonegw.servers.adapters.nova_records import Action
 from zonegw.servers.model.description import is_own_tag
 from zonegw.servers.rollback.progress import SHELVED, TAGS_MAX, Progress, Situation, Step, is_expected, next_step

@@ -11,7 +11,7 @@ import pytest
 from rich.console import Console
 
 from tests.harness.guide import blocks_of
-from tests.zonegw.servers.examples import ID, nova_server
+from tests.harness.servers.examples import ID, nova_server
 from zonegw.cli import main
 from zonegw.cli import server as command
 from zonegw.cli.server import arguments, backup, report

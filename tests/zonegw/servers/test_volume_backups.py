@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.zonegw.servers.examples import DATA, ID, MONDAY_S, ROOT, night, nova_server, own_backups
-from tests.zonegw.servers.test_volumes import planned
+from tests.harness.servers.examples import DATA, ID, MONDAY_S, ROOT, night, nova_server, own_backups
+from tests.harness.servers.restore_plans import planned
 from zonegw.servers.adapters.cinder_records import CinderVolume, Snapshot
 from zonegw.servers.backup.attached_volumes import why_no_point
 from zonegw.servers.backup.rotation import to_delete

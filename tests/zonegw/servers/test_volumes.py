@@ -5,14 +5,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.zonegw.servers.examples import DATA, ID, MONDAY_S, ROOT, backup, night, server
+from tests.harness.servers.examples import DATA, ID, MONDAY_S, ROOT, backup, night, server
+from tests.harness.servers.restore_plans import planned
 from zonegw.servers.adapters.cinder_records import Attachment, CinderVolume, ListedAttachment, VolumeType
 from zonegw.servers.errors import ServerError
-from zonegw.servers.jobs import Outcome
 from zonegw.servers.model.backups import Series
 from zonegw.servers.model.volumes import Volume
 from zonegw.servers.restore.options import RestoreOptions
-from zonegw.servers.restore.point_selection import add_volumes, choose_point, newest_volume_backups
+from zonegw.servers.restore.point_selection import newest_volume_backups
 from zonegw.servers.restore.volume_plan import VolumeOffer, VolumePlan, surviving_originals
 from zonegw.servers.restore.volumes import VolumeCreator
 
@@ -22,12 +22,6 @@ def cloud_with(volume):
         list_volumes=lambda **_: [volume], get_volume=lambda _: volume, list_cached_copies=lambda _: []
     )
     return SimpleNamespace(user="me", cinder=cinder, keystone=SimpleNamespace(member_token=str))
-
-
-def planned(backups, **options):
-    plan = choose_point(Series("demo", ID, backups[::-1]), RestoreOptions("fra", **options), bool, Outcome(ID, "", ""))
-    add_volumes(plan, dict)
-    return plan
 
 
 @pytest.mark.parametrize(

@@ -10,8 +10,8 @@ import pytest
 from ops.dev import glance
 from ops.dev import keystone as keystone_server
 from ops.dev.keystone import Keystone, keystone
-from tests.zonegw.stores.s3_servers import S3Server, rgw, seaweed
-from tests.zonegw.stores.swift_server import Swift, swift
+from tests.harness.stores.s3_servers import S3Server, rgw, seaweed
+from tests.harness.stores.swift_server import Swift, swift
 
 
 @pytest.fixture(scope="package")

@@ -5,16 +5,16 @@ import asyncio
 import pytest
 
 from tests.harness.ceph import entry as pool_entry
-from tests.harness.gateway import FORMATS, OCTETS, running, seed_block
-from tests.zonegw.copies.test_replication import backup, disk, reported
-from tests.zonegw.imports.test_imports import BLOB, imported, method
-from tests.zonegw.stores.test_changed_entries import ACCEPTED, check, entry
-from tests.zonegw.stores.test_several_stores import put
-from tests.zonegw.test_zones_that_end import PROMPT, raftreg
+from tests.harness.cli.in_process import raftreg
+from tests.harness.copies.replication import backup, disk, reported
+from tests.harness.gateway import FORMATS, OCTETS, PROMPT, running, seed_block
+from tests.harness.images_api.imports import BLOB, imported, method
+from tests.harness.images_api.uploads import put_in_store
+from tests.harness.stores.entries import ACCEPTED, check, directory_entry
 
 pytestmark = pytest.mark.slow
 
-DEDUPLICATING = entry("backups", "backups", "deduplicate = true")
+DEDUPLICATING = directory_entry("backups", "backups", "deduplicate = true")
 FOR_BACKUPS = DEDUPLICATING + "backups = true\n"
 
 
@@ -54,14 +54,14 @@ async def test_backups_and_their_replicas_stay_out_of_ceph_unless_it_is_named(tm
         assert await stores_of(ams, standby) == {"fra.backups", "ams.ceph"}
 
         named = await fra.create(**FORMATS, image_type="backup")
-        assert await put(fra, named, BLOB, "fra.ceph") == 204
+        assert await put_in_store(fra, named, BLOB, "fra.ceph") == 204
         for image in (named, await fra.create_active(BLOB), await backup(fra, 2, image_type="snapshot")):
             assert await stores_of(fra, image) == {"fra.ceph"}
 
 
 async def test_imports_and_version_1_use_the_store_for_backups_but_copy_image_does_not(tmp_path):
     seed_block(tmp_path, 1, 10)
-    async with running(tmp_path, more=entry() + FOR_BACKUPS) as zone:
+    async with running(tmp_path, more=directory_entry() + FOR_BACKUPS) as zone:
         fields = {"disk_format": "raw", "container_format": "bare", "property-image_type": "backup"}
         headers = OCTETS | {f"x-image-meta-{name}": value for name, value in fields.items()}
         assert await zone.status("POST", "/v1/images", data=BLOB, headers=headers) == 201
@@ -75,9 +75,9 @@ async def test_imports_and_version_1_use_the_store_for_backups_but_copy_image_do
 
 async def test_config_check_warns_only_if_backups_miss_deduplication_without_a_choice(tmp_path):
     warning = "backups go to the default store images"
-    async with running(tmp_path, more=entry() + DEDUPLICATING) as zone:
+    async with running(tmp_path, more=directory_entry() + DEDUPLICATING) as zone:
         assert await stores_of(zone, await backup(zone, 0)) == {"fra.images"}
-    assert warning in await check(tmp_path, entry() + DEDUPLICATING, ACCEPTED)
-    chosen = entry(more="backups = true") + DEDUPLICATING
-    for stores in (entry(), entry() + FOR_BACKUPS, DEDUPLICATING + entry(), chosen):
+    assert warning in await check(tmp_path, directory_entry() + DEDUPLICATING, ACCEPTED)
+    chosen = directory_entry(more="backups = true") + DEDUPLICATING
+    for stores in (directory_entry(), directory_entry() + FOR_BACKUPS, DEDUPLICATING + directory_entry(), chosen):
         assert "backups go to" not in await check(tmp_path, stores, ACCEPTED)

@@ -10,14 +10,14 @@ from chaos.cluster.processes import ProcessError
 from raftreg.service.settings import to_toml
 from tests.harness.gateway import running, until
 from tests.harness.guide import blocks_of
-from tests.zonegw.stores import test_rbd
-from tests.zonegw.stores.test_contract import read
-from tests.zonegw.stores.test_rbd import DATA, SMALL, soon, store_in, written
+from tests.harness.stores.rbd import CEPH_MARKS, DATA, SMALL, pool, soon, store_in, written
+from tests.harness.stores.streams import read
 from zonegw.errors import DataUnavailable
 from zonegw.stores import checks
 
-pytestmark = test_rbd.pytestmark
-pool = test_rbd.pool
+__all__ = ["pool"]  # a fixture
+
+pytestmark = CEPH_MARKS
 
 
 def conf_with(ceph, directory, *lines):

@@ -12,22 +12,17 @@ import pytest
 
 from tests.formats.make import HERE
 from tests.harness.ceph import entry as pool_entry
-from tests.harness.gateway import NOWHERE, running, settings, until
+from tests.harness.cli.in_process import said
+from tests.harness.gateway import NOWHERE, running, until
 from tests.harness.group import group
-from tests.system.test_first_gateway import said
-from tests.zonegw.stores import test_in_gateways as remote
-from tests.zonegw.stores import test_rbd
+from tests.harness.stores.entries import ACCEPTED, REFUSED, check, directory_entry, entry
+from tests.harness.stores.rbd import pool
 from zonegw.cli.main import main
 from zonegw.stores.interface import mint_key
 
+__all__ = ["pool"]  # a fixture
+
 pytestmark = pytest.mark.slow
-
-ACCEPTED, REFUSED = 0, 2
-pool = test_rbd.pool
-
-
-def entry(name: str = "images", directory: str = "images", more: str = "") -> str:
-    return f'[[stores]]\nname = "{name}"\ntype = "filesystem"\ndirectory = "{directory}"\n{more}\n'
 
 
 async def upload(at: Path, stores: str, count: int = 2) -> None:
@@ -36,26 +31,19 @@ async def upload(at: Path, stores: str, count: int = 2) -> None:
             await zone.create_active(b"image %d" % number)
 
 
-async def check(at: Path, stores: str, status: int, top: str = "") -> str:
-    settings(at, more=stores)
-    file = at / "zonegw.toml"
-    file.write_text(top + file.read_text())
-    return await asyncio.to_thread(said, main, "config", "check", "--config", file, status=status)
-
-
 def contents(at: Path) -> dict[Path, bytes | bool]:
     return {path: path.is_file() and path.read_bytes() for path in at.rglob("*") if path.name != "zonegw.toml"}
 
 
 MISTAKES = {
-    "dropped": (entry(), ""),
-    "renamed": (entry(), entry("imgs")),
-    "mistyped": (entry(), entry(directory="typo")),
-    "deduplicated": (entry(more="deduplicate = true"), entry(directory="typo")),
-    "swapped": (entry() + entry("b", "b"), entry(directory="b") + entry("b")),
-    "given to another zone": (entry(), entry(more='zone = "ams"')),
-    "implicit store replaced": ("", entry("default")),
-    "back to the implicit store": (entry("default"), ""),
+    "dropped": (directory_entry(), ""),
+    "renamed": (directory_entry(), directory_entry("imgs")),
+    "mistyped": (directory_entry(), directory_entry(directory="typo")),
+    "deduplicated": (directory_entry(more="deduplicate = true"), directory_entry(directory="typo")),
+    "swapped": (directory_entry() + directory_entry("b", "b"), directory_entry(directory="b") + directory_entry("b")),
+    "given to another zone": (directory_entry(), directory_entry(more='zone = "ams"')),
+    "implicit store replaced": ("", directory_entry("default")),
+    "back to the implicit store": (directory_entry("default"), ""),
 }
 
 
@@ -73,17 +61,17 @@ async def test_a_change_that_loses_data_is_refused_and_can_be_undone(tmp_path, r
 
 
 async def test_uploads_under_a_wrong_name_do_not_prevent_the_undo(tmp_path):
-    await upload(tmp_path, entry())
-    await upload(tmp_path, entry("imgs"), 1)
-    assert "stores[imgs]: the store has the data of 1 image " in await check(tmp_path, entry(), ACCEPTED)
+    await upload(tmp_path, directory_entry())
+    await upload(tmp_path, directory_entry("imgs"), 1)
+    assert "stores[imgs]: the store has the data of 1 image " in await check(tmp_path, directory_entry(), ACCEPTED)
 
 
 async def test_a_store_that_was_added_can_be_dropped_while_it_is_empty_or_if_it_is_abandoned(tmp_path):
     await upload(tmp_path, "")
-    assert "is valid" in await check(tmp_path, entry("default", "data/data") + entry(), ACCEPTED)
-    await upload(tmp_path, entry(), 0)
+    assert "is valid" in await check(tmp_path, directory_entry("default", "data/data") + directory_entry(), ACCEPTED)
+    await upload(tmp_path, directory_entry(), 0)
     assert "is valid" in await check(tmp_path, "", ACCEPTED)
-    await upload(tmp_path, entry())
+    await upload(tmp_path, directory_entry())
     assert (line := 'abandoned_stores = ["images"]') in await check(tmp_path, "", REFUSED)
     assert "remove its name" in await check(tmp_path, "", ACCEPTED, f"{line}\n")
     await upload(tmp_path, "", 0)
@@ -92,26 +80,26 @@ async def test_a_store_that_was_added_can_be_dropped_while_it_is_empty_or_if_it_
 
 @pytest.mark.parametrize("more", ["", "deduplicate = true"])
 async def test_a_move_is_accepted_once_it_is_complete(tmp_path, more):
-    await upload(tmp_path, entry(more=more))
+    await upload(tmp_path, directory_entry(more=more))
     shutil.copytree(tmp_path / "images", tmp_path / "new")
-    await upload(tmp_path, entry(more=more), 1)
-    assert "1 image are in" in await check(tmp_path, entry(directory="new"), REFUSED)
+    await upload(tmp_path, directory_entry(more=more), 1)
+    assert "1 image are in" in await check(tmp_path, directory_entry(directory="new"), REFUSED)
     shutil.rmtree(tmp_path / "new")
     (tmp_path / "images").rename(tmp_path / "new")
-    assert "is valid" in await check(tmp_path, entry(directory="new"), ACCEPTED)
+    assert "is valid" in await check(tmp_path, directory_entry(directory="new"), ACCEPTED)
     (tmp_path / "new/store.id").unlink()
-    assert "to store.id" in await check(tmp_path, entry(directory="new"), REFUSED)
+    assert "to store.id" in await check(tmp_path, directory_entry(directory="new"), REFUSED)
 
 
 @pytest.mark.parametrize("lost", ["images", "data"])
 async def test_a_lost_disk_is_no_mistake(tmp_path, lost):
-    await upload(tmp_path, entry())
+    await upload(tmp_path, directory_entry())
     shutil.rmtree(tmp_path / lost)
-    assert "is valid" in await check(tmp_path, entry(), ACCEPTED)
+    assert "is valid" in await check(tmp_path, directory_entry(), ACCEPTED)
 
 
 async def test_retained_data_count(tmp_path, cluster):
-    async with running(tmp_path, registry=cluster, more=entry() + "[deletion]\ndelay_h = 1\n") as zone:
+    async with running(tmp_path, registry=cluster, more=directory_entry() + "[deletion]\ndelay_h = 1\n") as zone:
         assert await zone.status("DELETE", (await zone.create_active(b"data"))["self"]) == 204
         await until(lambda: zone.gateway.store.committed().count("graves"), "the delete to be confirmed")
     await check(tmp_path, "", REFUSED)
@@ -119,7 +107,7 @@ async def test_retained_data_count(tmp_path, cluster):
 
 @pytest.mark.release
 async def test_the_next_file_is_checked_beside_a_running_group(tmp_path):
-    async with group(tmp_path, more=entry()) as three:
+    async with group(tmp_path, more=directory_entry()) as three:
         image = await three["a"].create_active(b"data")
         await three["a"].create()  # a peer writes what it has applied with the next entry, or a moment later
         for name in "abc":
@@ -142,7 +130,7 @@ def test_the_database_of_a_release_without_addresses_is_checked(tmp_path):
     with tarfile.open(HERE / "3c86735/group.tar.xz") as archive:
         archive.extractall(tmp_path)
     text = re.sub(r'(_listen = "127.0.0.1):\d+', r"\1:0", (tmp_path / "zonegw.toml").read_text())
-    assert "stores[default]" in checked("zonegw.toml", text + entry("default"), REFUSED)
+    assert "stores[default]" in checked("zonegw.toml", text + directory_entry("default"), REFUSED)
     assert "is valid" in checked("zonegw.toml", text, ACCEPTED)
     assert "stores[default]" in checked("zonegw.toml.new", text.replace('= "data"', '= "typo"'), REFUSED)
     assert not list(tmp_path.rglob("lock.mdb"))
@@ -158,14 +146,14 @@ def test_the_database_of_a_release_without_addresses_is_checked(tmp_path):
 @pytest.mark.parametrize(("kind", "other"), [("swift", "s3"), ("s3", "swift")])
 async def test_a_store_without_files_is_asked_for_its_data(tmp_path, swift_server, kind, other):
     def store(container: str, kind: str = kind, **more: str) -> str:
-        return remote.entry(kind, swift_server, container, name="images", **more)
+        return entry(kind, swift_server, container, name="images", **more)
 
     right, wrong = mint_key(), mint_key()
     for container in (right, wrong):
         await swift_server.ask("PUT", container)
     await upload(tmp_path, store(right))
     unreachable = store(right, **{"auth_url" if kind == "swift" else "endpoint": NOWHERE})
-    for mistake in (store(wrong), store("absent"), entry(), unreachable):
+    for mistake in (store(wrong), store("absent"), directory_entry(), unreachable):
         assert "the data of 2 images" in await check(tmp_path, mistake, REFUSED)
     assert "is valid" in await check(tmp_path, store(right, other), ACCEPTED)
     await upload(tmp_path, store(wrong), 1)

@@ -6,19 +6,19 @@ import pytest
 
 from tests.harness.base_images import SIZE, edge_site
 from tests.harness.ceph import entry
+from tests.harness.copies.transfers import COPY, NOISE, cost, day, known_to, received
 from tests.harness.gateway import running, until
-from tests.zonegw.copies.test_copier import COPY, NOISE, known_to, received
-from tests.zonegw.copies.test_missing_chunks import DEDUP, cost, day
-from tests.zonegw.imports.test_imports import job_is_over, start
+from tests.harness.images_api.imports import job_is_over, start
+from tests.harness.stores.entries import DEDUPLICATED
 from zonegw.identity.static_tokens import create_token
 
 
 @pytest.mark.needs("ceph")
 async def test_ceph_gets_images_for_members_and_by_prefetch_and_sends_only_missing_chunks(tmp_path, cluster, ceph):
     pool = ceph.new_pool()
-    more = f"[policy]\n[cache.prefetch]\n{entry(ceph, pool=pool)}default = true\n{DEDUP}"
+    more = f"[policy]\n[cache.prefetch]\n{entry(ceph, pool=pool)}default = true\n{DEDUPLICATED}"
     async with (
-        running(tmp_path / "ams", registry=cluster, zone="ams", more=DEDUP) as ams,
+        running(tmp_path / "ams", registry=cluster, zone="ams", more=DEDUPLICATED) as ams,
         running(tmp_path / "fra", registry=cluster, more=more) as fra,
     ):
         await asyncio.gather(ams.drained(), fra.drained())

@@ -2,14 +2,17 @@
 
 import pytest
 
+from tests.harness.cli.in_process import command
+from tests.harness.dedup.backups import day, quick_and_small, rotation, swept
+from tests.harness.dedup.corruption import late_repair
 from tests.harness.gateway import running
-from tests.zonegw.blobs.test_dedup import command, day, quick_and_small, rotation, swept  # noqa: F401
-from tests.zonegw.blobs.test_dedup_damage import late_repair
-from tests.zonegw.stores.test_contract import case
-from tests.zonegw.stores.test_in_gateways import entry
+from tests.harness.stores.entries import entry
+from tests.harness.stores.kinds import case
 from zonegw.blobs.remote.expected import Copy
 from zonegw.blobs.remote.link import from_shared_store
 from zonegw.stores.interface import is_container, mint_key
+
+__all__ = ["quick_and_small"]  # a fixture
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.gateway import FORMATS, running, seed_block, until
-from tests.zonegw.stores.test_contract import pieces
+from tests.harness.stores.streams import pieces
 from zonegw.errors import DataUnavailable
 from zonegw.stores import checks
 from zonegw.stores.filesystem import FilesystemStore

@@ -6,10 +6,6 @@ import asyncio
 import os
 import signal
 import sys
-import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -17,50 +13,18 @@ import aiohttp
 import pytest
 
 from tests.harness.gateway import FORMATS, WAIT_S, plain_tokens, running, settings, until
+from tests.harness.images_api.uploads import put_in_store
 from tests.harness.registry import Registry
-from tests.zonegw.stores.test_several_stores import entry, files, put
+from tests.harness.stores.data_files import data_files
+from tests.harness.stores.entries import named_entry
+from tests.harness.stores.hanging_disk import CALLS, hanging
 from zonegw.config.limits import Limits
 from zonegw.errors import DataUnavailable
 from zonegw.stores.disk import Disk, File
-from zonegw.stores.filesystem import FilesystemStore
 
 BLOB = os.urandom(100_000)
-STORES = entry("default") + entry("other")
+STORES = named_entry("default") + named_entry("other")
 LIMITS: dict[str, Any] = {"file_threads_max": 4, "far_garbage_retry_s": 0.1, "upload_wait_max_s": 0.1}
-CALLS = ("stat", "fstat", "statvfs", "open", "close", "pread", "sendfile", "writev", "fsync", "rename", "unlink")
-
-
-@contextmanager
-def hanging(store: FilesystemStore, *calls: str) -> Iterator[list[str]]:
-    """These functions of `os` block for files of the store, which waits only briefly meanwhile. Yields the calls
-    that block."""
-    back, stuck, in_loop = threading.Event(), list[str](), list[str]()
-
-    def is_below(argument: object) -> bool:
-        path = os.path.realpath(f"/proc/self/fd/{argument}") if isinstance(argument, int) else str(argument)
-        return path.startswith(str(store.directory))
-
-    def blocking(name: str, real: Callable[..., Any]) -> Callable[..., Any]:
-        def call(*arguments: Any, **options: Any) -> Any:
-            if is_below(arguments[name == "sendfile"]):
-                if threading.current_thread() is threading.main_thread():
-                    in_loop.append(name)
-                else:
-                    stuck.append(name)
-                    back.wait()
-            return real(*arguments, **options)
-
-        return call
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(store.disk, "limits", replace(store.disk.limits, file_call_max_s=1, file_sync_max_s=1))
-        for name in calls:
-            patch.setattr(os, name, blocking(name, getattr(os, name)))
-        try:
-            yield stuck
-        finally:
-            back.set()
-    assert not in_loop
 
 
 @pytest.mark.slow
@@ -75,8 +39,8 @@ async def test_a_store_that_hangs_fails_only_its_own_requests_and_loses_nothing(
         await zone.drained()
         with hanging(gateway.blobs.own_stores.local, *CALLS) as stuck:
             downloads = [zone.status("GET", f"{image['self']}/file") for _ in range(40)]
-            assert set(await asyncio.gather(*downloads, put(zone, new, BLOB, "fra"))) == {503}
-            assert await put(zone, elsewhere, BLOB, "fra.other") == 204
+            assert set(await asyncio.gather(*downloads, put_in_store(zone, new, BLOB, "fra"))) == {503}
+            assert await put_in_store(zone, elsewhere, BLOB, "fra.other") == 204
             assert await zone.data(elsewhere) == BLOB
             assert await zone.status("DELETE", doomed["self"]) == 204
             assert await zone.status("GET", "/v2/info/stores") == 200
@@ -87,8 +51,8 @@ async def test_a_store_that_hangs_fails_only_its_own_requests_and_loses_nothing(
                 await gateway.blobs.orphans.find()
             assert len(stuck) <= LIMITS["file_threads_max"] + 1  # and the one that measures the free space
         await until(lambda: gateway.copies.lost_data.problem is None, "the store to be back")
-        await until(lambda: len(files(directory)) == 1, "the data of the deleted image to go")
-        assert await put(zone, new, BLOB, "fra") == 204
+        await until(lambda: len(data_files(directory)) == 1, "the data of the deleted image to go")
+        assert await put_in_store(zone, new, BLOB, "fra") == 204
         assert [await zone.data(image), await zone.data(new)] == [BLOB, BLOB]
         assert gateway.blobs.own_stores.local.used_bytes == 2 * len(BLOB)
 
@@ -99,10 +63,10 @@ async def test_an_upload_that_hangs_at_any_step_gets_503_and_leaves_nothing(tmp_
     async with running(tmp_path, more=STORES, **LIMITS) as zone:
         image, store = await zone.create(**FORMATS), zone.gateway.blobs.own_stores.local
         with hanging(store, call):
-            assert await put(zone, image, BLOB, "fra") == 503
+            assert await put_in_store(zone, image, BLOB, "fra") == 503
         await until(lambda: not store.disk.problem and not store._discarding, "the store to be back")
-        assert (files(store.directory), store.used_bytes) == ([], 0)
-        assert await put(zone, image, BLOB, "fra") == 204
+        assert (data_files(store.directory), store.used_bytes) == ([], 0)
+        assert await put_in_store(zone, image, BLOB, "fra") == 204
         assert await zone.data(image) == BLOB
 
 
@@ -114,7 +78,7 @@ async def test_a_download_that_hangs_at_any_step_ends_and_leaves_no_open_file(tm
 
     async with running(tmp_path, more=STORES, **LIMITS) as zone:
         image = await zone.create_active(BLOB)
-        (file,) = files(tmp_path / "default")
+        (file,) = data_files(tmp_path / "default")
         with hanging(zone.gateway.blobs.own_stores.local, call):
             if call == "sendfile":
                 with pytest.raises(aiohttp.ClientPayloadError):
@@ -130,7 +94,7 @@ async def test_a_gateway_whose_store_hangs_ends_at_sigterm(tmp_path: Path) -> No
     """Opening a FIFO without a writer blocks. Its size is that of the empty image."""
     async with running(tmp_path, more=STORES) as zone:
         image = await zone.create_active(b"")
-    (file,) = files(tmp_path / "default")
+    (file,) = data_files(tmp_path / "default")
     file.unlink()
     os.mkfifo(file)
     settings(tmp_path, more=STORES, file_call_max_s=1)

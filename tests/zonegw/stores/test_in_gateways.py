@@ -14,12 +14,13 @@ import aiohttp
 import pytest
 
 from raftreg.client.client import Client
-from raftreg.service.settings import literal
-from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
+from tests.harness.gateway import FORMATS, Zone, running, until
+from tests.harness.images_api.imports import imported, method, staged
+from tests.harness.images_api.uploads import put
 from tests.harness.registry import Registry
-from tests.zonegw.imports.test_imports import imported, method, staged
-from tests.zonegw.stores.swift_server import ACCOUNT, READER, USER, Swift
-from tests.zonegw.stores.test_contract import pieces
+from tests.harness.stores.entries import entry
+from tests.harness.stores.streams import pieces
+from tests.harness.stores.swift_server import ACCOUNT, READER, Swift
 from zonegw.blobs.mounts import IDENTITY_FILE
 from zonegw.database.local_store import LocalStore
 from zonegw.stores.connection import PROBE
@@ -33,19 +34,6 @@ LIMITS = {
     "swift_segment_bytes": 2 * MIB, "s3_part_bytes": 5 * MIB, "store_attempts_max": 2, "store_retry_delay_s": 0.05,
     "store_probe_keep_s": 1e-6, "far_garbage_retry_s": 0.2, "lost_remote_pause_s": 1e-6,
 }  # fmt: skip
-
-
-def entry(kind: str, server: Swift, container: str, **more: Any) -> str:
-    """TOML of one store."""
-    login: dict[str, Any] = {"type": kind}
-    if kind == "swift":
-        login |= {"auth": "v1", "auth_url": server.auth_url, "user": f"{ACCOUNT}:{USER}", "container": container}
-        login |= {"password_file": str(server.key_file)}
-    else:
-        login |= {"endpoint": server.url, "bucket": container, "access_key": f"{ACCOUNT}:{USER}"}
-        login |= {"secret_key_file": str(server.key_file)}
-    values = {name: value for name, value in (login | more).items() if value is not None}
-    return "\n".join(["[[stores]]", *(f"{name} = {literal(value)}" for name, value in values.items())]) + "\n"
 
 
 @dataclasses.dataclass
@@ -87,11 +75,6 @@ async def place(request: pytest.FixtureRequest, swift_server: Swift) -> Place:
 
 
 only_swift = pytest.mark.parametrize("place", ["swift"], indirect=True)
-
-
-async def put(zone: Zone, image: dict[str, Any], data: Any, **headers: str) -> tuple[int, str, Any]:
-    async with zone.ask("PUT", f"{image['self']}/file", data=data, headers=OCTETS | headers) as answer:
-        return answer.status, await answer.text(), answer.headers
 
 
 async def test_an_image_is_uploaded_downloaded_in_ranges_and_deleted(place: Place, tmp_path: Path) -> None:

@@ -15,9 +15,10 @@ from chaos.cluster.ceph import bindings
 from ops.dev import keystone, setup
 from tests.harness.ceph import entry as ceph_entry
 from tests.harness.gateway import settings
-from tests.zonegw.stores.swift_server import ACCOUNT, KEY, USER
-from tests.zonegw.stores.test_contract import MIB, pieces
-from tests.zonegw.stores.test_in_gateways import entry
+from tests.harness.sizes import MIB
+from tests.harness.stores.entries import entry
+from tests.harness.stores.streams import pieces
+from tests.harness.stores.swift_server import ACCOUNT, KEY, USER
 from zonegw.blobs import keys
 from zonegw.blobs.in_place import InPlace, MustCopy, locate, without_secrets
 from zonegw.blobs.stores import OwnStores

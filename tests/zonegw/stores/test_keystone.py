@@ -13,7 +13,7 @@ from ops.dev import keystone as keystone_server
 from ops.dev.keystone import Keystone
 from raftreg.service.settings import literal
 from tests.harness.gateway import running
-from tests.zonegw.stores.test_contract import pieces, read
+from tests.harness.stores.streams import pieces, read
 from zonegw.config.limits import Limits
 from zonegw.config.stores import SwiftConfig
 from zonegw.errors import DataUnavailable

@@ -8,7 +8,7 @@ import pytest
 from raftreg.service.settings import to_toml
 from tests.harness.gateway import FORMATS, running, until
 from tests.harness.group import group
-from zonegw.identity.static_tokens import create_token
+from tests.harness.images_api.locations import add, with_nova_of_alice
 
 pytestmark = pytest.mark.needs("ceph")
 
@@ -24,18 +24,8 @@ async def written(zone, image):
     return store.url(image["id"])
 
 
-def add(zone, image, url, user="nova"):
-    return zone.status("POST", f"{image['self']}/locations", json={"url": url}, user=user)
-
-
 def add_by_patch(zone, image, url, user="nova"):
     return zone.patch(image, {"op": "add", "path": "/locations/-", "value": {"url": url, "metadata": {}}}, user=user)
-
-
-def with_nova_of_alice(zone):
-    file = zone.gateway.config.auth.tokens_file
-    zone.tokens["nova"] = create_token(file, user="compute", project="demo", roles=["member", "service"])
-    return zone
 
 
 async def test_only_a_service_adds_one_and_only_that_of_the_image_itself(ceph, tmp_path):

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from tests.zonegw.stores.test_contract import pieces
+from tests.harness.stores.streams import pieces
 from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.config.limits import Limits
 from zonegw.config.stores import S3Config, StoreConfig, SwiftConfig

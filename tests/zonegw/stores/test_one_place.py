@@ -14,11 +14,11 @@ from ops.dev import glance
 from raftreg.service.settings import to_toml
 from tests.harness.gateway import FORMATS, WAIT_S, running, until
 from tests.harness.guide import Guide
+from tests.harness.images_api.locations import add, with_nova_of_alice
 from tests.harness.registry import registry
 from tests.harness.state_life import imported, uuid_of
-from tests.zonegw.stores.swift_server import ACCOUNT, USER
-from tests.zonegw.stores.test_contract import pieces
-from tests.zonegw.stores.test_locations_in_ceph import add, with_nova_of_alice
+from tests.harness.stores.streams import pieces
+from tests.harness.stores.swift_server import ACCOUNT, USER
 from zonegw.blobs import keys
 from zonegw.cli.from_glance.translation import translate_config
 from zonegw.stores.interface import mint_key

@@ -6,7 +6,7 @@ import tracemalloc
 
 import pytest
 
-from tests.zonegw.stores.test_contract import broken, pieces
+from tests.harness.stores.streams import broken, pieces
 from zonegw.config.limits import GIB, MIB, Limits
 from zonegw.errors import BadRequest, StorageFull
 from zonegw.stores.part_memory import PartMemory, new_part

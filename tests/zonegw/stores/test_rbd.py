@@ -4,7 +4,6 @@ import asyncio
 import base64
 import contextlib
 import json
-import random
 import re
 import struct
 from uuid import uuid4
@@ -13,13 +12,15 @@ import aiohttp
 import pytest
 
 from chaos.cluster.ports import listens
-from chaos.cluster.processes import Process, ProcessError, python_command, until
+from chaos.cluster.processes import Process, ProcessError, python_command
 from tests.harness.ceph import entry
-from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, running
+from tests.harness.gateway import FORMATS, OCTETS, running
 from tests.harness.gateway import until as until_true
+from tests.harness.images_api.uploads import put
 from tests.harness.registry import free_ports
-from tests.zonegw.stores.test_contract import MIB, broken, pieces, read
-from tests.zonegw.stores.test_in_gateways import put
+from tests.harness.sizes import MIB
+from tests.harness.stores.rbd import CEPH_MARKS, DATA, SMALL, pool, soon, store_in, written
+from tests.harness.stores.streams import broken, pieces, read
 from zonegw.config.limits import Limits
 from zonegw.config.stores import RbdConfig
 from zonegw.errors import BadRequest, ConfigError, DataUnavailable, NotFound
@@ -28,25 +29,10 @@ from zonegw.stores.interface import mint_key
 from zonegw.stores.rbd import RbdStore, library
 from zonegw.stores.rbd.image import open_image
 
-pytestmark = [pytest.mark.needs("ceph"), pytest.mark.timeout(300)]
-DATA = random.Random(1).randbytes(9 * MIB + 3)
-SMALL = DATA[:70_000]
+__all__ = ["pool"]  # a fixture
+
+pytestmark = CEPH_MARKS
 FILES = '[[stores]]\nname = "files"\ntype = "filesystem"\ndirectory = "files"\n'
-
-
-@pytest.fixture
-def pool(ceph):
-    return ceph.new_pool()
-
-
-@contextlib.asynccontextmanager
-async def store_in(ceph, name, **options):
-    config = RbdConfig(name="s", **{"pool": name, "user": name, "ceph_conf": ceph.conf} | options)
-    store = RbdStore(config, Limits(store_probe_max_s=60, store_connect_max_s=25))
-    try:
-        yield store
-    finally:
-        await store.close()
 
 
 @pytest.fixture
@@ -57,14 +43,6 @@ async def store(ceph, pool):
 
 def gateway(directory, ceph, pool, **limits):
     return running(directory, more=entry(ceph, "default", pool) + FILES, far_garbage_retry_s=0.3, **limits)
-
-
-async def soon(condition):
-    await until(lambda: asyncio.to_thread(condition), 2 * WAIT_S, 0.5)
-
-
-async def written(store, data=SMALL):
-    return (await store.write(mint_key(), pieces(data))).key
 
 
 def clone(ceph, parent, clone_format=1):

@@ -13,19 +13,21 @@ from chaos.checkout import ROOT
 from raftreg.service.settings import literal
 from tests.harness.gateway import running, until
 from tests.harness.private_ca import KINDS, by_openssl, certified
+from tests.harness.sizes import MIB
+from tests.harness.stores.kinds import LARGE, LIMITS, REMOTE, SMALL, at, case, kind, store, store_of
+from tests.harness.stores.link import Answer, linked
+from tests.harness.stores.streams import broken, pieces, read
+from tests.harness.stores.swift_server import ACCOUNT, READER
 from tests.harness.web_servers import tinyproxy
-from tests.zonegw.stores import test_contract
-from tests.zonegw.stores.link import Answer, linked
-from tests.zonegw.stores.swift_server import ACCOUNT, READER
-from tests.zonegw.stores.test_contract import LARGE, LIMITS, MIB, REMOTE, SMALL, at, case, pieces, read, store_of
 from zonegw.errors import BodyTooLarge, DataUnavailable
 from zonegw.stores import checks, s3, swift
 from zonegw.stores.connection import Request
 from zonegw.stores.part_memory import PartMemory
 from zonegw.stores.s3_connection import S3Connection
 
+__all__ = ["kind", "store"]  # fixtures
+
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
-kind, store = test_contract.kind, test_contract.store
 MAIN = ("swift", "seaweed", "rgw")
 SECOND_PART = "^PUT .*(partNumber=2|/00000001)"
 COMPLETION = "^POST .*uploadId|multipart-manifest"
@@ -95,7 +97,7 @@ async def test_objects_of_any_plain_name_are_listed_in_pages_when_they_are_compl
     for name, data in objects.items():
         await store.write(name, pieces(data))
     with pytest.raises(Exception, match="the client is gone"):
-        await store.write("unfinished", test_contract.broken(LARGE))
+        await store.write("unfinished", broken(LARGE))
     rows = [row async for row in store.names()]
     assert sorted(row[:2] for row in rows) == sorted((name, len(data)) for name, data in objects.items())
     assert all(abs(row[2] - time.time()) < 600 for row in rows)

@@ -6,14 +6,15 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from tests.zonegw.stores import test_contract
-from tests.zonegw.stores.link import Answer
-from tests.zonegw.stores.test_contract import LARGE, LIMITS, SMALL, broken, pieces, read
+from tests.harness.stores.kinds import LARGE, LIMITS, SMALL, at, kind, store, store_of
+from tests.harness.stores.link import Answer
+from tests.harness.stores.streams import broken, pieces, read
 from zonegw.errors import BadRequest, DataUnavailable
 from zonegw.stores.opening import open_data_store
 
-pytestmark = test_contract.at("s3", "seaweed", "rgw")
-kind, store = test_contract.kind, test_contract.store
+__all__ = ["kind", "store"]  # fixtures
+
+pytestmark = at("s3", "seaweed", "rgw")
 
 
 async def use(store):
@@ -61,7 +62,7 @@ async def test_a_check_fails_at_any_refused_request_and_the_next_process_removes
         kind.link.fault = lambda _, answers=answers: next(answers, None)
         with pytest.raises(DataUnavailable, match="store s denies access"):
             await store.check()
-        async with test_contract.store_of(kind) as restarted:
+        async with store_of(kind) as restarted:
             await restarted.check()
         assert await kind.everything() == []
 
@@ -85,7 +86,7 @@ async def test_the_checks_of_several_gateways_do_not_disturb_each_other(kind):
 
 
 async def test_an_endpoint_that_ends_in_the_bucket_is_named_and_leaves_nothing(kind):
-    async with test_contract.store_of(kind, endpoint=f"{kind.link.url}/{kind.container}") as store:
+    async with store_of(kind, endpoint=f"{kind.link.url}/{kind.container}") as store:
         with pytest.raises(DataUnavailable, match=r"`endpoint`|Key is not expected"):  # the latter is Swift's
             await store.check()
     assert await kind.everything() == []

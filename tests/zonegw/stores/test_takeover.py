@@ -20,16 +20,16 @@ from chaos.cluster import processes
 from chaos.cluster.processes import python_command, wait_until
 from ops.dev import glance, keystone
 from raftreg.service.settings import to_toml
-from tests.clients.driving import Commands, Libraries, Shell
-from tests.clients.servers import offering
+from tests.harness.clients.driving import Commands, Libraries, Shell
+from tests.harness.clients.servers import offering
 from tests.harness.gateway import WAIT_S, running, until
 from tests.harness.group import group
 from tests.harness.guide import Guide
 from tests.harness.registry import registry
+from tests.harness.stores.swift_server import ACCOUNT, KEY, USER
 from tests.zonegw.stores import both_sides
 from tests.zonegw.stores.both_sides import about, rename, set_policy
 from tests.zonegw.stores.glance_records import SECRET, TWIN, WEB_DATA, awkward, data_of, regional
-from tests.zonegw.stores.swift_server import ACCOUNT, KEY, USER
 from zonegw.blobs import keys
 from zonegw.cli.from_glance.translation import translate_config
 

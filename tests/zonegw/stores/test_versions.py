@@ -8,15 +8,16 @@ from base64 import b64encode
 import pytest
 
 from tests.harness.gateway import until
-from tests.zonegw.stores import test_contract
-from tests.zonegw.stores.link import Answer
-from tests.zonegw.stores.test_contract import LIMITS, SMALL, at, pieces, read
+from tests.harness.stores.kinds import LIMITS, SMALL, at, kind, store, store_of
+from tests.harness.stores.link import Answer
+from tests.harness.stores.streams import pieces, read
 from zonegw.errors import DataUnavailable
 from zonegw.stores.checks import StoreChecks
 from zonegw.stores.connection import Request
 from zonegw.stores.s3_connection import S3Connection
 
-kind, store = test_contract.kind, test_contract.store
+__all__ = ["kind", "store"]  # fixtures
+
 OLD_VERSIONS = "<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration>"
 
 
@@ -84,7 +85,7 @@ async def test_the_retention_of_object_lock_is_named(kind):
     owner = S3Connection(kind.config(), LIMITS)
     await owner.read_body(Request("PUT", "", {"x-amz-bucket-object-lock-enabled": "true"}))
     await owner.close()
-    async with test_contract.store_of(kind) as store:
+    async with store_of(kind) as store:
         assert "object lock" not in await store.space_kept()
         rule = "<Rule><DefaultRetention><Mode>GOVERNANCE</Mode><Days>1</Days></DefaultRetention></Rule>"
         await configure(

@@ -1,10 +1,7 @@
 """Draining to a real registry over a link that loses responses: no write is lost, applied twice or refused wrongly."""
 
 import asyncio
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
-from uuid import uuid4
 
 import pytest
 
@@ -12,42 +9,12 @@ from raftreg import errors
 from raftreg.client.client import Client
 from tests.harness.gateway import Zone, running, until
 from tests.harness.registry import Registry, registry
+from tests.harness.uplink import LossyLink, fence, hold, lose
 from zonegw.database.write_queue import PRUNED
-from zonegw.errors import RegistryAway, RegistryRefused
+from zonegw.errors import RegistryRefused
 from zonegw.records import OperationResult, SessionOperation
 
 pytestmark = pytest.mark.slow
-
-
-class LossyLink:
-    """The uplink, but it loses the responses to operations that `loses` picks, although they were applied."""
-
-    def __init__(self, uplink: Any, loses: Callable[[list[SessionOperation]], bool]) -> None:
-        self._uplink = uplink
-        self._loses = loses
-        self.lost = 0
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._uplink, name)
-
-    async def session_operations(self, session: str, operations: list[SessionOperation]) -> list[OperationResult]:
-        results: list[OperationResult] = await self._uplink.session_operations(session, operations)
-        if self._loses(operations):
-            self.lost += 1
-            raise RegistryAway("the answer was lost")
-        return results
-
-
-class HeldLink(LossyLink):
-    """The uplink, but it sends operations only after `gate` is set."""
-
-    def __init__(self, uplink: Any, gate: asyncio.Event) -> None:
-        super().__init__(uplink, lambda operations: False)
-        self._gate = gate
-
-    async def session_operations(self, session: str, operations: list[SessionOperation]) -> list[OperationResult]:
-        await self._gate.wait()
-        return await super().session_operations(session, operations)
 
 
 class GarblingLink(LossyLink):
@@ -83,30 +50,6 @@ class BusyLink(LossyLink):
     async def end(self) -> None:
         self._zone.gateway.sync.drainer._link = self._uplink
         await self._zone.drained()
-
-
-def lose(zone: Zone, loses: Callable[[list[SessionOperation]], bool]) -> LossyLink:
-    """Put a lossy link between the drainer and the registry."""
-    drainer = zone.gateway.sync.drainer
-    link = LossyLink(zone.gateway.uplink, loses)
-    drainer._link = link
-    return link
-
-
-def hold(zone: Zone) -> asyncio.Event:
-    """The drainer sends nothing until the returned event is set."""
-    gate = asyncio.Event()
-    zone.gateway.sync.drainer._link = HeldLink(zone.gateway.uplink, gate)
-    return gate
-
-
-async def fence(client: Client, gateway: str = "fra-1") -> str:
-    """Another session takes over, as a copy of the gateway would. Returns its UUID."""
-    session = str(uuid4())
-    await client.open_session(
-        gateway=gateway, zone=gateway[:3], session=session, highest_sequence=0, acked_sequence=0, acked_hash=bytes(16)
-    )
-    return session
 
 
 async def test_writes_of_a_busy_zone_share_a_batch_which_goes_at_once_when_a_client_waits(

@@ -10,7 +10,7 @@ import pytest
 
 from tests.harness.gateway import Zone, running, seed_block, until
 from tests.harness.registry import Registry
-from tests.zonegw.sync.test_drainer import LossyLink
+from tests.harness.uplink import LossyLink
 from zonegw.cli import main as cli
 from zonegw.errors import RegistryRefused
 from zonegw.records import BlockGrant

@@ -12,7 +12,7 @@ from raftreg.state import queries
 from raftreg.state.integrity.invariants import validate_state
 from raftreg.state.zones import sessions
 from tests.harness.gateway import running, until
-from tests.zonegw.sync.test_drainer import lose
+from tests.harness.uplink import lose
 from zonegw.access.identity import Identity
 from zonegw.database.store import unpack
 from zonegw.images.writes import Changes, Request

@@ -9,12 +9,10 @@ import pytest
 
 from raftreg.client.client import Client
 from tests.harness.gateway import Zone, running, seed_block, until
-from tests.harness.parked import operator, places, retry
+from tests.harness.parked import operator, places, retry, retry_lost
 from tests.harness.registry import Registry
-from tests.zonegw.sync.test_drainer import fence, hold, lose
+from tests.harness.uplink import PROMPT_RETRIES, fence, hold, lose
 from zonegw.records import Image
-
-PROMPT: dict[str, Any] = {"retry_delay_max_s": 0.1}
 
 
 @contextlib.asynccontextmanager
@@ -57,22 +55,14 @@ async def test_writes_of_a_lost_session_are_retried_together_without_duplicates(
         assert [(row["was"], row["number"]) for row in ids["renumbered"]] == [(before[images[2]["id"]], numbers[2])]
 
 
-async def retry_lost(zone: Zone) -> dict[str, str]:
-    """Retry all writes of lost sessions; returns the reasons of what is parked then, by image."""
-    await operator(zone, "POST", "/parked/retry")
-    await until(lambda: zone.gateway.sync.retries.current_job() is None, "the retry to end")
-    await zone.drained_but_parked()
-    return {row["write"]["uuid"]: row["reason"]["code"] for row in reversed(zone.parked())}
-
-
 @pytest.mark.slow
 async def test_a_gateway_with_a_new_name_goes_on_with_a_session_of_its_own(cluster: Registry, tmp_path: Path) -> None:
-    async with running(tmp_path / "ams", zone="ams", gateway="ams-1", registry=cluster, **PROMPT) as ams:
+    async with running(tmp_path / "ams", zone="ams", gateway="ams-1", registry=cluster, **PROMPT_RETRIES) as ams:
         await ams.create(name="before")
         await ams.drained()
-    async with running(tmp_path / "ams", zone="ams", gateway="ams-1", **PROMPT) as ams:
+    async with running(tmp_path / "ams", zone="ams", gateway="ams-1", **PROMPT_RETRIES) as ams:
         await ams.create(name="offline")
-    async with running(tmp_path / "ams", zone="ams", gateway="ams-2", registry=cluster, **PROMPT) as ams:
+    async with running(tmp_path / "ams", zone="ams", gateway="ams-2", registry=cluster, **PROMPT_RETRIES) as ams:
         await until(lambda: len(ams.parked()) == 1, "the queue to be parked")
         await ams.create(name="after")
         await ams.drained_but_parked()
@@ -96,7 +86,7 @@ async def in_a_new_session(zone: Zone) -> None:
 async def test_two_gateways_with_one_name_say_so_and_lose_nothing_once_one_is_renamed(
     client: Client, cluster: Registry, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    ams: dict[str, Any] = {"zone": "ams", "registry": cluster, **PROMPT}
+    ams: dict[str, Any] = {"zone": "ams", "registry": cluster, **PROMPT_RETRIES}
     async with running(tmp_path / "1", **ams) as first:
         await first.drained()
         async with running(tmp_path / "2", **ams) as second:
@@ -123,10 +113,10 @@ async def test_two_gateways_with_one_name_say_so_and_lose_nothing_once_one_is_re
 async def test_writes_retried_together_do_not_override_what_another_client_changed_since(
     client: Client, cluster: Registry, tmp_path: Path
 ) -> None:
-    async with running(tmp_path / "fra", registry=cluster, **PROMPT) as zone:
+    async with running(tmp_path / "fra", registry=cluster, **PROMPT_RETRIES) as zone:
         images = [await zone.create(name="old") for _ in range(3)]
         await zone.drained()
-    async with running(tmp_path / "fra", **PROMPT) as zone:
+    async with running(tmp_path / "fra", **PROMPT_RETRIES) as zone:
         for image in images:
             assert await zone.rename(image, "ours") == 200
             assert await zone.rename(image, "ours again") == 200
@@ -135,7 +125,7 @@ async def test_writes_retried_together_do_not_override_what_another_client_chang
     same, other, _ = images
     await client.update_image(same["id"], set={"name": "theirs"}, force=True)
     await client.update_image(other["id"], set={"min_ram": 7}, force=True)
-    async with running(tmp_path / "fra", registry=cluster, **PROMPT) as zone:
+    async with running(tmp_path / "fra", registry=cluster, **PROMPT_RETRIES) as zone:
         await zone.drained_but_parked()
         assert await retry_lost(zone) == {same["id"]: "conflict"}
         names = [(await client.get_image(image["id"]))["name"] for image in images]
@@ -155,14 +145,14 @@ async def test_writes_retried_together_do_not_override_what_another_client_chang
 async def test_writes_retried_together_do_not_override_newer_ones_of_this_zone(
     client: Client, cluster: Registry, tmp_path: Path, pending: bool
 ) -> None:
-    async with running(tmp_path / "fra", registry=cluster, **PROMPT) as fra:
+    async with running(tmp_path / "fra", registry=cluster, **PROMPT_RETRIES) as fra:
         image = await fra.create(name="old")
         await fra.drained()
-    async with running(tmp_path / "fra", **PROMPT) as fra:
+    async with running(tmp_path / "fra", **PROMPT_RETRIES) as fra:
         assert await fra.rename(image, "lost") == 200
         fra.gateway.sync.drainer._sessions.replace_lost("session_diverged: test")
         await until(lambda: len(fra.parked()) == 1, "the write to be parked")
-    async with running(tmp_path / "fra", registry=cluster, **PROMPT) as fra:
+    async with running(tmp_path / "fra", registry=cluster, **PROMPT_RETRIES) as fra:
         await fra.drained()
         gate = hold(fra)
         assert await fra.rename(image, "newer") == 200
@@ -184,13 +174,13 @@ async def test_writes_of_several_lost_sessions_are_retried_as_successive_changes
     async with running(tmp_path / "fra", registry=cluster) as fra:
         image = await fra.create(name="old")
         await fra.drained()
-    async with running(tmp_path / "fra", **PROMPT) as fra:
+    async with running(tmp_path / "fra", **PROMPT_RETRIES) as fra:
         for count, name in enumerate(("first", "second"), 1):
             assert await fra.rename(image, name) == 200
             fra.gateway.sync.drainer._sessions.replace_lost("session_diverged: test")
             await until(lambda count=count: len(fra.parked()) == count, "the write to be parked")  # type: ignore[misc]
         assert [behind for _, behind in places(fra)] == [None, None]
-    async with running(tmp_path / "fra", registry=cluster, **PROMPT) as fra:
+    async with running(tmp_path / "fra", registry=cluster, **PROMPT_RETRIES) as fra:
         await fra.drained()
         assert await retry_lost(fra) == {}
         assert (await client.get_image(image["id"]))["name"] == "second"

@@ -13,7 +13,7 @@ from tests.harness.gateway import FORMATS, running, until
 from tests.harness.parked import lost_chain, operator, places, retry
 from tests.harness.registry import Registry, registry
 from tests.harness.restoring import in_epoch, restorable, zone_of
-from tests.zonegw.sync.test_drainer import hold
+from tests.harness.uplink import hold
 from zonegw.cli import main as cli
 from zonegw.database.store import u64
 

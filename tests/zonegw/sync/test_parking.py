@@ -5,7 +5,7 @@ from uuid import UUID
 
 import pytest
 
-from tests.zonegw.database.test_catalogue import image, update
+from tests.harness.database.catalogue import image, update
 from zonegw.config.limits import Limits
 from zonegw.database import store as gateway_store
 from zonegw.database import write_queue

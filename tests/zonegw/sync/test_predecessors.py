@@ -11,7 +11,7 @@ from raftreg.protocol import wire
 from tests.harness.gateway import FORMATS, running, until
 from tests.harness.registry import registry
 from tests.harness.restoring import PROMPT, files, in_epoch, parked, restorable, zone_of
-from tests.zonegw.sync.test_drainer import fence
+from tests.harness.uplink import fence
 from zonegw.access.identity import Identity
 from zonegw.database.store import unpack
 from zonegw.errors import Forbidden, NotFound

@@ -15,7 +15,7 @@ from raftreg.client.client import Client
 from raftreg.protocol import wire
 from tests.harness.gateway import Zone, running, until
 from tests.harness.restoring import Restorable, files, garbage, in_epoch, parked, restorable, zone_of
-from tests.zonegw.sync.test_drainer import HeldLink, fence, hold
+from tests.harness.uplink import HeldLink, fence, hold
 from zonegw.records import Handshake, HandshakeAnswer
 
 pytestmark = pytest.mark.slow  # a cluster and its restore for each; `test_reoffers` has a quick one for all

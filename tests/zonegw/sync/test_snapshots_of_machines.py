@@ -6,9 +6,9 @@ import pytest
 
 from raftreg.client.client import Client
 from tests.harness.gateway import running, until
-from tests.harness.parked import operator
+from tests.harness.parked import operator, retry_lost
 from tests.harness.registry import Registry
-from tests.zonegw.sync.test_lost_sessions import PROMPT, retry_lost
+from tests.harness.uplink import PROMPT_RETRIES
 
 
 @pytest.mark.slow
@@ -34,7 +34,7 @@ async def test_a_number_that_is_shown_again_is_not_bound_twice_and_its_image_is_
     async with running(directory) as zone:
         later = await zone.create_active(b"data", name="later")
         assert later["os_glance_v1_id"] == (number if in_place else None)
-    async with running(directory, registry=cluster, **PROMPT) as zone:
+    async with running(directory, registry=cluster, **PROMPT_RETRIES) as zone:
         await until(lambda: len(zone.parked()) == 2, "the writes to be parked")
         await zone.drained_but_parked()
         assert "session_diverged" in zone.gateway.status.document()["sessions_lost"][0]["reason"]

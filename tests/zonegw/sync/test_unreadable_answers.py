@@ -14,7 +14,7 @@ from raftreg.client.client import Client
 from tests.harness.gateway import FORMATS, Zone, running, until
 from tests.harness.parked import operator
 from tests.harness.registry import Registry
-from tests.zonegw.sync.test_drainer import lose
+from tests.harness.uplink import lose
 from zonegw.errors import RegistryAway
 
 TRIES = {"unreadable_answers_max": 3, "retry_delay_min_s": 0.01}

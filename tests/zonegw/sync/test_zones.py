@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from tests.harness.database.zone_list import Listed
 from tests.harness.gateway import running, until
 from tests.harness.registry import registry
 from zonegw.config.limits import Limits
@@ -20,28 +21,6 @@ from zonegw.sync.zones import FEED_TRUSTED_PERIODS, Zones
 
 def ams(version: int) -> dict[str, Any]:
     return {"zone": "ams", "version": version, "gateways": {"ams-1": {"endpoint": f"https://ams:{version}"}}}
-
-
-class Listed:
-    """A gateway's zones, and a registry whose list arrives when the test says so."""
-
-    def __init__(self, store: LocalStore, refresh_s: float = 0.001) -> None:
-        self.store, self.known = store, Zones(store, self, Limits(zones_refresh_s=refresh_s))
-        self.answers: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
-        self.asked = 0
-
-    async def directory(self, _known: str | None) -> tuple[None, dict[str, Any]]:
-        self.asked += 1
-        return None, await self.answers.get()
-
-    async def feed(self, zone: Any) -> None:
-        with self.store.transaction() as txn:
-            self.known.apply_change(txn, zone)
-        await self.store.durable()
-
-    async def refresh(self, answer: dict[str, Any]) -> None:
-        self.answers.put_nowait(answer)
-        await self.known.refresh()
 
 
 @pytest.fixture

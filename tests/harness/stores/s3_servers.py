@@ -8,8 +8,8 @@ from pathlib import Path
 
 from chaos.cluster.seaweed import configure, names, request_bucket
 from tests.harness.registry import free_ports
+from tests.harness.stores.swift_server import ACCOUNT, KEY, READER, USER
 from tests.harness.web_servers import serving
-from tests.zonegw.stores.swift_server import ACCOUNT, KEY, READER, USER
 from zonegw.config.stores import S3Config
 
 

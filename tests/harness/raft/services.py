@@ -16,7 +16,7 @@ from raftreg.peer.leadership import Leadership
 from raftreg.peer.proposer import Proposer
 from raftreg.peer.reads import Reads
 from raftreg.state.encoding.tables import View
-from tests.raftreg.raft.harness import SMALL_SNAPSHOTS, Cluster, apply_value
+from tests.harness.raft.voters import SMALL_SNAPSHOTS, Cluster, apply_value
 
 _STEP_S = 0.05
 

@@ -6,7 +6,7 @@ import subprocess
 
 from chaos.checkout import ROOT
 from chaos.cluster.processes import python_command
-from ops.cloud import machine
+from ops.cloud import guest, machine
 from ops.cloud.identity import PROJECTS
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import FLAVOR, TASK, User, until
@@ -118,7 +118,7 @@ def empty(operator):
 
 def watched(operator, line, kill_at=0):
     """None if the command was killed; else it has succeeded, and these are its figures."""
-    command = python_command("tests.nova.watched", kill_at, *operator.server_command(line)[3:])
+    command = python_command("tests.harness.nova.watched", kill_at, *operator.server_command(line)[3:])
     env = machine.variables() | operator.variables()
     done = subprocess.run(command, env=env, cwd=ROOT, input="", capture_output=True, text=True)
     assert done.returncode in (0, -signal.SIGKILL), done.stdout + done.stderr
@@ -134,3 +134,8 @@ def quiet(operator):
 def edit(user, image, **properties):
     patch = [{"op": "add", "path": f"/{name}", "value": value} for name, value in properties.items()]
     user.ask(f"{user.cloud.cluster.zones[user.zone].url}/v2/images/{image}", patch, "PATCH")
+
+
+def console(user, server_id):
+    request = {"os-getConsoleOutput": {"length": 3}}
+    return until("a line on the console", lambda: guest.last_report(act(user, server_id, request)["output"]))

@@ -1,6 +1,6 @@
 """Runs `zonegw`, and counts its requests and memory, or kills it at a request that changes something.
 
-    python -m tests.nova.watched POINT ARGUMENT...
+    python -m tests.harness.nova.watched POINT ARGUMENT...
 
 Each such request has three points: before it, while the service works on it, and after its answer. Point 0 never comes.
 With POINT:FILE, only the requests count that no earlier run has noted in FILE, so repetitions reach each in turn.

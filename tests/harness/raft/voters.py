@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any, TypeVar
+
+import pytest
 
 from chaos.simulation.voters import (
     A_HEARTBEAT_LATER,
@@ -30,6 +33,7 @@ __all__ = [
     "applied_index",
     "apply_value",
 ]
+MakeCluster = Callable[..., Cluster]
 
 
 def stand(cluster: Cluster, name: str) -> None:
@@ -87,3 +91,21 @@ def behind_a_snapshot(make_cluster: Callable[..., Cluster], values: int, **optio
     cluster.pump("AB", rounds=8, step=A_HEARTBEAT_LATER)
     assert cluster.log("A")[0][0] > 10
     return cluster
+
+
+def with_and_without(*replaced: tuple[Any, ...]) -> pytest.MarkDecorator:
+    """Run a test with a rule of the product, and without it: with these attributes replaced. `rule` says which."""
+    return pytest.mark.parametrize("rule", [None, replaced], ids=["rule-on", "rule-off"], indirect=True)
+
+
+@pytest.fixture
+def make_cluster(tmp_path: Path) -> Iterator[MakeCluster]:
+    made: list[Cluster] = []
+
+    def make(names: str, *, kind: type[Cluster] = Cluster, **options: Any) -> Cluster:
+        made.append(kind(tmp_path / str(len(made)), names, **options))
+        return made[-1]
+
+    yield make
+    for cluster in reversed(made):  # each restores the clock that it found
+        cluster.close()

@@ -1,0 +1,1 @@
+"""The commands `raftreg` and `zonegw`."""

@@ -1,0 +1,43 @@
+"""What `zonegw init` needs: a running registry, a join token, and a place for the configuration."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from raftreg.cli.main import main as raftreg
+from tests.harness.cli.in_process import said
+from tests.harness.cli.processes import peer_arguments, serving
+from tests.harness.serving_peers import wait_until_ready
+from zonegw.cli import init
+
+
+@pytest.fixture(scope="module")
+def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    directory = tmp_path_factory.mktemp("first") / "registry"
+    said(raftreg, "init", directory, *peer_arguments("a"))
+    with serving(directory):
+        wait_until_ready(directory, "a")
+        yield directory
+
+
+@pytest.fixture
+def token(registry: Path) -> str:
+    return str(json.loads(said(raftreg, "gateway", "add", "g", "--zone", "z", "--config", registry, "--json"))["token"])
+
+
+@pytest.fixture
+def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Where the configuration goes. Its gateway would choose free ports."""
+    monkeypatch.setattr(init, "IMAGES_PORT", 0)
+    monkeypatch.setattr(init, "INTERZONE_PORT", 0)
+    monkeypatch.setenv("ZONEGW_CONFIG", str(tmp_path / "gateway" / "zonegw.toml"))
+    return tmp_path / "gateway" / "zonegw.toml"
+
+
+def edit(file: Path, old: str, new: str) -> None:
+    assert old in file.read_text()
+    file.write_text(file.read_text().replace(old, new))

@@ -1,0 +1,1 @@
+"""The unmodified OpenStack clients, and the zones that they call."""

@@ -1,0 +1,1 @@
+"""Copies of image data in other zones."""

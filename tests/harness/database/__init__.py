@@ -1,0 +1,1 @@
+"""Parts of a gateway's database, without a gateway."""

@@ -1,0 +1,63 @@
+"""Corrupts deduplicated data, and interrupts their repair."""
+
+import asyncio
+
+from tests.harness.dedup.backups import day, objects
+from tests.harness.dedup.simulated_store import pieces
+from tests.harness.gateway import running, until
+
+
+def spoil(directory, data):
+    """Change a byte of these data in the pack that has them."""
+    (pack,) = (file for file in objects(directory, "*.pack") if data in file.read_bytes())
+    pack.write_bytes(pack.read_bytes().replace(data, bytes([data[0] ^ 1]) + data[1:]))
+    return pack
+
+
+def with_flips(data, offsets):
+    changed = bytearray(data)
+    for at in offsets:
+        changed[at] ^= 1
+    return bytes(changed)
+
+
+async def withheld(zone, count):
+    await until(lambda: len(zone.gateway.blobs.scrub.damaged()) == count, f"{count} images to be withheld")
+
+
+async def late_repair(directory, cluster, settings):
+    """A gateway stops during the write of a partial repair. The store applies it after the complete repair."""
+    data, held = day(0)[:240_000], asyncio.Future()
+
+    async def hold(name, body, size):
+        if name.endswith((".0.pack", ".manifest")):
+            return await write(name, body, size)
+        held.set_result((name, b"".join([piece async for piece in body])))
+        return await asyncio.Event().wait()
+
+    async def removed(name):
+        while await store.size(name) is not None:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+
+    async with running(directory, registry=cluster, more=settings) as zone:
+        await zone.drained()
+        image, own = await zone.create_active(data, instance_uuid="server"), zone.gateway.blobs.own_stores
+        store, pack_store = own.get("default"), own.pack_stores["default"]
+        ((pack, size, _),) = [found async for found in store.names() if found[0].endswith(".pack")]
+        intact = b"".join([piece async for piece in store.read(pack, 0, size)])
+        await store.write(pack, pieces(with_flips(intact, [0, 200_000])), size)
+        await zone.gateway.blobs.scrub.begin()
+        await withheld(zone, 1)
+        write, pack_store.write = pack_store.write, hold
+        await zone.create_active(data[:100_000], instance_uuid="server")
+        late_name, late_data = await held
+        await zone.create_active(data, instance_uuid="server")
+    async with running(directory, registry=cluster, more=settings) as zone:
+        store = zone.gateway.blobs.own_stores.get("default")
+        await withheld(zone, 0)
+        await removed(pack)
+        await store.write(late_name, pieces(late_data), len(late_data))
+        assert await zone.data(image) == data
+        await zone.gateway.blobs.scrub.begin()
+        await removed(late_name)
+        assert await zone.data(image) == data

@@ -1,0 +1,1 @@
+"""Gateways that validate tokens with Keystone."""

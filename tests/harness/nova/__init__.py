@@ -1,0 +1,1 @@
+"""Clouds with a running Nova."""

@@ -1,0 +1,1 @@
+"""Raft clusters, simulated and real."""

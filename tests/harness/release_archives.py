@@ -1,0 +1,47 @@
+"""Starts zones from the archives that each release has written to `tests/formats`."""
+
+import shutil
+from contextlib import asynccontextmanager
+
+import pytest
+
+from raftreg.credentials import certificates
+from tests.formats import zones
+from tests.formats.freeze import HERE, unpack
+from tests.harness.gateway import running
+from tests.harness.registry import registry
+
+
+def each(name):
+    return pytest.mark.parametrize("archive", sorted(HERE.glob(f"*/{name}.tar.xz")), ids=lambda file: file.parent.name)
+
+
+async def downloads(zone):
+    return {image["name"]: await zone.data(image) for image in await zone.all_pages("")}
+
+
+async def founder(zone):
+    """Start the stored gateway `a` of a group, with new certificates and addresses."""
+    authority, own = certificates.create_authority("valid today"), zone.directory / "a/group"
+    certificates.issue(authority, certificates.Subject("a", "peer"), zone.directory / "tls")
+    shutil.copytree(zone.directory / "tls", own, dirs_exist_ok=True)
+    (own / "ca.key").write_bytes(certificates.key_pem(authority.key))
+    rules = zone.configure("a").group
+    await zone.start("a")
+    await zone.leader()
+    raft, api = (f"{host}:{port}" for host, port in (rules.raft_listen, rules.api_listen))
+    await zone.command("a", "peer", "move", "a", "--raft", raft, "--api", api)
+
+
+@asynccontextmanager
+async def with_ams(archive, directory):
+    """The registry, a client of it, and the zone of the copies. They get new certificates and addresses."""
+    unpack(archive, directory)
+    async with registry(directory) as cluster, cluster.client() as client:
+        await cluster.stop("a")
+        shutil.rmtree(store := cluster.configs["a"].data_dir / "store")
+        (directory / "registry").rename(store)
+        await cluster.start("a")
+        async with running(directory / "ams", registry=cluster, zone="ams", more=zones.DEDUPLICATING) as ams:
+            await ams.drained()
+            yield cluster, client, ams

@@ -1,0 +1,5 @@
+"""Units of size, in bytes."""
+
+from __future__ import annotations
+
+MIB = 1 << 20

@@ -34,6 +34,9 @@ from zonegw.records import Ack, Command, ParkedRow, PendingWriteRow, Refusal, Re
 
 INITIAL_HASH = bytes(16)
 PRUNED = b"retained.pruned"
+_PRUNED_EARLIER = b"retained.pruned_earlier"
+# Earlier sessions whose last pruned operation is remembered. A session ends only when a gateway loses it.
+_PRUNED_SESSIONS_MAX = 100
 PARKED_BEHIND: Refusal = {"code": "parked_behind", "message": "an earlier write of the image is parked"}
 
 
@@ -508,8 +511,7 @@ class WriteQueue:
         """
         keys = self.prunable(txn, under_pressure=under_pressure)
         if keys:
-            last = read_retained(txn, keys[-1], txn.get("retained", keys[-1]) or b"")
-            txn.put_row("meta", PRUNED, msgspec.convert(last, RetainedOperation))
+            _record_pruned(txn, keys)
         for key in keys:
             txn.delete("retained", key)
         return len(keys)
@@ -534,6 +536,28 @@ def read_retained(txn: Txn, key: bytes, data: bytes) -> RetainedRow:
     except msgspec.ValidationError:
         raise txn.report_corrupt("retained", key, data) from None
     return row
+
+
+def last_pruned(txn: Txn) -> list[RetainedOperation]:
+    """Return the last operation of each session that was pruned from the table `retained`, oldest session first."""
+    latest = txn.row("meta", PRUNED)
+    earlier = txn.row("meta", _PRUNED_EARLIER) or []
+    return [] if latest is None else [*earlier, latest]
+
+
+def _record_pruned(txn: Txn, keys: list[bytes]) -> None:
+    """Update `last_pruned` for the retained rows at `keys`, which are about to be deleted. Raises DamagedRow."""
+
+    def read_operation(key: bytes) -> RetainedOperation:
+        return msgspec.convert(read_retained(txn, key, txn.get("retained", key) or b""), RetainedOperation)
+
+    latest = read_operation(keys[-1])
+    known = last_pruned(txn)
+    if not known or known[-1]["session"] != latest["session"]:
+        by_session = {operation["session"]: operation for operation in [*known, *map(read_operation, keys)]}
+        del by_session[latest["session"]]
+        txn.put_row("meta", _PRUNED_EARLIER, list(by_session.values())[-_PRUNED_SESSIONS_MAX:])
+    txn.put_row("meta", PRUNED, latest)
 
 
 def _put_row(

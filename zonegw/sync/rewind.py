@@ -18,7 +18,7 @@ from zonegw.config.limits import Limits
 from zonegw.database import overlay, quarantine
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store, Txn, unpack
-from zonegw.database.write_queue import PRUNED, PendingWrite, Session, WriteQueue, read_retained
+from zonegw.database.write_queue import PendingWrite, Session, WriteQueue, last_pruned, read_retained
 from zonegw.records import (
     Ack,
     EarlierSession,
@@ -111,14 +111,9 @@ class Rewind:
         return next((loss["ordinal"] for loss in losses if loss["session"] == follows["session"]), session.ordinal)
 
     def _missing(self, txn: Txn, state: RewindState) -> int:
-        """Estimate how many operations the restored registry lacks that are no longer retained here.
-
-        Only the session of the last expired operation is counted.
-        """
-        pruned: RetainedOperation | None = txn.row("meta", PRUNED)
-        if pruned is None or not _lacks(state, pruned):
-            return 0
-        return pruned["sequence"] - _known_up_to(state, pruned)
+        """Estimate how many operations the restored registry lacks that are no longer retained here."""
+        lost = (pruned for pruned in last_pruned(txn) if _lacks(state, pruned))
+        return sum(pruned["sequence"] - _known_up_to(state, pruned) for pruned in lost)
 
     def step(self) -> bool:
         """Move one batch of lost writes from `retained` back into the queue, and return whether there may be more.

@@ -225,3 +225,21 @@ def test_nothing_is_rewound_if_the_registry_lacks_nothing(side: Side) -> None:
         side.rewind.begin(txn, side.session, answer)
     assert not side.rewind.is_under_way(side.store.read())
     assert side.store.read().count("retained") == WRITES
+
+
+@pytest.mark.parametrize("batch", [1, 3, 100])
+def test_expired_writes_of_all_sessions_count_as_missing(side, batch):
+    for ordinal in (2, 3):
+        side.session = Session(f"s{ordinal}", ordinal, epoch=1)
+        side.create(10 * ordinal)
+        side.create(10 * ordinal + 1)
+    pruning = WriteQueue(Limits(prune_batch_max=batch))
+    with side.store.transaction() as txn:
+        txn.put_row("meta", b"losses", [{"session": "s", "ordinal": 1}, {"session": "s2", "ordinal": 2}])
+        for _ in range(txn.count("retained")):
+            pruning.prune(txn, under_pressure=True)
+        follows = {"session": "s", "last_sequence": KNOWN}
+        side.rewind.begin(txn, side.session, answered(2, 0, bytes(16)) | {"follows": follows})
+    side.rewind_all()
+    (reoffer,) = side.rewind.reoffers(side.store.read())
+    assert (reoffer["writes"], reoffer["missing"]) == (0, WRITES - KNOWN + 4)

@@ -9,7 +9,7 @@ override PYTHON =
 endif
 GO = @RAFTREG_SETUP_PYTHON='$(PYTHON)' /bin/sh ops/dev/start.sh
 
-.PHONY: help run cloud test test-all test-versions check docs sim chaos bench soak backup-load package up down deps lock clean
+.PHONY: help run cloud test test-all test-versions coverage check docs sim chaos bench soak backup-load package up down deps lock clean
 
 help:
 	@echo 'make run       demonstration: a registry and two zones, with failures and recovery (one minute)'
@@ -19,6 +19,7 @@ help:
 	@echo 'make test      the quick tests, which need nothing but Python and make (a few minutes)'
 	@echo 'make test-all  the slow tests too, and those of dates again with the clock 400 days ahead; ARGS=--gate: the slow ones of every change; ARGS=--exhaustive: the longest ones'
 	@echo 'make test-versions  a short test with the lowest allowed dependencies, and with the newest Python'
+	@echo 'make coverage  branch coverage of each package and core part; ARGS=--help'
 	@echo 'make check     lint, format, types, import rules, locks, links'
 	@echo 'make docs      build the manual as a site with search and the full reference, in .run/docs/site'
 	@echo 'make sim       random faults on simulated clusters: SEEDS=50 BASE=0 PEERS=3|5; GROUPS=1: on the gateways of a zone'
@@ -45,6 +46,9 @@ test-all:
 
 test-versions:
 	$(GO) test-versions $(ARGS)
+
+coverage:
+	$(GO) coverage $(ARGS)
 
 check:
 	$(GO) check $(ARGS)

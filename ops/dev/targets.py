@@ -51,6 +51,7 @@ TARGETS = {
     "down": Target("ops.dev.cluster", ("down",), many_files=False),
     "test": Target("ops.dev.test", environments=WITH_CLIENTS),
     "test-all": Target("ops.dev.test", ("--slow-too",), environments=(*WITH_CLIENTS, *OF_SLOW_TESTS)),
+    "coverage": Target("ops.dev.branch_coverage", environments=WITH_CLIENTS),
     "docs": Target("ops.docs.site", environments=(setup.DEVELOPMENT, setup.DOCS), many_files=False),
     "check": Target("ops.dev.check", many_files=False),
     "sim": Target("chaos.simulation"),

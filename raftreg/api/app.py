@@ -44,9 +44,10 @@ from raftreg.api.voters import Changes as VoterChanges
 from raftreg.api.voters import Voters
 from raftreg.api.zones import Zones
 from raftreg.config import PeerConfig
-from raftreg.listeners.connections import Connections, Site
+from raftreg.listeners.connections import Connections
 from raftreg.listeners.monitoring import Check
 from raftreg.listeners.responses import ResponseSender
+from raftreg.listeners.site import Site
 from raftreg.peer.archive_keeper import ArchiveKeeper
 
 # How long a stopping peer waits for running requests; changefeeds end at once.

@@ -27,7 +27,7 @@ from raftreg.credentials.handshake import CheckedConnection
 from raftreg.credentials.holder import CertificateHolder
 from raftreg.links.addresses import Addresses
 from raftreg.listeners import pace, transports
-from raftreg.listeners.decoding import Decoding, read_if_complete
+from raftreg.listeners.decoding import Decoding, has_small_body_arrived
 from raftreg.listeners.request_log import note, notes_of, request_id
 from raftreg.listeners.shares import Shares
 from raftreg.model.restrictions import RestrictedZone
@@ -198,7 +198,7 @@ class Context:
         self._refuse_revoked(caller.subject, caller.issued_us)
         rights.check_route(caller.subject, route, request.match_info)
         caller.route = route
-        request._state[CALLER] = caller
+        request[CALLER] = caller
         self._check_zone(caller)
 
     def refuse_revoked(self, request: web.Request) -> None:
@@ -231,7 +231,7 @@ class Context:
 
     def caller(self, request: web.Request) -> Caller:
         """Return the sender of an admitted request."""
-        caller: Caller = request._state[CALLER]
+        caller: Caller = request[CALLER]
         return caller
 
     def _caller(self, request: web.Request) -> Caller:
@@ -309,7 +309,7 @@ class Context:
 
     async def read_body(self, request: web.Request) -> bytes:
         """Return the request's uncompressed body. It is cached, since the request may be forwarded or handled again."""
-        data: bytes | None = request._state.get(_BODY)
+        data: bytes | None = request.get(_BODY)
         if data is not None:
             return data
         if not request.body_exists:
@@ -317,15 +317,17 @@ class Context:
         max_bytes = self.limits.body_bytes_max
         is_compressed = compressed.is_compressed(request)
         self._reserve_body_memory(request, min(request.content_length or max_bytes, max_bytes))
-        data = read_if_complete(request) or await self._receive(request)
+        data = await self._receive(request)
         if is_compressed:
             self._reserve_body_memory(request, max_bytes)
             data = compressed.unpack_body(data, max_bytes)
             self._reserve_body_memory(request, len(data))
-        request._state[_BODY] = data
+        request[_BODY] = data
         return data
 
     async def _receive(self, request: web.Request) -> bytes:
+        if has_small_body_arrived(request):
+            return await request.read()
         try:
             return await pace.read_body(request, self.limits.body_max_s, self.limits.transfer_bytes_per_s_min)
         except TimeoutError:
@@ -343,12 +345,12 @@ class Context:
         if not self._bodies.free_for(caller, size):
             raise errors.TooManyRequests("too many large requests at once (limits.bodies_max_bytes); try again later")
         self._bodies.take(caller, size)
-        request._state[_BODY_MEMORY] = caller, size
+        request[_BODY_MEMORY] = caller, size
 
     def release_body_memory(self, request: web.Request) -> None:
         """Release the memory reserved for the request's body, once the request has ended or no longer needs it."""
-        if _BODY_MEMORY in request._state:  # `in request` is slow for a missing key
-            self._bodies.release(*request._state.pop(_BODY_MEMORY))
+        if _BODY_MEMORY in request:
+            self._bodies.release(*request.pop(_BODY_MEMORY))
 
     def deadline_s(self, request: web.Request) -> float:
         """Return the seconds that a write may take: the caller's deadline header up to a limit, or else the default."""

@@ -7,15 +7,17 @@ authorization and queueing. Without contention, nothing here waits or sets a tim
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Collection
+from collections.abc import Collection
+from functools import partial
 from typing import NamedTuple
 
-from aiohttp import hdrs, web
+from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
 from raftreg.listeners import request_log
 from raftreg.listeners.metrics import RequestMetrics
-from raftreg.listeners.responses import ResponseSender, try_send_directly
+from raftreg.listeners.responses import ResponseSender
+from raftreg.service.aiohttp_internals import RouteCache, try_send_directly
 
 
 class Route(NamedTuple):
@@ -26,9 +28,6 @@ class Route(NamedTuple):
 
 
 UNKNOWN = Route("unknown", None)
-# Limits of the cache of routed URLs. Clients poll the same URLs, and routing takes as long as showing an image.
-_URLS_MAX = 4096
-_URL_CHARS_MAX = 256
 
 
 class Admission:
@@ -45,30 +44,25 @@ class Admission:
         self._counts = metrics
         self._log = request_log.RequestLog(api, reads)
         self._routes: dict[web.AbstractRoute, Route] = {}
-        self._urls: dict[tuple[str, str], tuple[web.UrlMappingMatchInfo, Handler, Route]] = {}
 
     def application(self, *inner: Middleware, body_max_bytes: int = 1 << 20) -> web.Application:
-        """Create the aiohttp application, still without routes, whose requests pass this middleware and then `inner`.
+        """Create an aiohttp application without routes, whose requests pass this middleware and then `inner`."""
 
-        Call it only once: the cache of routed URLs belongs to one application.
-        """
+        @web.middleware
+        async def admit(request: web.Request, handler: Handler) -> web.StreamResponse:
+            if (other := self.rewritten(request)) is not None:
+                return await cache.handle(other)
+            matched = request.match_info.route
+            serve = partial(self._serve, handler, self._routes.get(matched) or self._route(matched))
+            cache.remember(request, serve)
+            return await serve(request)
 
         async def stamp(request: web.Request, response: web.StreamResponse) -> None:
             self.stamp(request, response)
 
-        app = web.Application(middlewares=[self._middleware, *inner], client_max_size=body_max_bytes)
+        app = web.Application(middlewares=[admit, *inner], client_max_size=body_max_bytes)
         app.on_response_prepare.append(stamp)
-        through_router = app._handle
-
-        def handle(request: web.Request) -> Awaitable[web.StreamResponse]:
-            message = request._message
-            known = self._urls.get((message.method, message.path))
-            if known is None or hdrs.EXPECT in message.headers:
-                return through_router(request)
-            request._match_info, handler, route = known
-            return self._serve(request, handler, route)
-
-        vars(app)["_handle"] = handle  # what aiohttp's server calls
+        cache = RouteCache(app)
         return app
 
     # Hooks for subclasses.
@@ -95,23 +89,7 @@ class Admission:
 
     # The middleware itself.
 
-    @web.middleware
-    async def _middleware(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        if (other := self.rewritten(request)) is not None:
-            return await request.app._handle(other)
-        match = request.match_info
-        url = request._message.path
-        route = self._routes.get(match.route) or self._route(match.route)
-        # Other URLs with path parameters are used only once, and not worth caching.
-        may_recur = request.method == "GET" or not match
-        # Requests can share the match, since only a nested application modifies it.
-        if may_recur and route is not UNKNOWN and len(url) <= _URL_CHARS_MAX and len(match.apps) == 1:
-            if len(self._urls) >= _URLS_MAX:
-                self._urls.clear()
-            self._urls[request.method, url] = match, handler, route
-        return await self._serve(request, handler, route)
-
-    async def _serve(self, request: web.Request, handler: Handler, route: Route) -> web.StreamResponse:
+    async def _serve(self, handler: Handler, route: Route, request: web.Request) -> web.StreamResponse:
         began = time.perf_counter()
         try:
             with self._connections.serving(request.protocol):

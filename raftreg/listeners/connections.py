@@ -26,7 +26,7 @@ from random import random
 from aiohttp import web
 
 from raftreg.credentials.certificates import subject_of
-from raftreg.listeners import malformed, transports
+from raftreg.listeners import transports
 from raftreg.listeners.intake import Intake, Parsing
 from raftreg.listeners.precedence import MUST_PAUSE, Precedence
 from raftreg.listeners.turns import Turns, spare_turns
@@ -581,35 +581,6 @@ class Listener:
         for listening in sockets:
             asyncio.get_running_loop().remove_reader(listening)
             listening.close()
-
-
-class Site(web.BaseSite):
-    """An aiohttp site that accepts its connections through `Connections`, so that the limits apply."""
-
-    __slots__ = ("_address", "_connections")
-
-    def __init__(
-        self, runner: web.AppRunner, connections: Connections, address: tuple[str, int], tls: ssl.SSLContext | None
-    ) -> None:
-        super().__init__(runner, ssl_context=tls, backlog=_BACKLOG)
-        self._connections = connections
-        self._address = address
-        malformed.log_briefly()
-
-    @property
-    def name(self) -> str:
-        """The configured listen address, as HOST:PORT."""
-        return f"{self._address[0]}:{self._address[1]}"
-
-    async def start(self) -> None:
-        """Start accepting HTTP connections at the configured address."""
-        await super().start()
-        server = self._runner.server
-        if server is None:
-            raise RuntimeError("the runner has no server: call its setup() first")
-        factory = partial(malformed.RefusingInTurns, server, self._connections.wait_for_turn)
-        listener = await self._connections.listen(factory, *self._address, self._ssl_context)
-        self._server = listener  # type: ignore[assignment]  # it has what aiohttp uses: sockets and close()
 
 
 async def _wait_readable(accepted: socket.socket) -> None:

@@ -26,16 +26,10 @@ _PAUSE_FACTOR = 4
 BODIES_AT_ONCE = 4
 
 
-def read_if_complete(request: web.Request) -> bytes | None:
-    """Return the request's body without waiting if it is small and complete, or was read before; otherwise None.
-
-    `request.read` still returns the body afterwards.
-    """
+def has_small_body_arrived(request: web.Request) -> bool:
+    """Return whether the request's body is small and complete, so that `request.read` needs no timeout."""
     content = request.content
-    is_here = content.is_eof() and content.total_bytes <= min(_SMALL_BYTES, request.client_max_size)
-    if request._read_bytes is None and is_here:
-        request._read_bytes = content.read_nowait()
-    return request._read_bytes
+    return content.is_eof() and content.total_bytes <= min(_SMALL_BYTES, request.client_max_size)
 
 
 class Decoding:

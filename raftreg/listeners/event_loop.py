@@ -16,7 +16,8 @@ import socket
 from typing import Any
 
 import uvloop
-from aiohttp.client_proto import ResponseHandler
+
+from raftreg.service.aiohttp_internals import ClientProtocol, is_body_sender
 
 # A transport doesn't signal that its reader resumes, so a closed transport is polled at this interval.
 _RESUMED_CHECK_S = 0.02
@@ -57,7 +58,7 @@ def _is_lost_connection(context: dict[str, Any]) -> bool:
     error = context.get("exception")
     task = context.get("future")
     if isinstance(task, asyncio.Task) and isinstance(error, ConnectionResetError):
-        return getattr(task.get_coro(), "__qualname__", "") == "ClientRequest.write_bytes"
+        return is_body_sender(task)
     return str(error).endswith("the handler is closed") and context.get("message") == "Fatal error on SSL protocol"
 
 
@@ -66,7 +67,7 @@ def deliver_before_close(transport: Any) -> None:
     if transport is None or transport.is_closing() or transport.get_extra_info("ssl_object") is None:
         return
     transport.set_read_buffer_limits(high=1, low=0)
-    if isinstance(transport.get_protocol(), ResponseHandler):
+    if isinstance(transport.get_protocol(), ClientProtocol):
         DeferredClose.of(transport)
 
 
@@ -76,7 +77,7 @@ class DeferredClose(asyncio.Protocol):
     `is_broken` is whether the connection has ended with an error.
     """
 
-    def __init__(self, transport: asyncio.Transport, client: ResponseHandler) -> None:
+    def __init__(self, transport: asyncio.Transport, client: ClientProtocol) -> None:
         self._transport = transport
         self._client = client
         self.tls = transport.get_extra_info("ssl_object")
@@ -86,7 +87,7 @@ class DeferredClose(asyncio.Protocol):
     def of(cls, transport: asyncio.Transport) -> DeferredClose:
         """Return the wrapper of an open aiohttp client connection, and install it first if necessary."""
         protocol = transport.get_protocol()
-        if isinstance(protocol, ResponseHandler):
+        if isinstance(protocol, ClientProtocol):
             protocol = cls(transport, protocol)
             transport.set_protocol(protocol)
         assert isinstance(protocol, DeferredClose)

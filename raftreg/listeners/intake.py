@@ -13,8 +13,9 @@ from collections.abc import Callable
 
 from aiohttp import web
 
-from raftreg.listeners import gc_tuning, malformed
+from raftreg.listeners import gc_tuning
 from raftreg.listeners.turns import Turns
+from raftreg.service import aiohttp_internals
 
 # Bytes parsed in one call: few at first, then more while time remains. At worst a kilobyte takes a millisecond.
 _PIECE_MIN_BYTES = 1024
@@ -90,7 +91,7 @@ class Intake(asyncio.Protocol):
             turn.add_done_callback(self._on_turn)
             # Don't pause for short request headers: hundreds can come at once, and a pause costs two system calls. But
             # a body must be parsed before the end of its connection is read.
-            if len(data) > _REQUEST_BYTES or self._protocol._current_request is not None:
+            if len(data) > _REQUEST_BYTES or aiohttp_internals.current_request(self._protocol) is not None:
                 self._pause()
 
     def _begin(self) -> None:
@@ -98,7 +99,7 @@ class Intake(asyncio.Protocol):
             data = self._unparsed
             self._unparsed = b""
             self._protocol.data_received(data)
-            malformed.forget_frames(self._protocol)
+            aiohttp_internals.forget_frames(self._protocol)
         elif not self._parsing.is_over(self._caller()):
             self._parse()
         if self._unparsed:
@@ -133,7 +134,7 @@ class Intake(asyncio.Protocol):
             offset += piece
             piece = min(4 * piece, _PIECE_MAX_BYTES)
             used_s = clock() - began
-        malformed.forget_frames(self._protocol)
+        aiohttp_internals.forget_frames(self._protocol)
         self._unparsed = data[offset:]
         self._parsing.add(self._caller(), used_s)
 
@@ -143,7 +144,7 @@ class Intake(asyncio.Protocol):
         Data within a Content-Length need no parsing. In a chunked body each chunk has two carriage returns, so the
         number of chunks is estimated from a sample, at random offsets that the sender can't predict.
         """
-        if (request := self._protocol._current_request) is None or request.content.is_eof():
+        if (request := aiohttp_internals.current_request(self._protocol)) is None or request.content.is_eof():
             return False
         if request.content_length:
             return request.content_length - request.content.total_bytes > len(data) + _PARSER_HOLDS_MAX_BYTES
@@ -162,7 +163,7 @@ class Intake(asyncio.Protocol):
         """Resume reading from the socket, unless aiohttp has paused it for backpressure."""
         if self._transport is None or self._transport.is_closing():
             return
-        if not (self._protocol._reading_paused or self._protocol._buffer_paused):
+        if not aiohttp_internals.has_paused_reading(self._protocol):
             self._transport.resume_reading()
 
     def pause_writing(self) -> None:
@@ -179,5 +180,5 @@ class Intake(asyncio.Protocol):
         self._transport = None
         if self._turn is not None:
             self._turn.cancel()
-        malformed.cancel_unstarted_request(self._protocol)
+        aiohttp_internals.cancel_unstarted_request(self._protocol)
         self._protocol.connection_lost(error)

@@ -8,7 +8,8 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from raftreg.listeners.connections import Connections, Site
+from raftreg.listeners.connections import Connections
+from raftreg.listeners.site import Site
 
 Check = Callable[[], Awaitable[str | None]]
 """A health check, which returns the reason for its failure, or None. Unauthenticated callers see the reason."""

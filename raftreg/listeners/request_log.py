@@ -42,7 +42,7 @@ _unused_ids: list[str] = []
 
 def notes_of(request: web.BaseRequest) -> dict[str, Any]:
     """Return the mutable dictionary of fields for the request's log line."""
-    notes: dict[str, Any] = request._state.setdefault(_NOTES, {})  # the request's own methods take much longer
+    notes: dict[str, Any] = request.setdefault(_NOTES, {})
     return notes
 
 
@@ -62,7 +62,7 @@ def note_incomplete(request: web.BaseRequest, reason: str) -> None:
 
 def request_id(request: web.BaseRequest) -> str:
     """Return the request's ID, and generate it first if the request has none."""
-    notes = request._state.get(_NOTES) or notes_of(request)
+    notes = notes_of(request)
     found: str | None = notes.get("request_id")
     if not found:
         if not _unused_ids:

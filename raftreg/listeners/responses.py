@@ -3,26 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 
-from aiohttp import HttpVersion11, hdrs, web
-from aiohttp.helpers import rfc822_formatted_time
-from aiohttp.http import SERVER_SOFTWARE
-from aiohttp.http_writer import _serialize_headers
+from aiohttp import web
 
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.pace import outgoing
 from raftreg.listeners.precedence import give_way
 from raftreg.listeners.request_log import note_incomplete
 from raftreg.listeners.shares import Shares
+from raftreg.service.aiohttp_internals import SHORT_BYTES, idle_transport
 from raftreg.service.listener_limits import ListenerLimits
 
 # Size of one write. The kernel would accept megabytes in one call, and other requests would wait meanwhile.
 _PIECE_BYTES = 1 << 17
 # A response is in memory twice: as its body, and in the buffer of its connection.
 _COPIES = 2
-# A body of this size fits, with its headers, into any empty socket buffer: sending it never waits for the client.
-_SHORT_BYTES = 32 * 1024
 
 
 class LongResponse(web.StreamResponse):
@@ -56,7 +51,7 @@ class ResponseSender:
         limits = self._limits
         try:
             is_in_memory = isinstance(response, web.Response) and isinstance(response.body, bytes | None)
-            if is_in_memory and size <= _SHORT_BYTES and _idle_transport(request) is not None:
+            if is_in_memory and size <= SHORT_BYTES and idle_transport(request) is not None:
                 await response.prepare(request)
                 await response.write_eof()
                 return
@@ -73,52 +68,6 @@ class ResponseSender:
             self.connections.cut(request.protocol, "slow_reader")
         except ConnectionError:  # aiohttp notices it by itself
             note_incomplete(request, "the client closed the connection before it received the response")
-
-
-def try_send_directly(
-    request: web.Request, response: web.StreamResponse, stamp: Callable[[web.Request, web.StreamResponse], None]
-) -> bool:
-    """Write a simple response directly to the socket if possible, and return whether it was sent.
-
-    This fast path needs a short body with a Content-Type, and an idle keep-alive connection. It writes the same bytes
-    as aiohttp, which would need ten coroutines. `stamp` replaces the signal `on_response_prepare`.
-    """
-    body = response._body
-    headers = response._headers
-    message = request._message
-    status = response._status
-    is_simple = (
-        isinstance(body, bytes)
-        and len(body) <= _SHORT_BYTES
-        and status not in (204, 304)
-        and response._keep_alive is None  # neither begun nor the last one
-        and not (response._cookies or response._chunked or response._compression)
-        and hdrs.CONTENT_TYPE in headers
-        and hdrs.CONTENT_LENGTH not in headers
-        and message.method != "HEAD"
-        and message.version == HttpVersion11
-        and not message.should_close
-    )
-    transport = _idle_transport(request) if is_simple else None
-    if transport is None:
-        return False
-    assert isinstance(body, bytes)
-    headers[hdrs.CONTENT_LENGTH] = str(len(body))
-    headers.setdefault(hdrs.DATE, rfc822_formatted_time())
-    headers.setdefault(hdrs.SERVER, SERVER_SOFTWARE)
-    stamp(request, response)
-    transport.write(_serialize_headers(f"HTTP/1.1 {status} {response._reason}", headers) + body)
-    response._keep_alive = response._eof_sent = True
-    return True
-
-
-def _idle_transport(request: web.Request) -> asyncio.Transport | None:
-    """Return the request's transport if it is open and its write buffer is empty, or else None."""
-    protocol = request.protocol
-    transport = protocol.transport
-    if transport is None or transport.is_closing() or protocol.writing_paused or transport.get_write_buffer_size():
-        return None
-    return transport
 
 
 async def _write_in_pieces(response: web.StreamResponse) -> None:

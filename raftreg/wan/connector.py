@@ -15,11 +15,11 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 import aiohttp
-from aiohttp.client_proto import ResponseHandler
 from aiohttp.connector import Connection
 from yarl import URL
 
 from raftreg.service import unpatched
+from raftreg.service.aiohttp_internals import ClientProtocol, OpenConnection
 from raftreg.wan import tcp
 from raftreg.wan.idle_timeout import IdleTimeout
 from raftreg.wan.outgoing import HttpConnector
@@ -56,7 +56,7 @@ def address_of(url: str) -> tuple[str | None, int | None]:
 class _Dial:
     """One attempt to connect. It runs in a `task` of its own, so that it can outlast its request."""
 
-    def __init__(self, path: Path, connect: Callable[[], Coroutine[Any, Any, ResponseHandler]]) -> None:
+    def __init__(self, path: Path, connect: Callable[[], Coroutine[Any, Any, ClientProtocol]]) -> None:
         self._path = path
         self._loop = asyncio.get_running_loop()
         self._sockets: list[socket.socket] = []
@@ -64,7 +64,7 @@ class _Dial:
         self._began_at = self._loop.time()
         self.task = asyncio.create_task(self._run(connect))
 
-    async def _run(self, connect: Callable[[], Coroutine[Any, Any, ResponseHandler]]) -> ResponseHandler:
+    async def _run(self, connect: Callable[[], Coroutine[Any, Any, ClientProtocol]]) -> ClientProtocol:
         token = _DIAL.set(self)
         try:
             protocol = await connect()
@@ -121,15 +121,13 @@ class Connector(HttpConnector):
         super().__init__(tls, socket_factory=_Dial.create_socket, **options)
         self._paths = paths
         self._spares: dict[object, _Dial] = {}
-        self._used_at: WeakKeyDictionary[ResponseHandler, float] = WeakKeyDictionary()
+        self._used_at: WeakKeyDictionary[ClientProtocol, float] = WeakKeyDictionary()
 
     async def connect(self, req: aiohttp.ClientRequest, *arguments: Any, **options: Any) -> Connection:
         """Return a connection, and hand it to the caller's `RequestTimeout`."""
         path = self._paths[req.url.raw_host, req.url.port]
         while True:
-            # aiohttp takes the connection that was idle longest, on which TCP starts slowly again. Offer the latest.
-            if idle := self._conns.get(req.connection_key):
-                idle.rotate()
+            self.prefer_latest_connection(req)
             connection = await super().connect(req, *arguments, **options)
             assert connection.protocol is not None
             used_at = self._used_at.get(connection.protocol)
@@ -141,14 +139,14 @@ class Connector(HttpConnector):
             request.watch(connection, path, is_reused=used_at is not None)
         return connection
 
-    async def _create_connection(
-        self, req: aiohttp.ClientRequest, traces: list[Any], timeout: aiohttp.ClientTimeout
-    ) -> ResponseHandler:
-        key = req.connection_key
+    async def dial(
+        self, request: aiohttp.ClientRequest, timeout: aiohttp.ClientTimeout, open_connection: OpenConnection
+    ) -> ClientProtocol:
+        key = request.connection_key
         if (protocol := self._take_spare(key)) is not None:
             return protocol
-        path = self._paths[req.url.raw_host, req.url.port]
-        dial = _Dial(path, partial(super()._create_connection, req, traces, aiohttp.ClientTimeout()))
+        path = self._paths[request.url.raw_host, request.url.port]
+        dial = _Dial(path, partial(open_connection, aiohttp.ClientTimeout()))
 
         def limit_s() -> float:
             for running in (dial, *self._spares.values()):
@@ -162,7 +160,7 @@ class Connector(HttpConnector):
             self._keep_as_spare(key, dial)
             raise
 
-    async def _race_with_spare(self, key: object, dial: _Dial) -> ResponseHandler:
+    async def _race_with_spare(self, key: object, dial: _Dial) -> ClientProtocol:
         """Return the connection of whichever attempt finishes first: `dial`, or a successful earlier attempt (the
         spare). The spare alone is not enough, since it may date from a partition.
         """
@@ -174,7 +172,7 @@ class Connector(HttpConnector):
         await asyncio.wait([dial.task])
         return dial.task.result()
 
-    def _take_spare(self, key: object) -> ResponseHandler | None:
+    def _take_spare(self, key: object) -> ClientProtocol | None:
         spare = self._spares.get(key)
         if spare is None or not spare.task.done():
             return None

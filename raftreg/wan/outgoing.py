@@ -10,9 +10,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
-import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
 
+from raftreg.service.aiohttp_internals import ExtensibleConnector
 from raftreg.wan.resolver import shared_resolver
 from raftreg.wan.sockets import open_socket
 
@@ -62,7 +62,7 @@ async def _try_addresses(host: str, connect_to: Callable[[str], Awaitable[_Conne
         failures.clear()  # the tracebacks refer to this frame, and a dead peer is dialled ten times a second
 
 
-class HttpConnector(aiohttp.TCPConnector):
+class HttpConnector(ExtensibleConnector):
     """The connector for this project's aiohttp sessions, with its own DNS resolver and TLS context. `options` are
     passed to `aiohttp.TCPConnector`.
 
@@ -72,15 +72,7 @@ class HttpConnector(aiohttp.TCPConnector):
 
     def __init__(self, tls: ssl.SSLContext | None, *, resolve: Resolve | None = None, **options: Any) -> None:
         resolver = _AiohttpResolver(resolve or shared_resolver().resolve)
-        super().__init__(ssl=True, resolver=resolver, use_dns_cache=False, **options)
-        self._tls = tls
-
-    def _get_ssl_context(self, req: aiohttp.ClientRequest) -> ssl.SSLContext | None:
-        # aiohttp turns verification off if a context is no instance of `ssl.SSLContext`, and gevent and eventlet
-        # replace that class. So aiohttp's own choice never sees our context.
-        if self._tls and req.is_ssl():
-            return self._tls
-        return super()._get_ssl_context(req)
+        super().__init__(tls, resolver=resolver, use_dns_cache=False, **options)
 
 
 class _AiohttpResolver(AbstractResolver):

@@ -147,15 +147,14 @@ class ImagesAdmission(Admission):
     def stamp(self, request: web.Request, response: web.StreamResponse) -> None:
         status = self._status
         headers = response.headers
-        request_state = request._state  # a miss of `request.get` is slow
         staleness = status.staleness_s()
         headers["x-openstack-request-id"] = request_id(request)
         headers["X-Zonegw-State"] = status.state
         headers["X-Zonegw-Staleness"] = "unknown" if staleness is None else f"{staleness:.3f}"
-        headers[REVISION] = request_state.get(LEADER_CURSOR) or status.cursor()
-        if _IS_CACHED in request_state:
+        headers[REVISION] = request.get(LEADER_CURSOR) or status.cursor()
+        if _IS_CACHED in request:
             headers[IDENTITY_HEADER] = "cached"
-        if request_state.get(IS_STALE):
+        if request.get(IS_STALE):
             headers["X-Zonegw-Stale"] = "no-majority"
         if self._config.cors.allowed_origin:
             self._cors.add_headers(request, response)
@@ -204,7 +203,7 @@ class ImagesAdmission(Admission):
 
         Raises Forbidden if the route needs an administrator, and UnsupportedMediaType for a compressed body.
         """
-        who = request._state[IDENTITY] = self._config.policy.resolve_admin(client.identity)
+        who = request[IDENTITY] = self._config.policy.resolve_admin(client.identity)
         notes = notes_of(request)
         caller = f"project {who.project}"
         notes["user"] = who.user

@@ -14,7 +14,7 @@ from urllib.parse import quote
 import orjson
 from aiohttp import web
 
-from raftreg.listeners.decoding import Decoding, read_if_complete
+from raftreg.listeners.decoding import Decoding, has_small_body_arrived
 from raftreg.listeners.request_log import request_id
 from zonegw.access.identity import Identity
 from zonegw.config.imports import Network
@@ -41,7 +41,7 @@ _PIECE_BYTES = 1 << 16
 
 
 def identity(request: web.Request) -> Identity:
-    who: Identity = request._state[IDENTITY]  # the request's own methods take much longer
+    who: Identity = request[IDENTITY]
     return who
 
 
@@ -49,7 +49,7 @@ def caller(request: web.Request) -> Request:
     """Return the request context that use cases take: the client's identity, the request ID, and how long to wait for
     the registry.
     """
-    return Request(identity(request), request_id(request), request._state.get(WAIT_S))
+    return Request(identity(request), request_id(request), request.get(WAIT_S))
 
 
 def client_tokens(request: web.Request) -> ClientTokens | None:
@@ -124,8 +124,8 @@ async def encode_image_list(
 
 async def whole_body(request: web.Request, limits: Limits) -> bytes:
     """Read and return the request's whole body, which is cached for later calls. Raises TimeoutError."""
-    if (body := read_if_complete(request)) is not None:
-        return body
+    if has_small_body_arrived(request):
+        return await request.read()
     async with asyncio.timeout(limits.json_body_max_s):
         return await request.read()
 

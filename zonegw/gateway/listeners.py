@@ -8,10 +8,11 @@ from typing import Any, cast
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from raftreg.listeners.connections import Connections, Site
+from raftreg.listeners.connections import Connections
 from raftreg.listeners.metrics import AtScrape, ConnectionMetrics
 from raftreg.listeners.monitoring import serve_monitoring
 from raftreg.listeners.responses import ResponseSender
+from raftreg.listeners.site import Site
 from zonegw.api.admission import Status
 from zonegw.api.app import build_images_app, images_routes
 from zonegw.api.backups import BackupsApi

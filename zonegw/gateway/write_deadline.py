@@ -12,6 +12,7 @@ from typing import Any
 
 from aiohttp import web
 
+from raftreg.service import aiohttp_internals
 from zonegw.database.store import Store
 from zonegw.errors import OutcomeUnknown
 
@@ -61,7 +62,7 @@ class WriteDeadline:
         """Keep a timed-out write running, so that a late commit takes full effect. Its unread body is discarded."""
         if not request.content.is_eof():
             # aiohttp would discard the rest of the body, and a handler that resumes meanwhile would read it with gaps.
-            request.protocol._lingering_time = 0
+            aiohttp_internals.close_without_draining(request)
         self._detached.add(task)
         task.add_done_callback(self._forget)
 

@@ -12,7 +12,8 @@ import pytest
 import uvloop
 from aiohttp import web
 
-from raftreg.listeners.connections import Connections, Site
+from raftreg.listeners.connections import Connections
+from raftreg.listeners.site import Site
 from raftreg.service.listener_limits import ListenerLimits
 
 SMALLEST_CHUNKS = b"1\r\nx\r\n" * 40_000 + b"0\r\n\r\n"

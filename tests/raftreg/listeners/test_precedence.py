@@ -8,8 +8,9 @@ import pytest
 from aiohttp import web
 
 from raftreg.listeners import precedence
-from raftreg.listeners.connections import Connections, Site
+from raftreg.listeners.connections import Connections
 from raftreg.listeners.precedence import Precedence, give_way
+from raftreg.listeners.site import Site
 from raftreg.listeners.turns import Turns
 from raftreg.service.listener_limits import ListenerLimits
 from tests.harness.gateway import until

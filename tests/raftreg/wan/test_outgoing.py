@@ -47,7 +47,11 @@ async def test_a_context_stays_in_use_when_its_class_is_replaced(untrusted_url, 
 
 def test_one_module_opens_all_connections(sources):
     opening = files_with(sources, "TCPConnector", r"\.create_connection", r"\.open_connection", r"aiohttp\.request\(")
-    assert opening == {"raftreg/wan/outgoing.py", "raftreg/listeners/event_loop.py"}
+    assert opening == {
+        "raftreg/wan/outgoing.py",
+        "raftreg/listeners/event_loop.py",
+        "raftreg/service/aiohttp_internals.py",
+    }
     assert files_with(sources, r"ClientSession\(") <= files_with(sources, "connector=")
 
 

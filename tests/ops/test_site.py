@@ -12,9 +12,20 @@ from chaos.checkout import ROOT
 from ops.dev import browser, documents, setup, targets
 from ops.docs import site
 from ops.package import deb
+from zonegw.config.limits import Limits
 
 RELEASES = sorted(file.parent.name for file in ROOT.glob("tests/formats/*/surface.json"))
+# What an operator looks for in a hurry, also without the site.
+PROCEDURES = {
+    "lost quorum": "guide/registry",
+    "slow link": "guide/zones",
+    "DNS": "guide/runbooks",
+    "Horizon upload": "guide/horizon",
+    "roll back a server": "guide/one-server",
+    "supported OpenStack releases": "guide/install",
+}
 SEARCHES = {
+    **PROCEDURES,
     "monotonic": "guide/ids",
     "ID block": "guide/ids",
     "partition": "guide/zones",
@@ -22,8 +33,6 @@ SEARCHES = {
     "RPO": "guide/server-backups",
     "retention": "guide/nightly-backups",
     "base image": "guide/base-images",
-    "DNS": "guide/runbooks",
-    "Horizon upload": "guide/horizon",
     "demo": "guide/demo",
     "quickstart": "guide/demo",
     "high availability": "guide/groups",
@@ -41,6 +50,24 @@ def built(tmp_path_factory):
 def test_the_start_page_lists_every_page_once():
     listed = [page for part in site.navigation().values() for page in part.values()]
     assert sorted([*listed, "index.md"]) == sorted(map(site.place, documents.pages(ROOT))), "edit docs/index.md"
+
+
+@pytest.mark.parametrize(("words", "page"), PROCEDURES.items())
+def test_a_plain_text_search_finds_the_heading_of_the_procedure(words, page):
+    assert re.search(rf"(?im)^##+ .*{words}", (site.DOCS / f"{page}.md").read_text())
+
+
+def test_a_plain_text_search_finds_the_true_default_of_each_limit_on_concurrency():
+    rows = dict(re.findall(r"`(\w+_max)` \| ([\d,]+) \|", (site.DOCS / "design/load.md").read_text()))
+    assert "uploads_max" in rows
+    assert rows == {name: f"{getattr(Limits(), name):,}" for name in rows}
+
+
+@pytest.mark.parametrize("service", ["Keystone", "Nova", "Cinder", "Neutron", "Barbican", "Horizon", "Glance", "Swift"])
+def test_the_release_that_the_manual_calls_tested_is_the_locked_one(service):
+    tested = re.search(rf"(?m)^\| {service}\b[^|]*\| ([\d.]+)", (site.DOCS / "guide/install.md").read_text())[1]
+    locks = "".join(file.read_text() for file in ROOT.glob("ops/locks/*.txt"))
+    assert set(re.findall(rf"(?im)^{service}==(\d+\.\d+)", locks)) == {tested}
 
 
 def test_only_the_manual_and_the_slow_tests_install_the_generator():

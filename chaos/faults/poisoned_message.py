@@ -15,6 +15,7 @@ import msgpack
 from chaos.cluster.under_test import ClusterUnderTest
 from chaos.faults.fault import Aim, Fault
 from raftreg import errors
+from raftreg.client.arguments import PendingWrite
 from raftreg.client.client import Client
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Subject
@@ -87,7 +88,7 @@ class PoisonedMessage(Fault):
                 )
             sequence = 1
             for payload in self._payloads():
-                operation = {"sequence": sequence, "previous_hash": chain, "payload": payload}
+                operation: PendingWrite = {"sequence": sequence, "previous_hash": chain, "payload": payload}
                 with contextlib.suppress(errors.RegistryError):
                     (result,) = await registry.session_operations(session, [operation], gateway=self._gateway)
                     if "ok" in result:  # the session has applied it, even if it was refused

@@ -12,6 +12,7 @@ from typing import Any
 from chaos.fuzz.findings import Findings
 from chaos.fuzz.values import Values
 from raftreg import errors
+from raftreg.client.arguments import PendingWrite
 from raftreg.client.client import Client
 from raftreg.protocol import wire
 
@@ -37,7 +38,7 @@ async def send(client: Client, gateway: str, zone: str, count: int, findings: Fi
         for _ in range(chance.choice((0, 1, 1, 2, 4))):
             command = values.mutate(command)
         payload = values.encoded(command, as_msgpack=True)
-        operation = {"sequence": sequence + 1, "previous_hash": running_hash, "payload": payload}
+        operation: PendingWrite = {"sequence": sequence + 1, "previous_hash": running_hash, "payload": payload}
         try:
             await client.session_operations(session, [operation])
         except errors.RegistryError as error:

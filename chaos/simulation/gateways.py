@@ -11,12 +11,13 @@ import random
 import shutil
 import uuid
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from chaos.simulation.checker import Violation
 from chaos.simulation.clients import Caller
 from raftreg import errors
 from raftreg.client.client import Client
+from raftreg.client.results import PendingWriteResult
 from raftreg.state import queries
 from raftreg.state.encoding.tables import View
 from raftreg.state.schema import Result
@@ -102,13 +103,13 @@ class RegistryClient(Client):
         *,
         gateway: str | None = None,
         deadline_s: float | None = None,
-    ) -> list[Result]:
+    ) -> list[PendingWriteResult]:
         actor = {"zone": self._config.zone, "gateway": gateway}
         commands = [
             {"op": "session_operation", "actor": actor, "gateway": gateway, "session": session, **operation}
             for operation in operations
         ]
-        return await self._propose_commands(commands, deadline_s)
+        return cast("list[PendingWriteResult]", await self._propose_commands(commands, deadline_s))
 
 
 def new_uuid() -> uuid.UUID:

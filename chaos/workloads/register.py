@@ -15,6 +15,7 @@ from chaos.checker.changes import FIRST_EPOCH
 from chaos.workloads.recording import RegistryClient, Values
 from chaos.workloads.workload import RunContext, Workload, new_uuid
 from raftreg.client.client import Client
+from raftreg.client.records import NewAttributes
 from raftreg.state.schema import Image
 
 REGISTERS = 2
@@ -70,7 +71,7 @@ class Register(Workload):
 
 
 async def _create(client: Client, uuid: str, value: str) -> Values:
-    attributes = {"name": value, "disk_format": "raw", "container_format": "bare", "owner": "demo"}
+    attributes: NewAttributes = {"name": value, "disk_format": "raw", "container_format": "bare", "owner": "demo"}
     image = await client.create_image(uuid=uuid, attributes=attributes)
     return _written(image, value)
 

@@ -19,6 +19,7 @@ from chaos.cluster.readout import registry_images
 from chaos.workloads.recording import RegistryClient, Values
 from chaos.workloads.workload import new_uuid
 from raftreg.client.client import Client
+from raftreg.client.records import NewAttributes
 
 CLIENTS = 12
 # The deadline of an operation, including retries. After it, the client records the error and continues.
@@ -141,7 +142,12 @@ async def _allocate(client: Client, count: int) -> Values:
 
 
 async def _create(client: Client, uuid: str) -> Values:
-    attributes = {"name": f"backup of {uuid}", "disk_format": "raw", "container_format": "bare", "owner": "demo"}
+    attributes: NewAttributes = {
+        "name": f"backup of {uuid}",
+        "disk_format": "raw",
+        "container_format": "bare",
+        "owner": "demo",
+    }
     return {"number": (await client.create_image(uuid=uuid, attributes=attributes))["number"]}
 
 

@@ -11,12 +11,13 @@ import time
 import uuid
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from chaos.checkout import RUN_DIR
 from chaos.cluster.cluster import Cluster
 from ops.measure.driver import drive
 from raftreg import errors
+from raftreg.client.arguments import CreateOperation
 from raftreg.client.client import Client
 from raftreg.credentials import certificates
 
@@ -78,7 +79,7 @@ async def load(registry: Client, count: int) -> float:
 
 async def send(registry: Client, images: Sequence[dict[str, Any]]) -> None:
     """Send a batch, again if its outcome is unknown: existing UUIDs are refused."""
-    operations = [{"op": "create_image", **fields} for fields in images]
+    operations = [cast(CreateOperation, {"op": "create_image", **fields}) for fields in images]
     while True:
         try:
             results = await registry.batch(operations)

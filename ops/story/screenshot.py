@@ -8,6 +8,7 @@ import tempfile
 import time
 from functools import partial
 from pathlib import Path
+from typing import cast
 from uuid import uuid4
 
 from playwright.async_api import expect
@@ -18,6 +19,7 @@ from chaos.cluster.cluster import Cluster, Zone, started
 from chaos.cluster.processes import until
 from chaos.workloads.images_api import OCTETS, ImagesApi
 from ops.dev import browser
+from raftreg.client.arguments import CreateOperation
 from raftreg.state.schema import Rule
 
 FILE = ROOT / "docs" / "guide" / "console.png"
@@ -50,7 +52,7 @@ async def fill(cluster: Cluster) -> None:
                 "attributes": {"name": f"{server} nightly", "owner": project, **FORMATS},
                 "properties": {"image_type": "backup", "instance_uuid": str(uuid4())},
             }  # fmt: skip
-            await registry.batch([creation])
+            await registry.batch([cast(CreateOperation, creation)])
             async with ImagesApi(Zone(cluster.zones[zone].url, cluster.wiring.admin_token(f"{zone}-1"))) as api:
                 await until(partial(is_known, api, image), WAIT_MS / 1000, 0.1)
                 await api.expect(204, "PUT", f"/v2/images/{image}/file", data=bytes(1 << 20), headers=OCTETS)

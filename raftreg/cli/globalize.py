@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import AsyncIterator
-from typing import Any
 
 from raftreg import errors
 from raftreg.cli.connection import Commands, WrongUsage, add_command, call_registry, print_result
+from raftreg.client.arguments import BatchOperation
 from raftreg.client.client import Client, new_key
 from raftreg.state.schema import Image
 from raftreg.state.validators.image_rules import VISIBILITIES
@@ -44,7 +44,7 @@ def _run(arguments: argparse.Namespace) -> int:
 async def _globalize(client: Client, arguments: argparse.Namespace) -> int:
     count = 0
     async for images in _selected_images(client, arguments):
-        operations: list[dict[str, Any]] = [
+        operations: list[BatchOperation] = [
             {"op": "update_image", "image": {"number": image["number"]}, "set": {"listed_in": None}, "key": new_key()}
             for image in images
             if "listed_in" in image

@@ -22,6 +22,7 @@ from raftreg.cli.connection import (
     print_result,
     rows_table,
 )
+from raftreg.client.arguments import UpdateOptions
 from raftreg.client.client import Client, ImagePage
 from raftreg.state.images.listing import BETWEEN, EQUAL, SORT_KEYS
 from raftreg.state.schema import Image
@@ -280,7 +281,7 @@ async def _send_update(
         base_version = base_version or image["version"]
         kept = [tag for tag in image["tags"] if tag not in arguments.remove_tag]
         wanted["tags"] = list(dict.fromkeys([*kept, *arguments.tag]))
-    more = {"force": True} if arguments.force else {}
+    more: UpdateOptions = {"force": True} if arguments.force else {}
     try:
         return await client.update_image(
             arguments.image, wanted, unset=unset, base_version=base_version, key=arguments.key, **more

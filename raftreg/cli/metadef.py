@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal, cast
 
 from raftreg.cli.connection import (
     DONE,
@@ -19,6 +19,7 @@ from raftreg.cli.connection import (
     rows_table,
 )
 from raftreg.client.client import Client
+from raftreg.client.definitions import Definition
 from raftreg.model import property_schemas
 from raftreg.service import handwritten_files, mistakes
 from raftreg.state.validators.definitions import check_definition, check_name
@@ -59,7 +60,7 @@ def add(commands: Commands) -> None:
 
 def _list(arguments: argparse.Namespace) -> int:
     metadefs = call_registry(arguments, lambda client: client.metadefs())
-    counted = ("properties", "objects", "tags")
+    counted: tuple[Literal["properties", "objects", "tags"], ...] = ("properties", "objects", "tags")
     rows = [
         {
             "namespace": name,
@@ -109,7 +110,8 @@ async def _store_definitions(
         if before is not None and (before["definition"] == definition or not replace):
             done[name] = "unchanged" if before["definition"] == definition else "kept"
             continue
-        await client.set_metadef(name, definition, base_revision=0 if before is None else before["revision"])
+        base_revision = 0 if before is None else before["revision"]
+        await client.set_metadef(name, cast(Definition, definition), base_revision=base_revision)
         done[name] = "created" if before is None else "replaced"
     return done
 

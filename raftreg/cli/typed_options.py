@@ -34,10 +34,11 @@ def project_id(text: str) -> str:
 async def first_image(client: Client, option: Option) -> Image | None:
     """Return any image that matches a --tag, --property or --project option, or None."""
     name = {"--tag": "tag", "--project": "owner"}.get(option.flag, f"properties.{option.name}")
+    filters: dict[str, Any] = {name: option.value}
     marker = None
     with bar(f"looking for {option}"):
         while True:
-            page = await client.list_images(**{name: option.value}, marker=marker, limit=1)
+            page = await client.list_images(**filters, marker=marker, limit=1)
             marker = page["next"]
             if page["images"] or marker is None:
                 return next(iter(page["images"]), None)

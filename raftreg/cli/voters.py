@@ -13,6 +13,7 @@ from raftreg import errors
 from raftreg.cli.connection import DONE, Commands, add_command, call_registry, config_path, print_json, print_result
 from raftreg.cli.progress import bar
 from raftreg.client.client import Client
+from raftreg.client.status import MemberStatus
 from raftreg.config import ConfigError, split_address
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Subject
@@ -163,7 +164,7 @@ def authority_of(arguments: argparse.Namespace) -> certificates.Authority:
         raise InitError(f"{error}. Run this where `raftreg init` was run: it needs ca.key") from None
 
 
-async def _voters(registry: Client) -> dict[str, dict[str, Any]]:
+async def _voters(registry: Client) -> dict[str, MemberStatus]:
     """Return the voters and learners from the leader, since only it knows which are connected. Raises NoQuorum."""
     for _ in range(_ATTEMPTS):
         voters = await registry.voters()  # after a follower's response, the next request goes to the leader
@@ -183,7 +184,7 @@ async def _invite(
     authority: certificates.Authority,
     arguments: argparse.Namespace,
     incarnation: int,
-    voters: dict[str, dict[str, Any]],
+    voters: dict[str, MemberStatus],
 ) -> Token:
     """Store an encrypted invitation with the new peer's certificate at the reachable voters; return its join token."""
     status = await registry.status()

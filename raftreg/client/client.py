@@ -16,8 +16,9 @@ All methods raise errors of `raftreg.errors`. `error.definite` is true if the re
 
 import ssl as tls
 from pathlib import Path
-from typing import Any, Self
+from typing import Self, Unpack
 
+from raftreg.client.arguments import ClientOptions, ImageQuery, NewImage, UpdateOptions
 from raftreg.client.cluster import ClusterRequests
 from raftreg.client.configured import Urls, client_options
 from raftreg.client.definitions import DefinitionRequests, ProjectPage
@@ -26,14 +27,17 @@ from raftreg.client.feed import FeedRequests
 from raftreg.client.images import History, ImagePage, ImageRequests, Ref
 from raftreg.client.requests import Document, new_key
 from raftreg.client.servers import ServerPage, ServerRequests
+from raftreg.client.status import PeerStatus
 from raftreg.client.zones import AppliedState, BlockPage, Lease, ZoneRequests
 from raftreg.config import TlsFiles
 from raftreg.credentials import certificates
 from raftreg.protocol.feed_filter import FeedFilter
 
 __all__ = ["Client", "Document", "FeedFilter", "Ref", "client_ssl_context", "new_key"]
+# The types of keyword arguments.
+__all__ += ["ClientOptions", "ImageQuery", "NewImage", "UpdateOptions"]
 # The types that the methods return.
-__all__ += ["AppliedState", "BlockPage", "History", "ImagePage", "Lease", "ProjectPage", "ServerPage"]
+__all__ += ["AppliedState", "BlockPage", "History", "ImagePage", "Lease", "PeerStatus", "ProjectPage", "ServerPage"]
 
 
 def client_ssl_context(ca: Path | str, cert: Path | str, key: Path | str) -> tls.SSLContext:
@@ -48,7 +52,12 @@ class Client(
 
     @classmethod
     def from_config(
-        cls, config: Path | str | None = None, *, endpoints: Urls = (), tls: Path | str | None = None, **options: Any
+        cls,
+        config: Path | str | None = None,
+        *,
+        endpoints: Urls = (),
+        tls: Path | str | None = None,
+        **options: Unpack[ClientOptions],
     ) -> Self:
         """Create a client from a configuration or a certificate directory. Raises `raftreg.config.ConfigError`.
 
@@ -56,4 +65,4 @@ class Client(
         key.pem. `config` supplies the defaults for `tls` and `endpoints`: it is the directory that `raftreg init`
         wrote, or a peer's configuration, and by default $RAFTREG_CONFIG.
         """
-        return cls(**client_options(config, endpoints, tls) | options)
+        return cls(**{**client_options(config, endpoints, tls), **options})

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, cast
+from typing import Any, TypedDict, cast
 
 import msgspec
 
 from raftreg import aliases, errors
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.requests import Attempt, Document, Requests, new_key, path_of, query_of
+from raftreg.client.status import MemberStatus, PeerStatus
 from raftreg.credentials.revocations import Revocation
 from raftreg.protocol import wire
 from raftreg.state.limits import REVOCATIONS_MAX
@@ -25,26 +26,25 @@ from raftreg.wan.resolver import shared_resolver
 # longest list needs nearly this time on the slowest link.
 _REVOCATIONS_MAX_S = 30.0
 
+LeadershipTransfer = TypedDict("LeadershipTransfer", {"from": str, "to": str, "took_s": float})
+
 
 class ClusterRequests(Requests):
     """The methods of `Client` that inspect and administer the registry's cluster."""
 
-    async def status(self) -> Document:
+    async def status(self) -> PeerStatus:
         """Return the status document of one peer, which describes the cluster and that peer."""
-        return aliases.complete_status(await self.request("GET", "status"))
+        return _status_of(await self.request("GET", "status"))
 
     async def peer_status(
         self, deadline_s: float = 2.0, *, also: Sequence[str] = ()
-    ) -> dict[str, Document | errors.RegistryError]:
+    ) -> dict[str, PeerStatus | errors.RegistryError]:
         """Return each peer's status document, or the error of its request, by URL. `also` lists further URLs to query.
 
         Endpoints are omitted as in `each`.
         """
         responses = await self.each("GET", "status", deadline_s=deadline_s, also=also)
-        return {
-            url: aliases.complete_status(status) if isinstance(status, dict) else status
-            for url, status in responses.items()
-        }
+        return {url: _status_of(status) if isinstance(status, dict) else status for url, status in responses.items()}
 
     async def each(
         self,
@@ -165,9 +165,9 @@ class ClusterRequests(Requests):
             await asyncio.gather(*map(ask, spared), return_exceptions=True)
         return list({revocation for revocations in lists for revocation in revocations}) if lists else None
 
-    async def voters(self) -> dict[str, Document]:
-        """Return the voters and learners by name: {"votes", "raft", "api", "connected", "behind"}."""
-        found: dict[str, Document] = (await self.request("GET", "voters", near=False))["voters"]
+    async def voters(self) -> dict[str, MemberStatus]:
+        """Return the voters and learners by name."""
+        found: dict[str, MemberStatus] = (await self.request("GET", "voters", near=False))["voters"]
         return found
 
     async def removed_voters(self) -> list[str]:
@@ -196,9 +196,13 @@ class ClusterRequests(Requests):
         """Remove a voter or learner. Raises Conflict if the others would have no quorum. For operators."""
         await self.request("DELETE", path_of("voters", name), key=new_key())
 
-    async def transfer_leadership(self, to: str | None = None) -> Document:
+    async def transfer_leadership(self, to: str | None = None) -> LeadershipTransfer:
         """Transfer leadership to the voter `to`, and return {"from", "to", "took_s"}. For operators.
 
         The default is a healthy voter with the longest log.
         """
-        return await self.request("POST", "leader/transfer", body={"to": to})
+        return cast(LeadershipTransfer, await self.request("POST", "leader/transfer", body={"to": to}))
+
+
+def _status_of(document: Document) -> PeerStatus:
+    return cast(PeerStatus, aliases.complete_status(document))

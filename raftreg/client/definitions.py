@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping
-from typing import Any, TypedDict, cast
+from collections.abc import AsyncGenerator
+from typing import Any, Literal, NotRequired, TypedDict, cast
 
 from raftreg import errors
 from raftreg.client.requests import Requests, new_key, path_of
 from raftreg.state.schema import (
     Image,
-    Metadef,
     MetadefSet,
     Project,
     Rule,
@@ -23,6 +22,50 @@ class ProjectPage(TypedDict):
 
     projects: list[Project]
     next: str | None
+
+
+JsonSchema = dict[str, Any]
+
+
+class DefinedObject(TypedDict):
+    name: str
+    description: NotRequired[str]
+    required: NotRequired[list[str]]
+    properties: NotRequired[dict[str, JsonSchema]]
+
+
+class DefinedTag(TypedDict):
+    name: str
+
+
+class ResourceTypeAssociation(TypedDict):
+    name: str
+    prefix: NotRequired[str]
+    properties_target: NotRequired[str]
+
+
+class Definition(TypedDict, total=False):
+    """The content of a namespace of metadata definitions, in Glance's format."""
+
+    display_name: str
+    description: str
+    visibility: Literal["public", "private"]
+    protected: bool
+    owner: str
+    properties: dict[str, JsonSchema]
+    objects: list[DefinedObject]
+    tags: list[DefinedTag]
+    resource_type_associations: list[ResourceTypeAssociation]
+
+
+class Namespace(TypedDict):
+    """A namespace of metadata definitions. `revision` is the revision of its last change."""
+
+    namespace: str
+    revision: int
+    created_at: int
+    updated_at: int
+    definition: Definition
 
 
 class DefinitionRequests(Requests):
@@ -70,26 +113,26 @@ class DefinitionRequests(Requests):
         warnings: list[str] = answer["warnings"]
         return warnings
 
-    async def missing_copies(self, rule: str) -> AsyncIterator[Image]:
+    async def missing_copies(self, rule: str) -> AsyncGenerator[Image, None]:
         """Yield the images that lack a copy required by the rule, the longest waiting first. Raises NotFound."""
         async for page in self._pages(path_of("rules", rule, "missing")):
             for image in page["images"]:
                 yield image
 
-    async def metadefs(self) -> dict[str, Metadef]:
+    async def metadefs(self) -> dict[str, Namespace]:
         """Return all namespaces of metadata definitions by name."""
         return await self._all("metadefs")
 
-    async def metadef(self, namespace: str) -> Metadef:
+    async def metadef(self, namespace: str) -> Namespace:
         """Return a namespace of metadata definitions. Raises NotFound."""
         answer = await self.request("GET", path_of("metadefs", namespace))
-        found: Metadef = answer["metadef"]
+        found: Namespace = answer["metadef"]
         return found
 
     async def set_metadef(
         self,
         namespace: str,
-        definition: Mapping[str, Any] | None,
+        definition: Definition | None,
         *,
         base_revision: int | None = None,
         key: str | None = None,

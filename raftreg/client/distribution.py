@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, cast
+from collections.abc import Sequence
+from typing import cast
 
 from raftreg.client.requests import Requests, path_of
 from raftreg.model.public_images import Holdings
-from raftreg.state.schema import DistributionReport
+from raftreg.state.schema import DistributionReport, Location, NewLocation
 
 _WORK_S, _REPORT_MAX_S = 5.0, 40.0
 """The extra idle timeout and the deadline for requesting the report of which zones hold which base images.
@@ -31,7 +31,7 @@ class DistributionRequests(Requests):
         report = await self.request("GET", "distribution", params=params, deadline_s=_REPORT_MAX_S, work_s=_WORK_S)
         return cast(DistributionReport, report)
 
-    async def set_prefetched(self, zone: str, uuid: str, location: Mapping[str, Any] | None) -> None:
+    async def set_prefetched(self, zone: str, uuid: str, location: NewLocation | Location | None) -> None:
         """Record the location of the zone's prefetched copy of an image, or remove it if `location` is None.
 
         If the image already has many locations (`public_images.LOCATIONS_MAX`), a new location may be ignored without

@@ -13,6 +13,7 @@ import aiohttp
 import msgpack
 
 from raftreg import errors
+from raftreg.client.arguments import Consistency
 from raftreg.client.bodies import read_body, unpack
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.requests import RETRY_MAX_S, RETRY_MIN_S, Document, Requests, error_of, query_of
@@ -67,7 +68,7 @@ class FeedRequests(Requests):
         wanted: FeedFilter = ALL,
         known: FeedFilter | None = None,
         chunk_rows: int = 500,
-        consistency: str = "linearizable",
+        consistency: Consistency = "linearizable",
         max_staleness: float | None = None,
         on_failure: Callable[[errors.RegistryError], Awaitable[None]] | None = None,
     ) -> AsyncGenerator[BootstrapChunk, None]:

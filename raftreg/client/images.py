@@ -2,12 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Any, TypedDict, cast
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from typing import Any, TypedDict, Unpack, cast
 
 from raftreg import errors
+from raftreg.client.arguments import (
+    AttributeValue,
+    BatchOperation,
+    Consistency,
+    ImageChanges,
+    ImageIds,
+    ImageQuery,
+    ImageSelector,
+    ImportOperation,
+    NewImage,
+    UpdateOptions,
+)
 from raftreg.client.ids import IdRequests
 from raftreg.client.requests import Document, new_key, path_of
+from raftreg.client.results import BatchResult, ImportResult
 from raftreg.moved import deprecated
 from raftreg.protocol import wire
 from raftreg.state.schema import (
@@ -16,7 +29,6 @@ from raftreg.state.schema import (
     DeletionStatus,
     Image,
     ImageRemoved,
-    Result,
     UnfinishedImport,
 )
 
@@ -24,7 +36,7 @@ from raftreg.state.schema import (
 _IMPORTS_MAX = 256
 _IMPORTS_BYTES_MAX = 640 * 1024
 
-Ref = int | str | Mapping[str, int | str]
+Ref = int | str | ImageSelector | ImageIds
 """A reference to an image: its number, its UUID, or {"number", "uuid"}, which must belong to the same image."""
 
 
@@ -50,16 +62,12 @@ class ImagePage(TypedDict):
 class ImageRequests(IdRequests):
     """The methods of `Client` for images."""
 
-    async def create_image(self, /, *, key: str | None = None, **fields: Any) -> Image:
-        """Create an image, and return it.
-
-        `fields` may have `uuid`, `attributes`, `properties`, `tags`, `home_zone`, `number`, `locations` and
-        `listed_in`.
-        """
+    async def create_image(self, /, *, key: str | None = None, **fields: Unpack[NewImage]) -> Image:
+        """Create an image, and return it."""
         return _written_image(await self.request("POST", "images", body=fields, key=key or new_key()))
 
     async def get_image(
-        self, ref: Ref, *, consistency: str = "linearizable", max_staleness: float | None = None
+        self, ref: Ref, *, consistency: Consistency = "linearizable", max_staleness: float | None = None
     ) -> Image:
         """Return an image. Raises ImageNotFound, ImageDeleted.
 
@@ -79,7 +87,7 @@ class ImageRequests(IdRequests):
             acts += page["acts"]
         return {"number": page["number"], "uuid": page["uuid"], "is_kept": page["is_kept"], "acts": acts}
 
-    async def list_images(self, /, **parameters: Any) -> ImagePage:
+    async def list_images(self, /, **parameters: Unpack[ImageQuery]) -> ImagePage:
         """Return a page of images. `parameters` are those of GET images; pass `next` as `marker` for the next page."""
         return cast(ImagePage, await self.request("GET", "images", params=parameters))
 
@@ -87,12 +95,12 @@ class ImageRequests(IdRequests):
         self,
         /,
         ref: Ref,
-        set: Mapping[str, Any] | None = None,
+        set: ImageChanges | Mapping[str, AttributeValue] | None = None,
         *,
         unset: Sequence[str] = (),
         base_version: int | None = None,
         key: str | None = None,
-        **more: Any,
+        **more: Unpack[UpdateOptions],
     ) -> Image:
         """Change attributes of an image, such as "name", "properties.os_distro" or "tags", and return the image.
 
@@ -119,13 +127,13 @@ class ImageRequests(IdRequests):
         answer = await self.request("DELETE", path, params=params, headers=headers, key=key or new_key())
         return cast(ImageRemoved, answer)
 
-    async def deletion_statuses(self, images: Sequence[Mapping[str, Any]]) -> list[DeletionStatus]:
+    async def deletion_statuses(self, images: Sequence[ImageIds]) -> list[DeletionStatus]:
         """Return for each image, named by both number and UUID, whether it is live, deleted or unknown."""
         answer = await self.request("POST", "images/fates", body={"images": list(images)}, safe=True)
         statuses: list[DeletionStatus] = answer["fates"]
         return statuses
 
-    async def fates(self, images: Sequence[Mapping[str, Any]]) -> list[DeletionStatus]:
+    async def fates(self, images: Sequence[ImageIds]) -> list[DeletionStatus]:
         """Call `deletion_statuses`. This former name is deprecated."""
         deprecated("Client.fates", "Client.deletion_statuses")
         return await self.deletion_statuses(images)
@@ -145,8 +153,8 @@ class ImageRequests(IdRequests):
         return int(answer["confirmed"])
 
     async def batch(
-        self, operations: Sequence[Mapping[str, Any]], *, atomic: bool = False, key: str | None = None
-    ) -> list[Result]:
+        self, operations: Sequence[BatchOperation], *, atomic: bool = False, key: str | None = None
+    ) -> list[BatchResult]:
         """Apply several operations; return a result for each. An atomic batch raises AtomicRefused if one is refused.
 
         Without `atomic`, a batch whose outcome is unknown is retried only if all its operations have a `key`.
@@ -154,12 +162,12 @@ class ImageRequests(IdRequests):
         body = {"operations": list(operations), "atomic": atomic}
         safe = atomic or all("key" in operation for operation in operations)
         answer = await self.request("POST", "batch", body=body, key=(key or new_key()) if atomic else None, safe=safe)
-        results: list[Result] = answer["results"]
+        results: list[BatchResult] = answer["results"]
         return results
 
     async def import_batch(
-        self, zone: str, operations: Sequence[Mapping[str, Any]], *, dry_run: bool = False
-    ) -> list[Result]:
+        self, zone: str, operations: Sequence[ImportOperation], *, dry_run: bool = False
+    ) -> list[ImportResult]:
         """Apply operations that import a Glance's images into a zone, and return a result for each.
 
         The operations are `import_image`, `withdraw_import` and `finish_import`; all are safe to repeat. A long list is
@@ -177,10 +185,10 @@ class ImageRequests(IdRequests):
                 return [{"error": {"code": "invalid", "message": str(error)}}]
             halves = operations[: len(operations) // 2], operations[len(operations) // 2 :]
             return [result for half in halves for result in await self.import_batch(zone, half, dry_run=dry_run)]
-        results: list[Result] = answer["results"]
+        results: list[ImportResult] = answer["results"]
         return results
 
-    async def unfinished_imports(self, zone: str, after: str | None = None) -> AsyncIterator[UnfinishedImport]:
+    async def unfinished_imports(self, zone: str, after: str | None = None) -> AsyncGenerator[UnfinishedImport, None]:
         """Yield the images whose import from Glance the zone has neither finished nor withdrawn, ordered by UUID."""
         async for page in self._pages(path_of("zones", zone, "imports"), limit=_IMPORTS_MAX, after=after):
             for unfinished in page["imports"]:
@@ -205,7 +213,8 @@ def _path_and_params(ref: Ref) -> tuple[str, dict[str, Any]]:
     """Return the URL path and the query parameters that identify an image."""
     if not isinstance(ref, Mapping):
         return path_of("images", ref), {}
-    names = {kind: ref[kind] for kind in ("number", "uuid") if ref.get(kind) is not None}
+    given = {"number": ref.get("number"), "uuid": ref.get("uuid")}
+    names = {kind: name for kind, name in given.items() if name is not None}
     if not names:
         raise errors.BadRequest("name an image by number, uuid or both")
     first = next(iter(names.values()))

@@ -7,7 +7,8 @@ Heartbeats are relayed by other peers (`raftreg.api.relay`), and the directory i
 from __future__ import annotations
 
 import time
-from typing import Any, NamedTuple
+from collections.abc import Mapping
+from typing import Literal, NamedTuple, NotRequired, TypedDict
 
 import msgspec
 import zstandard
@@ -15,10 +16,22 @@ import zstandard
 from raftreg import errors
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.requests import Attempt, Document, Requests
+from raftreg.model.restrictions import Restriction
+from raftreg.state.schema import Zone, ZoneGateway
 
 REFUSED_S = 10.0
 """How long the client stops using a peer as a relay after the peer has failed to relay a heartbeat."""
 _DIRECTORY_BYTES_MAX = 64 << 20
+
+
+class DirectoryEntry(TypedDict):
+    """The fields of a zone that the directory lists. An older registry lists the whole `Zone` instead."""
+
+    zone: str
+    version: int
+    gateways: dict[str, ZoneGateway]
+    retired: NotRequired[Literal[True]]
+    restriction: NotRequired[Restriction]
 
 
 class Directory(NamedTuple):
@@ -28,7 +41,7 @@ class Directory(NamedTuple):
     """
 
     digest: str | None
-    zones: dict[str, Any] | None
+    zones: Mapping[str, DirectoryEntry | Zone] | None
 
 
 def directory_of(answer: Document) -> Directory:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Any, TypedDict, cast
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from typing import TypedDict, cast
 
+from raftreg.client.arguments import OfferedCopy
 from raftreg.client.requests import Requests, path_of
 from raftreg.model.findings import Finding
 from raftreg.state.schema import CopyRef, CopyStanding, Doubts, Image, Places, ServerRef, ServerReport, ServerSums
@@ -72,7 +73,7 @@ class ServerRequests(Requests):
         body = {"findings": list(findings), "last_run": last_run_us}
         await self.request("POST", path_of("zones", zone, "findings"), body=body, safe=True)
 
-    async def kept_copies(self, zone: str) -> AsyncIterator[list[Image]]:
+    async def kept_copies(self, zone: str) -> AsyncGenerator[list[Image], None]:
         """Yield pages of the deleted images of which the zone holds a retained copy."""
         async for page in self._pages(path_of("zones", zone, "kept")):
             yield page["images"]
@@ -85,11 +86,10 @@ class ServerRequests(Requests):
         answer = await self.request("POST", path_of("zones", zone, "standings"), body={"copies": copies}, safe=True)
         return answer["copies"], answer["epoch"]
 
-    async def offer_copy(self, zone: str, copy: Mapping[str, Any]) -> int:
+    async def offer_copy(self, zone: str, copy: OfferedCopy) -> int:
         """Register a copy again after the registry has lost its record; return the number of its image.
 
-        `copy` has the fields of `OfferCopy`. Needs feature level 6. Raises Forbidden while the home zone may still send
-        the image.
+        Needs feature level 6. Raises Forbidden while the home zone may still send the image.
         """
         answer = await self.request("POST", path_of("zones", zone, "offers"), body={"copy": copy}, safe=True)
         return int(answer["number"])

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import functools
-import inspect
 import os
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Concatenate, ParamSpec, Self, TypeVar, Unpack
 
 from raftreg import errors
+from raftreg.client.arguments import ClientOptions
 from raftreg.client.client import Client
 from raftreg.client.configured import Urls, client_options
 from raftreg.client.prefetched import RESERVE, PrefetchedIds
@@ -90,7 +90,7 @@ class SyncClient:
     program ends, after its `atexit` handlers.
     """
 
-    def __init__(self, endpoints: Urls, **options: Any) -> None:
+    def __init__(self, endpoints: Urls, **options: Unpack[ClientOptions]) -> None:
         self._new_client = functools.partial(Client, endpoints, **options)
         self._cluster = self._new_client().cluster
         self._workers: dict[object, _Worker] = {}
@@ -98,10 +98,15 @@ class SyncClient:
 
     @classmethod
     def from_config(
-        cls, config: Path | str | None = None, *, endpoints: Urls = (), tls: Path | str | None = None, **options: Any
+        cls,
+        config: Path | str | None = None,
+        *,
+        endpoints: Urls = (),
+        tls: Path | str | None = None,
+        **options: Unpack[ClientOptions],
     ) -> Self:
         """Create a client from a configuration or a certificate directory, as `Client.from_config` does."""
-        return cls(**client_options(config, endpoints, tls) | options)
+        return cls(**{**client_options(config, endpoints, tls), **options})
 
     def __enter__(self) -> Self:
         return self
@@ -132,29 +137,82 @@ class SyncClient:
                 finalizer.atexit = False  # the program's own atexit handlers may still use the client
             return self._workers[_process]
 
-    # Type checkers know the signatures of these methods. The loop below adds all others.
+    # Listed one by one, so that type checkers know them. A test compares the list with `Client`.
+    add_voter = _blocking(Client.add_voter)
     allocate_ids = _blocking(Client.allocate_ids)
-    create_image = _blocking(Client.create_image)
-    get_image = _blocking(Client.get_image)
-    list_images = _blocking(Client.list_images)
-    update_image = _blocking(Client.update_image)
-    delete_image = _blocking(Client.delete_image)
     batch = _blocking(Client.batch)
+    check_rule = _blocking(Client.check_rule)
+    compact = _blocking(Client.compact)
+    confirm_deletions = _blocking(Client.confirm_deletions)
+    create_image = _blocking(Client.create_image)
+    delete_image = _blocking(Client.delete_image)
+    deletion_statuses = _blocking(Client.deletion_statuses)
+    directory = _blocking(Client.directory)
+    distribution = _blocking(Client.distribution)
+    each = _blocking(Client.each)
+    fates = _blocking(Client.fates)
+    forget_servers = _blocking(Client.forget_servers)
+    get_image = _blocking(Client.get_image)
+    grant_block = _blocking(Client.grant_block)
+    heartbeat = _blocking(Client.heartbeat)
+    image_history = _blocking(Client.image_history)
+    images_with_data = _blocking(Client.images_with_data)
+    import_batch = _blocking(Client.import_batch)
+    list_blocks = _blocking(Client.list_blocks)
+    list_images = _blocking(Client.list_images)
+    metadef = _blocking(Client.metadef)
+    metadefs = _blocking(Client.metadefs)
+    move_voter = _blocking(Client.move_voter)
+    offer_copy = _blocking(Client.offer_copy)
+    once = _blocking(Client.once)
+    open_session = _blocking(Client.open_session)
+    peer_status = _blocking(Client.peer_status)
+    project = _blocking(Client.project)
+    projects = _blocking(Client.projects)
+    promote_voter = _blocking(Client.promote_voter)
+    raise_level = _blocking(Client.raise_level)
+    record_drill = _blocking(Client.record_drill)
+    recover_restriction = _blocking(Client.recover_restriction)
+    register_gateway = _blocking(Client.register_gateway)
+    register_zone = _blocking(Client.register_zone)
+    remove_voter = _blocking(Client.remove_voter)
+    removed_voters = _blocking(Client.removed_voters)
+    renewed_certificate = _blocking(Client.renewed_certificate)
+    report_holdings = _blocking(Client.report_holdings)
+    report_servers = _blocking(Client.report_servers)
+    request = _blocking(Client.request)
+    restrict_zone = _blocking(Client.restrict_zone)
+    retire_zone = _blocking(Client.retire_zone)
+    retirement_report = _blocking(Client.retirement_report)
+    revocations = _blocking(Client.revocations)
+    revocations_of_all = _blocking(Client.revocations_of_all)
+    revoke = _blocking(Client.revoke)
+    rules = _blocking(Client.rules)
+    seal_blocks = _blocking(Client.seal_blocks)
+    server = _blocking(Client.server)
+    servers = _blocking(Client.servers)
+    session = _blocking(Client.session)
+    session_operations = _blocking(Client.session_operations)
+    sessions = _blocking(Client.sessions)
+    set_doubts = _blocking(Client.set_doubts)
+    set_metadef = _blocking(Client.set_metadef)
+    set_places = _blocking(Client.set_places)
+    set_prefetched = _blocking(Client.set_prefetched)
+    set_quota = _blocking(Client.set_quota)
+    set_rule = _blocking(Client.set_rule)
+    standings = _blocking(Client.standings)
     status = _blocking(Client.status)
+    transfer_leadership = _blocking(Client.transfer_leadership)
+    update_image = _blocking(Client.update_image)
+    voters = _blocking(Client.voters)
+    zone = _blocking(Client.zone)
+    zones = _blocking(Client.zones)
+
     bootstrap = _iterating(Client.bootstrap)
     changes = _iterating(Client.changes)
-
-    if TYPE_CHECKING:
-
-        def __getattr__(self, name: str) -> Callable[..., Any]: ...
-
-
-for _name, _method in inspect.getmembers(Client):
-    if not _name.startswith("_") and not hasattr(SyncClient, _name):
-        if inspect.iscoroutinefunction(_method):
-            setattr(SyncClient, _name, _blocking(_method))
-        elif inspect.isasyncgenfunction(_method):
-            setattr(SyncClient, _name, _iterating(_method))
+    kept_copies = _iterating(Client.kept_copies)
+    missing_copies = _iterating(Client.missing_copies)
+    unfinished_imports = _iterating(Client.unfinished_imports)
 
 
 class SyncPrefetchedIds:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
-from typing import Any, NotRequired, TypedDict, cast
+from typing import NotRequired, TypedDict, cast
 
 import msgspec
 
 from raftreg import errors
+from raftreg.client.arguments import Consistency, PendingWrite
 from raftreg.client.relays import Directory, directory_of, relayed
 from raftreg.client.requests import Attempt, Document, Requests, new_key, path_of, query_of
+from raftreg.client.results import PendingWriteResult
 from raftreg.protocol import wire
 from raftreg.protocol.zone_report import ZoneReport
 from raftreg.state.schema import (
@@ -18,7 +20,6 @@ from raftreg.state.schema import (
     BlockGranted,
     BlocksSealed,
     Capability,
-    Result,
     RetirementReport,
     Session,
     SessionOpened,
@@ -64,7 +65,9 @@ class Lease(TypedDict):
 class ZoneRequests(Requests):
     """The methods of `Client` for zones, gateways and sessions."""
 
-    async def zones(self, *, consistency: str = "linearizable", max_staleness: float | None = None) -> dict[str, Zone]:
+    async def zones(
+        self, *, consistency: Consistency = "linearizable", max_staleness: float | None = None
+    ) -> dict[str, Zone]:
         """Return all registered zones by name."""
         return await self._all("zones", consistency=consistency, max_staleness=max_staleness)
 
@@ -256,11 +259,11 @@ class ZoneRequests(Requests):
     async def session_operations(
         self,
         session: str,
-        operations: Sequence[Mapping[str, Any]],
+        operations: Sequence[PendingWrite],
         *,
         gateway: str | None = None,
         deadline_s: float | None = None,
-    ) -> list[Result]:
+    ) -> list[PendingWriteResult]:
         """Apply a gateway's pending writes in order, as operations of its session; return a result for each.
 
         An operation is {"sequence", "previous_hash", "payload"}. This is safe to repeat, since each sequence number is
@@ -272,7 +275,7 @@ class ZoneRequests(Requests):
         path = path_of("sessions", session, "operations")
         is_ahead = bool(operations and operations[0].get("ahead"))
         answer = await self.request("POST", path, body=body, safe=True, deadline_s=deadline_s, is_ahead=is_ahead)
-        results: list[Result] = answer["results"]
+        results: list[PendingWriteResult] = answer["results"]
         return results
 
 

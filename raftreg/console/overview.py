@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import time
+from typing import Final
 
 from raftreg import errors
 from raftreg.backup import newest
 from raftreg.client.client import Client
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.requests import Attempt, Document
+from raftreg.client.status import PeerStatus
 from raftreg.protocol import wire
 
 ANSWER_MAX_S = 1.0
@@ -18,7 +20,7 @@ FAR_ANSWER_MAX_S = 3.0
 """The timeout of a second attempt if no peer has responded within `ANSWER_MAX_S`, as over a satellite link."""
 REUSE_S = 0.2
 """How long an overview is cached, so that the peers' load does not grow with the number of open consoles."""
-_STATUS_FIELDS = ("name", "role", "term", "leader", "applied", "revision", "staleness_s", "errors")
+_STATUS_FIELDS: Final = ("name", "role", "term", "leader", "applied", "revision", "staleness_s", "errors")
 
 
 class Overview:
@@ -80,7 +82,7 @@ class Overview:
             return None
 
 
-def _authority(status: Document) -> tuple[int, bool, bool, int, int]:
+def _authority(status: PeerStatus) -> tuple[int, bool, bool, int, int]:
     """Return a sort key that is highest for the peer whose status is the most authoritative.
 
     The term breaks ties between leaders, since a deposed leader may not know its successor yet.
@@ -88,7 +90,7 @@ def _authority(status: Document) -> tuple[int, bool, bool, int, int]:
     return status["epoch"], status["role"] == "leader", status["leader"] is not None, status["term"], status["applied"]
 
 
-def _peers(best: Document, statuses: dict[str, Document], failures: dict[str | None, str]) -> list[Document]:
+def _peers(best: PeerStatus, statuses: dict[str, PeerStatus], failures: dict[str | None, str]) -> list[Document]:
     """Return the overview's entry for each peer: voters first, then learners and observers.
 
     `connected` and `lag` come from the status `best`, and are None unless that is the leader's.

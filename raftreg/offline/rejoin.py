@@ -15,6 +15,7 @@ import lmdb
 
 from raftreg import errors, stored_peer
 from raftreg.client.client import Client
+from raftreg.client.status import PeerStatus
 from raftreg.config import PeerConfig
 from raftreg.credentials import certificates
 from raftreg.credentials.renewed import WithRenewal
@@ -26,8 +27,6 @@ from raftreg.stored_peer import Configured
 
 _REQUEST_TIMEOUT_S = 15.0  # a peer on a busy machine needs seconds
 _MOVED_ASIDE_MAX = 100  # old stores in one directory; more of them point to a faulty disk
-
-Status = dict[str, Any]
 
 
 def rejoin(configured: Configured, *, replace: bool = False) -> tuple[str, Path | None]:
@@ -55,7 +54,7 @@ def rejoin(configured: Configured, *, replace: bool = False) -> tuple[str, Path 
     _check(configured, status)
     if configured.has_store and empty is None and not settings.observer:
         _check_safe_to_replace(configured, answers)
-    wanted = {
+    wanted: dict[str, Any] = {
         "cluster_id": str(status["cluster_id"]),
         "epoch": status["epoch"],
         "peers": tuple(status["voters"]["founders"]),
@@ -90,7 +89,7 @@ def _empty_store(configured: Configured) -> Identity | None:
     return found.identity if found.last == (0, 0) and made_so else None
 
 
-def _query_other_peers(settings: PeerConfig) -> dict[str, Status | errors.RegistryError]:
+def _query_other_peers(settings: PeerConfig) -> dict[str, PeerStatus | errors.RegistryError]:
     known = (*settings.api_peers.items(), *stored_peer.learnt_urls(settings).items())
     others = [url for name, url in known if name != settings.name]
     if not others:
@@ -103,12 +102,12 @@ def _query_other_peers(settings: PeerConfig) -> dict[str, Status | errors.Regist
     return asyncio.run(_fetch_statuses(others, certificates.api_client_context(files) if settings.api_tls else None))
 
 
-async def _fetch_statuses(urls: list[str], tls: ssl.SSLContext | None) -> dict[str, Status | errors.RegistryError]:
+async def _fetch_statuses(urls: list[str], tls: ssl.SSLContext | None) -> dict[str, PeerStatus | errors.RegistryError]:
     async with Client(urls, ssl=tls, deadline_s=_REQUEST_TIMEOUT_S, adaptive=True) as client:
         return await client.peer_status(_REQUEST_TIMEOUT_S)
 
 
-def _newest(settings: PeerConfig, answers: dict[str, Status | errors.RegistryError]) -> Status:
+def _newest(settings: PeerConfig, answers: dict[str, PeerStatus | errors.RegistryError]) -> PeerStatus:
     """Return the most up-to-date status among the peers' responses. Raises InitError if there is none, or if they come
     from several clusters.
     """
@@ -130,7 +129,7 @@ def _newest(settings: PeerConfig, answers: dict[str, Status | errors.RegistryErr
     return max(received, key=lambda status: (status["epoch"], status["voters"]["generation"], status["commit"]))
 
 
-def _check(configured: Configured, status: Status) -> None:
+def _check(configured: Configured, status: PeerStatus) -> None:
     settings = configured.settings
     voters = status["voters"]
     names = tuple(sorted([*voters["names"], *voters["learners"]]))
@@ -153,7 +152,7 @@ def _check(configured: Configured, status: Status) -> None:
             )
 
 
-def _check_safe_to_replace(configured: Configured, answers: dict[str, Status | errors.RegistryError]) -> None:
+def _check_safe_to_replace(configured: Configured, answers: dict[str, PeerStatus | errors.RegistryError]) -> None:
     """Refuse to replace an intact store while the cluster has no leader. A new store can't vote before it has caught
     up, and the old store may be needed for a majority.
     """

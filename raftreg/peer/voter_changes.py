@@ -6,9 +6,9 @@ Why single changes are safe: `raftreg.raft.membership`.
 from __future__ import annotations
 
 import asyncio
-from typing import TypedDict
 
 from raftreg import errors
+from raftreg.client.status import MemberStatus
 from raftreg.config import split_address
 from raftreg.credentials import certificates
 from raftreg.links.voters import PeerLinks
@@ -18,18 +18,6 @@ from raftreg.raft.membership import Member, Membership
 
 CAUGHT_UP_ENTRIES = 64
 """The most log entries that a peer may lack and still count as caught up, since it gets them a moment later."""
-
-
-class MemberStatus(TypedDict):
-    """The status of one voter or learner. Only the leader knows `connected` and `behind`, the number of log entries
-    that it lacks.
-    """
-
-    votes: bool
-    raft: str
-    api: str
-    connected: bool | None
-    behind: int | None
 
 
 class VoterChanges:

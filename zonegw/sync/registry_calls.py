@@ -5,7 +5,9 @@ from contextlib import contextmanager, suppress
 from typing import Any, cast
 
 from raftreg import errors
+from raftreg.client.arguments import ImageIds, OfferedCopy, PendingWrite
 from raftreg.client.client import Client
+from raftreg.client.definitions import Definition
 from raftreg.model.findings import Finding
 from raftreg.model.public_images import Holdings
 from raftreg.protocol import wire
@@ -65,7 +67,8 @@ class RegistryCalls:
         """
         with translated_errors():
             try:
-                results = await self._client.session_operations(session, operations, gateway=self._config.gateway)
+                writes = cast("list[PendingWrite]", operations)
+                results = await self._client.session_operations(session, writes, gateway=self._config.gateway)
             except (LookupError, TypeError, AttributeError) as error:
                 raise AnswerUnreadable(f"the registry's answer has no results: {error!r}") from error
         if not isinstance(results, list):
@@ -82,7 +85,7 @@ class RegistryCalls:
     async def deletion_status(self, images: list[ImageReference]) -> list[DeletionStatus]:
         """Fetch the deletion status of each image from the registry, in the order of `images`."""
         with translated_errors():
-            return [status["fate"] for status in await self._client.deletion_statuses(images)]
+            return [status["fate"] for status in await self._client.deletion_statuses(cast("list[ImageIds]", images))]
 
     async def standings(self, copies: list[CopyRef]) -> list[CopyStanding]:
         """Fetch the registry's status of each of `copies`, in order. The zone uses it to decide whether it may delete
@@ -93,7 +96,7 @@ class RegistryCalls:
             with suppress(errors.NotFound):  # a registry of an older release
                 results, epoch = await self._client.standings(zone, cast("list[Any]", copies))
                 return [cast("CopyStanding", {**standing, "epoch": epoch}) for standing in results]
-            named = [{"number": copy.get("number", 1), "uuid": copy["uuid"]} for copy in copies]
+            named: list[ImageIds] = [{"number": copy.get("number", 1), "uuid": copy["uuid"]} for copy in copies]
             statuses = await self._client.deletion_statuses(named)
             return [copy_records.from_status(*pair, zone) for pair in zip(copies, statuses, strict=True)]
 
@@ -103,7 +106,9 @@ class RegistryCalls:
         """
         with translated_errors():
             zone = self._config.zone
-            await self._client.offer_copy(zone, copy_records.offer(image, zone, is_deleted=is_deleted))
+            await self._client.offer_copy(
+                zone, cast(OfferedCopy, copy_records.offer(image, zone, is_deleted=is_deleted))
+            )
 
     async def retained_copies(self) -> AsyncIterator[list[Image]]:
         """Yield pages of the deleted images of which this zone retains a copy under a replication rule. An older
@@ -216,7 +221,7 @@ class RegistryCalls:
         """Fetch a namespace of metadata definitions from the registry; None if it doesn't exist."""
         with translated_errors():
             try:
-                return await self._client.metadef(namespace)
+                return cast("Metadef", await self._client.metadef(namespace))
             except errors.NotFound:
                 return None
 
@@ -226,7 +231,8 @@ class RegistryCalls:
         Raises RegistryRefused with `conflict` if the namespace's last change is not `base_revision`.
         """
         with translated_errors():
-            done = await self._client.set_metadef(namespace, definition, base_revision=base_revision)
+            content = cast("Definition | None", definition)
+            done = await self._client.set_metadef(namespace, content, base_revision=base_revision)
             return done["revision"]
 
 

@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import Any, Literal, NotRequired, TypedDict, cast, final
 
+from raftreg.client.arguments import ImportOperation
 from raftreg.client.client import Client
 from raftreg.errors import OutcomeUnknown
 from zonegw.records import Location, Refused
@@ -87,7 +88,7 @@ class Takeover:
                 yield imported
 
     async def _send(self, op: str, items: Iterable[Mapping[str, Any]], *, dry_run: bool = False) -> list[Result]:
-        operations = [{**item, "op": op} for item in items]
+        operations = [cast(ImportOperation, {**item, "op": op}) for item in items]
         send = partial(self._client.import_batch, self._zone, operations, dry_run=dry_run)
         with self._translated():
             for _ in range(_RETRIES):

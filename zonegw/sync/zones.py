@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import hashlib
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
 import msgspec
@@ -203,7 +203,7 @@ def _version(zone: Any) -> int:
     return version if isinstance(version, int) else 0
 
 
-def _endpoints(zone: dict[str, Any]) -> list[str]:
+def _endpoints(zone: Mapping[str, Any]) -> list[str]:
     endpoints = []
     for name, gateway in (zone.get("gateways") or {}).items():
         endpoint = gateway.get("endpoint")

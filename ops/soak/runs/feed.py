@@ -26,6 +26,7 @@ from ops.soak.images import ZONES, client, load
 from ops.soak.load.steady_writes import Writes
 from ops.soak.outcome import Outcome
 from raftreg.client.client import Client
+from raftreg.client.status import PeerStatus
 from raftreg.config import Limits
 from raftreg.credentials import certificates
 from raftreg.protocol import wire
@@ -103,7 +104,7 @@ def _check(
     outcome.within(p99[1] <= P99_RATIO_MAX * p99[0], f"p99 of a create beyond {P99_RATIO_MAX} times that without")
 
 
-def _consumers(cluster: Cluster, status: dict[str, Any], consumers: int) -> list[Worker]:
+def _consumers(cluster: Cluster, status: PeerStatus, consumers: int) -> list[Worker]:
     """Consumers of all peers, one process for each peer. They start at the registry's present revision."""
     cursor, tls_dir = f"{status['epoch']}.{status['revision']}", cluster.wiring.operator_tls().ca.parent
     urls = cluster.registry_urls

@@ -139,8 +139,9 @@ async def _read_through(side: Served) -> None:
     """Read all images once. The first access to each page of the database after a start is slower."""
     marker: int | None = 0
     while marker is not None:
-        after = {"marker": marker} if marker else {}
-        page = await side.registry.list_images(sort="number:asc", limit=1000, consistency="stale", **after)
+        page = await side.registry.list_images(
+            sort="number:asc", limit=1000, consistency="stale", marker=marker or None
+        )
         marker = page["next"]
 
 

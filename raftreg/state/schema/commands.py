@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal, NotRequired, TypedDict, final
+from typing import Any, Literal, NotRequired, TypedDict
 
 from raftreg.model.copies import Undeleted
 from raftreg.model.findings import Finding
@@ -42,7 +42,6 @@ class _Command(TypedDict):
     key: NotRequired[str]
 
 
-@final
 class NewAttributes(TypedDict, total=False):
     """Attributes of an image to be created; those that are missing get their defaults."""
 

@@ -175,6 +175,7 @@ class MetadefSet(_Revised):
 class RuleSet(_Revised):
     name: str
     changed: bool
+    warnings: NotRequired[list[str]]  # added by the API
 
 
 @final

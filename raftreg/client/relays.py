@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
-from typing import Literal, NamedTuple, NotRequired, TypedDict
+from typing import NamedTuple, NotRequired, TypedDict
 
 import msgspec
 import zstandard
@@ -30,7 +30,7 @@ class DirectoryEntry(TypedDict):
     zone: str
     version: int
     gateways: dict[str, ZoneGateway]
-    retired: NotRequired[Literal[True]]
+    retired: NotRequired[bool]
     restriction: NotRequired[Restriction]
 
 

@@ -25,6 +25,8 @@ from tests.harness.guide import START_MAX_S, blocks_of, commands_of
 pytestmark = [pytest.mark.release, pytest.mark.needs("root", "chown", "curl", "git", "jq"), pytest.mark.timeout(1800)]
 
 NOBODY = 65534
+# Far more than four servers need. It keeps a runaway command from exhausting the machine.
+THREADS_MAX = 1000
 README = "../../README.md"
 _STATUS = "exit status: "
 
@@ -39,7 +41,7 @@ class Shell:
         self._bash = subprocess.Popen(
             ["bash", "-o", "pipefail"],
             cwd=home,
-            env=variables | {"HOME": str(home), "PATH": "/usr/bin:/bin"},
+            env=variables | {"HOME": str(home), "TMPDIR": str(home), "PATH": "/usr/bin:/bin"},
             user=NOBODY,
             group=NOBODY,
             extra_groups=[],
@@ -49,6 +51,7 @@ class Shell:
             stderr=subprocess.STDOUT,
             text=True,
         )
+        self.run(f"ulimit -u {THREADS_MAX}")
 
     def close(self):
         os.killpg(self._bash.pid, signal.SIGKILL)
@@ -94,7 +97,7 @@ class Shell:
         return output
 
     def _start_server(self, command):
-        log = Path(self.run("mktemp -p ~").strip())
+        log = Path(self.run("mktemp").strip())
         self.servers[command] = self.run(f"{{ exec {command}\n}} >{log} 2>&1 & echo $!").split()[-1]
         assert wait_until(lambda: "listens on" in log.read_text(), START_MAX_S, 0.1), log.read_text()
 
@@ -117,7 +120,9 @@ def shell(request):
         if request.param == "wheel":
             source = str(release.build_wheel(ROOT, home))
         else:
-            release.run("git", "clone", "--bare", "--depth=1", ROOT.as_uri(), home / "raftreg.git")
+            # When pip clones a shallow repository from a file URL, git 2.39 starts processes without end.
+            assert release.run("git", "rev-parse", "--is-shallow-repository") == "false\n", "run git fetch --unshallow"
+            release.run("git", "clone", "--bare", "--single-branch", ROOT.as_uri(), home / "raftreg.git")
             source = f"git+{home.as_uri()}/raftreg.git"
         release.run("chown", "-R", f"{NOBODY}:{NOBODY}", home)
         with network.installing_packages(), contextlib.closing(Shell(home, environment.for_pip(os.environ))) as online:

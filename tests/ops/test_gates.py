@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 
 # These build the package and earlier releases, generate requests or data, inject faults, or measure.
 # The product uses none of them.
-TOOLS = {"dpkg", "dpkg-deb", "git", "linux guest", "nsenter", "schemathesis", "umount", "wrk"}
+TOOLS = {"chown", "dpkg", "dpkg-deb", "git", "linux guest", "nsenter", "schemathesis", "umount", "wrk"}
 # Horizon takes minutes to install and start. The gate of every change tests the requests that it depends on.
 # OVN needs a cloud of its own, and the product reaches it only through Neutron.
 ONLY_FOR_RELEASES = {"horizon", "ovn"}

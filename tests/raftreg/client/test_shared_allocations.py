@@ -8,6 +8,7 @@ import pytest
 
 from raftreg import errors
 from raftreg.client import Client
+from raftreg.client.shared_allocations import SharedAllocations
 from raftreg.state.limits import IDS_PER_COMMAND_MAX
 from tests.harness.gateway import until
 from tests.harness.registry_api.endpoints import attempts_of, server, silent
@@ -117,3 +118,26 @@ async def test_closing_the_client_ends_sent_and_waiting_calls():
         await asyncio.sleep(0)
     failures = await asyncio.gather(*sent, *waiting, return_exceptions=True)
     assert [error.definite for error in failures] == [False, False, True]
+
+
+async def test_a_caller_whose_deadline_passes_before_its_request_gets_a_definite_error(client):
+    held, (lone,) = held_responses(client), started(client, 1)
+    response = await held.get()
+    late = asyncio.create_task(client._shared.allocate(1, deadline_s=0))
+    await asyncio.sleep(0)
+    response.set()
+    with pytest.raises(errors.Unreachable, match="was not sent") as refused:
+        await late
+    assert refused.value.definite
+    assert await lone == (1, 1)
+    assert held.empty()
+
+
+async def test_an_unexpected_error_of_a_shared_request_reaches_each_caller():
+    async def send(count, deadline_s):
+        await asyncio.sleep(0)
+        raise ValueError(count)
+
+    shared = SharedAllocations(send)
+    failures = await asyncio.gather(*(shared.allocate(1, 60) for _ in range(3)), return_exceptions=True)
+    assert [failure.args for failure in failures] == [(1,), (2,), (2,)]

@@ -82,3 +82,10 @@ def test_a_learner_begins_only_when_every_voter_knows_it_as_one():
 )
 def test_in_any_doubt_a_voter_waits_and_says_why(name, own, answers, reason):
     assert reason in decided(name, own, **answers)
+
+
+def test_an_empty_cluster_is_not_bootstrapped_without_permission_unless_a_voter_brings_data(tmp_path):
+    permit = tmp_path / "bootstrap"
+    others = {"b": empty("b"), "c": empty("c")}
+    assert f"create the file {permit}" in decide("a", empty("a"), others, REGISTRY, permit)
+    assert isinstance(decide("a", empty("a", has_data=True), others, REGISTRY, permit), Bootstrap)

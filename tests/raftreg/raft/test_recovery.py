@@ -121,3 +121,21 @@ def test_a_voter_that_restarts_with_its_own_disk_keeps_its_vote(cluster: Cluster
     cluster.connect_all()
     assert {node.role for node in cluster.nodes.values()} == {"candidate"}
     cluster.elect("B")
+
+
+def test_a_leader_that_must_recover_steps_down_and_still_recovers_after_a_crash(cluster):
+    cluster.isolate("A")
+    cluster.nodes["A"].begin_recovery("B remembers more")
+    assert not cluster.nodes["A"].is_leader
+    cluster.crash("A")
+    assert cluster.start("A").recovering
+
+
+def test_a_recovering_voter_takes_no_leadership_that_is_transferred_to_it(cluster):
+    node = cluster.nodes["B"]
+    term = node.term
+    node.begin_recovery("A remembers more")
+    node.receive("A", {"type": "timeout_now", "term": term})
+    cluster.tick("B")
+    assert node.term == term
+    assert not node.core.is_leader_or_candidate

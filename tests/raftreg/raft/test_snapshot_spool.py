@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from raftreg.raft.snapshot_spool import Spool, SpoolReader
+from raftreg.config import Limits
+from raftreg.raft.snapshot_spool import Spool, SpoolKeeper, SpoolReader
 from raftreg.storage.identity import initialise
 from raftreg.storage.snapshot_file import Malformed, copy_to_spool
 from raftreg.storage.store import Store
@@ -93,4 +95,45 @@ def test_an_old_generation_is_deleted_in_steps_until_the_rest_may_be_dropped_at_
     assert store.abandoned_generations == 0
     assert store.used_bytes() < before
     assert store.view().get(b"a") == b"b"
+    store.close()
+
+
+def keeper_of(store, **options):
+    return SpoolKeeper(store, Limits(), applied_index=lambda _view: 2, on_end=lambda: None, **options)
+
+
+def request_copy(keeper):
+    assert keeper.ready(1) is None
+    keeper.after_commit()
+
+
+def test_a_start_deletes_the_spool_that_a_crash_has_left_but_no_directory(store, tmp_path):
+    (tmp_path / "spool" / "lost+found").mkdir(parents=True)
+    (tmp_path / "spool" / "2-crashed").write_bytes(b"partial")
+    keeper_of(store, threaded=False)
+    assert [path.name for path in (tmp_path / "spool").iterdir()] == ["lost+found"]
+    store.close()
+
+
+def test_a_copy_begins_only_when_the_disk_has_space_for_it_beside_the_reserve(store, monkeypatch):
+    needed_bytes = store.used_bytes() + Limits().disk_reserve_bytes
+    for free_bytes, is_copied in ((needed_bytes - 1, False), (needed_bytes, True)):
+        monkeypatch.setattr(store, "free_disk_bytes", lambda free_bytes=free_bytes: free_bytes)
+        with closing(keeper_of(store, threaded=False)) as keeper:
+            request_copy(keeper)
+            assert (keeper.ready(1) is not None) == is_copied
+            assert ("the disk lacks" in (keeper.trouble or "")) != is_copied
+    store.close()
+
+
+def test_a_copying_process_that_fails_is_reported_and_leaves_no_file(store, tmp_path):
+    with closing(keeper_of(store, threaded=True, copy_module="no_such_module")) as keeper:
+        request_copy(keeper)
+        while keeper.trouble is None:
+            keeper.follow(in_use=True)
+            time.sleep(0.01)
+        assert "the copying process ended early" in keeper.trouble
+        assert keeper.ready(1) is None
+        assert keeper.damage is None
+    assert list((tmp_path / "spool").iterdir()) == []
     store.close()

@@ -232,3 +232,9 @@ async def test_the_api_asks_the_policy(tmp_path: Path) -> None:
         ]  # fmt: skip
         for user, method, target, options, wanted in asked:
             assert await zone.status(method, target, user=user, **options) == wanted, (user, method, target)
+
+
+def test_an_administrator_of_an_earlier_policy_is_none_under_the_present_one():
+    earlier = Policy({"context_is_admin": "role:member"}).resolve_admin(OWNER)
+    assert earlier.is_admin
+    assert not Policy().resolve_admin(earlier).is_admin

@@ -19,6 +19,7 @@ registry.endpoints = ["http://127.0.0.1:1"]
 auth.tokens_file = "tokens.json"
 policy.file = "policy.yaml"
 """
+PROTECTION = '[[property_protections]]\npattern = "{}"\nread = ["{}"]\ncreate = []\nupdate = []\ndelete = []\n'
 ROW = {"sha256": digest("t"), "user": "u", "project": "p", "roles": ["member"]}
 GUEST, ADMIN = static_identity("u", "p", ["member", "guest"]), static_identity("a", "p", ["admin"])
 IMAGE = {"owner": "p", "visibility": "public", "members": {}, "protected": True}
@@ -71,6 +72,8 @@ def test_no_break_spaces_are_accepted_and_named(load):
         ("delete_image: not ‘public’:%(visibility)s", "'public':%(visibility)s"),
         ("delete_image: not public:%(visibility)s", "'public':%(visibility)s"),
         ("delete_image: not visibility:public", "'public':%(visibility)s"),
+        ("delete_image: not protected:True", "True:%(protected)s"),
+        ("delete_image: not owner:%(project_id)s", "project_id:%(owner)s"),
         ("delete_image: not 'public':%(visibilty)s", "'public':%(visibility)s"),
         ("delete_image: not 'true':%(protected)s", "True:%(protected)s"),
         ("delete_image: not project_id:%(owner)d", "%(owner)s"),
@@ -107,6 +110,7 @@ def test_a_misspelt_name_widens_nothing_and_a_repeated_one_is_named(load):
         ('"delete_image":"role:admin"', '"delete_image": "role:admin"'),
         ('delete_image: "role: admin"', 'did you mean "role:admin"'),
         ("delete_image: role:a && role:b", "role:a and role:b"),
+        ("delete_image: (role:a or role:b", "pairs of parentheses"),
         ("delete_image: rule:context_is_admn", "rule:context_is_admin"),
         ("delete_image:", "must be a rule"),
         ("delete_image: @", "write each rule like"),
@@ -204,13 +208,37 @@ def test_an_error_in_toml_has_its_line_and_the_right_form(load, line, advice):
 
 
 def test_protections_take_the_commas_of_glance_and_name_a_pattern_without_effect(load):
-    table = '[[property_protections]]\npattern = "{}"\nread = ["{}"]\ncreate = []\nupdate = []\ndelete = []\n'
     loaded, said = load(
-        TOML + table.format("^a$", "@,!") + table.format(".*", "admin,guest") + table.format("^b$", "@")
+        TOML + PROTECTION.format("^a$", "@,!") + PROTECTION.format(".*", "admin,guest") + PROTECTION.format("^b$", "@")
     )
     assert [loaded.protections.allows("read", GUEST, name) for name in "ab"] == [False, True]
     assert """zonegw.toml:16: property_protections[2].read: 'admin,guest' is read as ["admin", "guest"]""" in said
     assert "zonegw.toml:21: property_protections[3].pattern has no effect" in said
+
+
+@pytest.mark.parametrize(
+    ("pattern", "role", "advice"),
+    [
+        ("", "admin", 'did you mean ".*"?'),
+        ("[x_billing.*]", "admin", "did you mean 'x_billing.*'?"),
+        (".*", "role:member", "is taken for the name of one role"),
+    ],
+)
+def test_a_mistake_in_a_protection_is_named_and_lets_no_barred_client_in(load, pattern, role, advice):
+    loaded, said = load(TOML + PROTECTION.format(pattern, role))
+    assert advice in said
+    assert not loaded.protections.allows("read", GUEST, "x_billing_code")
+
+
+def test_a_misspelt_key_of_a_protection_prevents_the_start(load):
+    with pytest.raises(ConfigError, match=r"raed is not a known key; did you mean read\?"):
+        load(TOML + PROTECTION.format(".*", "admin").replace("read", "raed"))
+
+
+def test_a_field_that_the_action_lacks_is_named_and_grants_nothing(load):
+    loaded, said = load(policy="add_image: True:%(protected)s")
+    assert "is always false, as in Glance; the fields of this action are: owner, project_id, visibility" in said
+    assert not loaded.policy.allows("add_image", GUEST, IMAGE)
 
 
 def test_the_check_prints_the_warnings_of_all_files(load, tmp_path, capsys):

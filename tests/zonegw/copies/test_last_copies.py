@@ -183,8 +183,10 @@ async def test_kept_copies_come_back_when_the_zone_has_lost_its_database(site, s
     assert (back["hw_disk_bus"], await site.ams.data(back)) == ("scsi", disk(0))
 
 
-@pytest.mark.parametrize("bound", ["quota", "setting", "room"])
-async def test_a_project_that_uploads_and_deletes_in_a_loop_stops_no_other(site, bound):
+@pytest.mark.parametrize("bound", ["quota", "setting", "room", "count"])
+async def test_a_project_that_uploads_and_deletes_in_a_loop_stops_no_other(site, bound, monkeypatch):
+    if bound == "count":
+        monkeypatch.setattr("zonegw.copies.retention_limits.IMAGES_MAX", 3)
     store = f'[[stores]]\nname = "default"\ntype = "filesystem"\ndirectory = "data/data"\nmax_bytes = {5 * MIB}\n'
     await site.restart("ams", more={"setting": f"[deletion]\nkept_max_bytes = {3 * MIB}", "room": store}.get(bound, ""))
     await site.client.set_quota("demo", bytes_max=MIB if bound == "quota" else None)
@@ -201,7 +203,7 @@ async def test_a_project_that_uploads_and_deletes_in_a_loop_stops_no_other(site,
         assert await site.fra.status("DELETE", image["self"]) == 204
         await until(lambda image=image: site.trashed().get(image["id"]) is False, "the delay")
     assert (day, len(site.trashed())) == (3, 3)
-    assert "project demo (3 MiB are retained" in problem()
+    assert f"project demo (3 {'deleted images' if bound == 'count' else 'MiB'} are retained" in problem()
     await site.ams.seen(await backup(site.fra, 9, MIB, user="bob"), stores={"fra", "ams"})
     assert "3 images are being removed" in await site.zonegw("data", "deleted", "purge", "--project", "demo")
     await site.server("safe", "server 3")

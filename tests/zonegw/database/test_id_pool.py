@@ -125,3 +125,12 @@ def test_birth_time_is_read_where_the_file_system_has_it(tmp_path: Path) -> None
     path.chmod(0o600)
     assert store_identity.birth_time_ns(path) == born
     assert store_identity.birth_time_ns(tmp_path / "missing") is None
+
+
+def test_a_block_that_was_used_up_is_refused_if_it_is_granted_again(store):
+    pool = IdPool(Limits())
+    add(pool, store, 10, 11)
+    assert take(pool, store, 2) == [10, 11]
+    with pytest.raises(ValueError, match="image number 11 was already issued"):
+        add(pool, store, 11, 20)
+    assert take(pool, store) == [None]

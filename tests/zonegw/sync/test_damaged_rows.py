@@ -11,10 +11,11 @@ import pytest
 from raftreg.client.client import Client
 from tests.harness.gateway import FORMATS, Zone, running, settings, until
 from tests.harness.registry import Registry
+from tests.harness.uplink import lose
 from zonegw.cli.main import main
 from zonegw.database import repair, usage
 from zonegw.database.local_store import LocalStore
-from zonegw.database.store import pack
+from zonegw.database.store import pack, u64
 from zonegw.sync.drainer import Drainer
 from zonegw.sync.feed_consumer import FeedConsumer
 from zonegw.sync.parking import Parking
@@ -238,3 +239,20 @@ def test_a_damaged_row_that_prevents_the_start_is_named_with_the_way_out(
     said = capsys.readouterr().err
     assert "the row identity of the table meta" in said
     assert "move it away" in said
+
+
+@pytest.mark.slow
+async def test_a_damaged_pending_write_keeps_neither_sent_nor_unsent_writes_back(cluster, client, tmp_path):
+    async with running(tmp_path / "fra", registry=cluster) as zone:
+        link = lose(zone, lambda operations: True)
+        await zone.create(name="sent")
+        await until(lambda: link.lost > 0, "the first attempt")
+    async with running(tmp_path / "fra") as zone:
+        await zone.create(name="damaged")
+        key = u64(zone.gateway.db.queue.highest_position(zone.gateway.store.read()))
+        await zone.create(name="unsent")
+    spoil(tmp_path / "fra", "queue", key, pack(7))
+    async with running(tmp_path / "fra", registry=cluster, **QUICK) as zone:
+        await zone.drained_but_parked()
+        assert set_aside(zone) == [("queue", key)]
+    assert {image["name"] for image in (await client.list_images())["images"]} == {"sent", "unsent"}

@@ -218,3 +218,19 @@ async def test_clients_are_served_while_the_results_of_a_batch_are_applied(tmp_p
             while not look():  # noqa: ASYNC110 - every turn of the loop is looked at
                 await asyncio.sleep(0)
         assert {60 - 16, 60 - 32, 60 - 48} <= depths
+
+
+async def test_large_images_make_batches_shorter_but_each_write_is_sent(cluster, tmp_path, monkeypatch):
+    async with running(tmp_path / "fra", registry=cluster) as zone:
+        images = [await zone.create(name="old") for _ in range(3)]
+        await zone.drained()
+    async with running(tmp_path / "fra") as zone:
+        for image in images:
+            assert await zone.rename(image, "new") == 200
+    monkeypatch.setattr("zonegw.sync.batches.BATCH_IMAGES_MAX_BYTES", 1)
+    async with running(tmp_path / "fra", registry=cluster) as zone:
+        batches = []
+        lose(zone, lambda operations: bool(batches.append(len(operations))))
+        await zone.drained()
+        assert batches == [1, 1, 1]
+        assert await zone.names() == ["new"] * 3

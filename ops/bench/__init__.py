@@ -7,6 +7,7 @@ load         a turn of load, and what the servers use meanwhile
 wrk          a turn of reads by wrk
 calls        the Python calls for each kind of request
 counted      runs a server, and counts its calls
+shortcuts    what each use of aiohttp's internals for speed gains
 drain        a turn of the drain after an outage
 baseline     installs and runs the earlier release
 data         uploads and downloads

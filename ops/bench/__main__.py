@@ -4,6 +4,7 @@
     make bench ARGS="registry --no-rivals --work create"
     make bench ARGS="registry gateway --no-rivals --baseline e3e4e28"
     make bench ARGS=calls          the Python calls for each kind of request, beside the last release
+    make bench ARGS=shortcuts      what each use of aiohttp's internals for speed gains
     make bench ARGS=ceph           a Ceph store beside Glance's, and what a nearly empty disk costs
     make bench ARGS=data           one upload and download beside sha512 alone, Glance and nginx
     make bench ARGS=dedup          what backups cost, beside restic; needs 20 GB of disk, and once root and debootstrap

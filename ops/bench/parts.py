@@ -32,6 +32,7 @@ from ops.bench import (
     live_image,
     load,
     registry,
+    shortcuts,
     targets,
     wan,
     wrk,
@@ -50,6 +51,8 @@ _PROFILES = RUN_DIR / "bench" / "calls"
 _WRITERS = 16
 # The part `slow-disk` lasts as long as so many turns: in a full run, for twenty commits.
 _SLOW_DISK_TURNS = 6
+# The part `shortcuts` looks for differences of 10 %, so it takes more turns than the others.
+_SHORTCUT_TURNS_FACTOR = 3
 # What `--steady` repeats. With more creates, an hour would fill a disk.
 _STEADY = ((load.CREATE, 1), (load.ID, 64), (load.READ, 256))
 _STEADY_TURN_S = 10.0
@@ -147,6 +150,14 @@ async def python_calls(plan: Plan, figures: Figures) -> None:
     create = figures.calls[load.CREATE, calls.LEADER]["ours"]
     figures.targets.append(Target(targets.CREATE_CALLS, create, targets.CREATE_CALLS_MAX, False))
     print(f"  the calls by function are in {_PROFILES}", flush=True)
+
+
+async def aiohttp_shortcuts(plan: Plan, figures: Figures) -> None:
+    """Print what each shortcut through aiohttp's internals gains."""
+    with figures.unless_missing(wrk.NAME):
+        wrk.find()
+        for name, ratio in (await shortcuts.measure(_SHORTCUT_TURNS_FACTOR * plan.turns, plan.turn_s)).items():
+            print(f"  CPU time of a GET without the {name} ÷ with it: {ratio:.2f}", flush=True)
 
 
 async def image_data(plan: Plan, figures: Figures) -> None:
@@ -310,6 +321,7 @@ PARTS: dict[str, Callable[[Plan, Figures], Awaitable[None]]] = {
     "registry": registry_and_etcd,
     "gateway": gateway_and_glance,
     "calls": python_calls,
+    "shortcuts": aiohttp_shortcuts,
     "data": image_data,
     "dedup": deduplication,
     "drain": drain_after_outage,

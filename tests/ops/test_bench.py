@@ -16,7 +16,20 @@ import pytest
 from chaos.cluster.processes import Process, wait_until
 from chaos.cluster.readout import registry_images
 from ops.bench import __main__ as bench
-from ops.bench import data, distance, empty_server, etcd, images_api, load, parts, programs, registry, report, wrk
+from ops.bench import (
+    data,
+    distance,
+    empty_server,
+    etcd,
+    images_api,
+    load,
+    parts,
+    programs,
+    registry,
+    report,
+    shortcuts,
+    wrk,
+)
 from ops.bench.load import Missing, Numbers, Turn
 from ops.bench.targets import BASELINE, Comparison, Figures, Target
 from ops.measure.connections import C, Grpc, Http, WrongAnswer
@@ -218,6 +231,14 @@ async def test_wrk_counts_only_right_answers() -> None:
         wrong = await wrk.turn(dataclasses.replace(system, reads=reads), load.GET, 2, 1)
     assert right.per_s > 0 == right.errors
     assert wrong.errors > 0 == wrong.per_s
+
+
+@pytest.mark.exhaustive
+@pytest.mark.needs("wrk")
+async def test_a_gateway_responds_correctly_without_each_shortcut():
+    ratios = await shortcuts.measure(turns=1, turn_s=1)
+    assert list(ratios) == ["route cache", "direct send"]
+    assert min(ratios.values()) > 0
 
 
 @pytest.mark.slow

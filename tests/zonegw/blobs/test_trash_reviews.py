@@ -123,3 +123,18 @@ async def test_a_damaged_row_of_the_trash_hides_no_other_last_copy(site):
     with site.ams.gateway.store.transaction() as txn:
         txn.put("graves", bytes.fromhex(damaged.replace("-", "")), b"\xc1")
         assert [row["image"]["uuid"] for row in site.ams.gateway.blobs.ledger.trash.last_copies(txn)] == [intact]
+
+
+@pytest.mark.slow
+async def test_a_successor_that_is_found_missing_causes_one_check_of_the_stores(site):
+    image, copy = await replicated(site)
+    blobs = site.ams.gateway.blobs
+    checks = []
+    with site.ams.gateway.store.transaction() as txn:
+        blobs.deletions.image_deleted(txn, copy)
+        for standing in ("last", "successor_missing", "successor_missing"):
+            before = blobs.own_stores.misses
+            trashed = blobs.ledger.trash.get(txn, image["id"])
+            blobs.deletions._apply_review(txn, trashed, standing, copy, is_confirmed=True)
+            checks.append(blobs.own_stores.misses - before)
+    assert checks == [0, 1, 0]

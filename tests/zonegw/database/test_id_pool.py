@@ -134,3 +134,21 @@ def test_a_block_that_was_used_up_is_refused_if_it_is_granted_again(store):
     with pytest.raises(ValueError, match="image number 11 was already issued"):
         add(pool, store, 11, 20)
     assert take(pool, store) == [None]
+
+
+def test_a_block_is_wanted_once_half_of_the_target_is_used(store):
+    pool = IdPool(Limits(id_block_min=100, id_block_max=100, id_blocks_max=2, runway_h=1e-6, id_burst_s=1e-6))
+    add(pool, store, 1, 100)
+    take(pool, store, 49)
+    assert pool.wanted_block_size(store.read()) is None
+    take(pool, store)
+    assert pool.wanted_block_size(store.read()) == 50
+
+
+def test_each_create_counts_once_for_the_rate_whether_or_not_it_gets_a_number(store):
+    pool = IdPool(Limits(id_rate_window_s=100), clock=lambda: 0.0)
+    add(pool, store, 1, 2)
+    assert take(pool, store, 3) == [1, 2, None]
+    with store.transaction() as txn:
+        pool.take(txn, again=True)
+    assert pool.rate_per_s() == 3 / 100

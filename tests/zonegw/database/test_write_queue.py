@@ -47,6 +47,18 @@ def test_the_hash_chain_is_the_registrys() -> None:
     assert chain_hash(INITIAL_HASH, b"payload") == wire.chain_hash(wire.CHAIN_START, b"payload")
 
 
+def test_the_number_of_a_create_is_known_while_its_ack_is_retained(store):
+    queue, session = WriteQueue(Limits()), Session("s", 1)
+    position = append(queue, store)
+    (write,) = send(queue, store, session)
+    assert queue.number_given(store.read(), position) is None
+    with store.transaction() as txn:
+        queue.ack(txn, session, write, ACK)
+        assert queue.number_given(txn, position) == ACK["number"]
+        queue.prune(txn, under_pressure=True)
+        assert queue.number_given(txn, position) is None
+
+
 def test_positions_rise_across_restarts_of_an_emptied_queue(tmp_path: Path) -> None:
     queue, session = WriteQueue(Limits()), Session("s", 1)
     store = LocalStore(tmp_path / "store", Limits())

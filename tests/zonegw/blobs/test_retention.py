@@ -6,6 +6,7 @@ from typing import get_args
 
 import pytest
 
+from raftreg import errors
 from raftreg.service.logs import LINES_MAX, RepeatFilter
 from raftreg.state.schema import Standing as OfRegistry
 from tests.harness.cli.in_process import retire
@@ -102,6 +103,30 @@ async def test_an_image_that_the_registry_has_lost_is_served_and_registered_agai
     assert differing <= {"home_zone", "locations", "replication", "version", "revision", "attribute_versions"}
     assert await zones.ams.status("DELETE", image["self"]) == 204
     await until(lambda: not files(zones.ams), "the removal")
+
+
+@pytest.mark.slow
+async def test_a_deleted_backup_that_the_registry_has_lost_is_registered_again_as_deleted(zones):
+    await zones.client.set_rule("backups", BACKUPS | {"keep_s": WEEK_S})
+    file = await (registry := Restorable(zones.cluster)).save()
+    monday = await zones.rotate(0)
+    await zones.server("safe")
+    await zones.rotate(1)
+    await until(lambda: zones.trashed() == {monday["id"]: False}, "the retention period")
+    await zones.stop("fra")
+    await registry.restore(file, zones.ams)
+    await in_epoch(zones.ams, 3)
+    await retire(zones.cluster, "--force")
+
+    async def is_registered():
+        try:
+            image = await zones.client.get_image(monday["id"])
+        except errors.NotFound as error:
+            return isinstance(error, errors.ImageDeleted)
+        pytest.fail(f"the deleted backup is {image['status']} again")
+
+    await until_registry(is_registered)
+    assert {file.read_bytes() for file in files(zones.ams)} == {disk(0), disk(1)}
 
 
 @pytest.mark.slow

@@ -6,6 +6,8 @@ import pytest
 
 from ops.docs import openapi
 
+pytestmark = pytest.mark.slow
+
 # These schemas describe only the form of a value, so a field that uses one needs its own description.
 FORMS = {
     "raftreg": ("Bytes", "Cursor", "Identifier", "MetadefName", "Revision", "SomeZones", "TimeUs", "Uuid"),

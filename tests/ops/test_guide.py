@@ -15,6 +15,8 @@ from raftreg.cli import main as raftreg_main
 from tests.harness.guide import PAGES, Guide, blocks_of, commands_of
 from zonegw.cli import main as zonegw_main
 
+pytestmark = pytest.mark.slow
+
 ALL_PAGES = sorted(str(page.relative_to(PAGES)) for page in PAGES.rglob("*.md"))
 
 
@@ -85,7 +87,6 @@ def test_machines_have_their_own_files_variables_and_addresses(tmp_path: Path) -
         assert guide.sh("echo 127.0.0.1") != guide.sh("echo 127.0.0.1", on="10.0.0.2")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", ["false | true", "false && true", "false; true", "systemctl start zonegw"])
 def test_a_failed_command_or_start_fails_the_test(tmp_path: Path, command: str) -> None:
     with pytest.raises(AssertionError, match="ended with"), Guide(tmp_path) as guide:

@@ -16,6 +16,8 @@ from ops.measure.retired import RETIRED
 from ops.soak import __main__ as soak
 from ops.soak.outcome import Outcome
 
+pytestmark = pytest.mark.slow
+
 Make = Callable[[str], dict[str, list[object]]]
 KNOWN = {"bench": PARTS, "soak": soak.RUNS}
 

@@ -14,6 +14,8 @@ from ops.docs import site
 from ops.package import deb
 from zonegw.config.limits import Limits
 
+pytestmark = pytest.mark.slow
+
 RELEASES = sorted(file.parent.name for file in ROOT.glob("tests/formats/*/surface.json"))
 # What an operator looks for in a hurry, also without the site.
 PROCEDURES = {

@@ -2,11 +2,15 @@
 
 import random
 
+import pytest
+
 from chaos.workloads import nova_backups
 from ops.soak.runs import links
 from tests.harness.seeds import SEED
 from zonegw.config.limits import Limits
 from zonegw.images.attributes import metadata_bytes
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_largest_image_has_exactly_the_metadata_that_a_gateway_allows():

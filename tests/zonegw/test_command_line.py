@@ -21,6 +21,8 @@ from zonegw.cli import init
 from zonegw.cli.main import _status_table, main, parser
 from zonegw.identity.static_tokens import TokenFile
 
+pytestmark = pytest.mark.slow
+
 
 def commands(above: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
     below = [action for action in above._actions if isinstance(action, argparse._SubParsersAction)]
@@ -31,7 +33,6 @@ def commands(above: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser
             yield from commands(one)
 
 
-@pytest.mark.slow
 def test_the_help_of_every_command_has_a_valid_example() -> None:
     for command in commands(parser()):
         examples = [line for line in (command.epilog or "").splitlines() if line.startswith(f"  {command.prog}")]
@@ -49,7 +50,6 @@ def test_the_version_is_an_option_too(capsys: pytest.CaptureFixture[str]) -> Non
     assert capsys.readouterr().out == printed
 
 
-@pytest.mark.slow
 def test_the_command_imports_neither_the_server_nor_the_client_of_the_registry() -> None:
     code = "import sys; from zonegw.cli.main import parser; parser(); print(*sys.modules)"
     imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
@@ -91,7 +91,6 @@ async def test_the_status_is_asked_without_a_proxy_and_only_of_gateways(
     assert "zonegw serve" in capsys.readouterr().err
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("length", "sentence"), [(0, "is empty"), (20_000, "move it away")])
 async def test_a_cut_off_database_is_named_and_not_taken_for_a_new_one(
     tmp_path: Path, length: int, sentence: str

@@ -67,6 +67,8 @@ from tests.harness.registry_api.requests import BAD, SESSION, UUID, image, sessi
 from tests.harness.restoring import restorable
 from tests.harness.server_backups import finding
 
+pytestmark = pytest.mark.slow
+
 SOURCES = Path(app.__file__).parents[1]
 NEVER_SENT = {
     # General classes of the tree, what clients say themselves, and what the API never asks for.
@@ -85,7 +87,6 @@ def test_the_document_is_openapi_3_1_and_every_reference_leads_somewhere() -> No
     assert OPENAPI.unused_components() == unnamed
 
 
-@pytest.mark.slow
 def test_every_schema_is_json_schema() -> None:
     OPENAPI.check_schemas()
 
@@ -163,7 +164,6 @@ def class_codes() -> set[str]:
     return below(errors.RegistryError)
 
 
-@pytest.mark.slow
 def test_every_error_code_is_documented_and_no_other() -> None:
     raised = class_codes() | string_constants({"*": "code", "Refused": 0})
     assert raised >= NEVER_SENT
@@ -179,7 +179,6 @@ def properties(name: str) -> dict[str, Any]:
     return found
 
 
-@pytest.mark.slow
 def test_enumerations_are_those_of_the_code() -> None:
     assert tuple(enum("Visibility")) == VISIBILITIES
     assert tuple(enum("ImageStatus")) == image_rules.IMPORTED_STATUSES
@@ -430,7 +429,6 @@ async def follow(checked: CheckedHttp) -> None:
     checked.seen.add(("POST", f"{wire.PREFIX}/changes", str(answer.status)))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("accept", [wire.JSON, wire.MSGPACK])
 async def test_every_answer_of_a_running_registry_is_as_documented(checked: CheckedHttp, accept: str) -> None:
     await exercise(checked, accept)
@@ -457,7 +455,6 @@ async def test_every_answer_of_a_running_registry_is_as_documented(checked: Chec
     assert successes <= checked.seen, successes - checked.seen
 
 
-@pytest.mark.slow
 async def test_the_recovery_of_a_restriction_is_as_documented(tmp_path: Path) -> None:
     async with restorable(tmp_path) as site:
         await site.restore(await site.save())

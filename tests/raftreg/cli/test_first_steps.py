@@ -17,6 +17,8 @@ from raftreg.cli import connection, main
 from raftreg.client.client import Client
 from tests.harness.cli.parsers import parsers
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def stopped_registry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:

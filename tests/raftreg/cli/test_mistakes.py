@@ -21,6 +21,8 @@ from tests.harness.registry import free_ports
 from tests.harness.state.stored_peers import fill
 from zonegw.cli.main import main as zonegw
 
+pytestmark = pytest.mark.slow
+
 PEER = ["--peer", "a=127.0.0.1:9,127.0.0.1:10"]
 GROWN = [*PEER, "--peer", "b=127.0.0.1:11,127.0.0.1:12", "--peer", "c=127.0.0.1:13,127.0.0.1:14"]
 
@@ -151,7 +153,6 @@ def check(command: str, path: Path | str, capfd: pytest.CaptureFixture[str], run
     return out + err
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", lines(REGISTRY_COMMANDS))
 def test_a_registry_command_with_a_broken_path_ends_with_a_sentence(
     command: str, prepared: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
@@ -210,7 +211,6 @@ def here(prepared: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd:
     return tmp_path / "here"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", lines(GATEWAY_COMMANDS))
 def test_a_gateway_command_with_a_broken_path_ends_with_a_sentence(
     command: str, here: Path, capfd: pytest.CaptureFixture[str]
@@ -224,7 +224,6 @@ def test_a_gateway_command_with_a_broken_path_ends_with_a_sentence(
         check(command, gateway(), capfd, zonegw)  # no gateway runs
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("setting", ["ca", "cert", "key", "tokens_file", "data_dir"])
 def test_a_gateway_names_the_path_that_it_cannot_use(
     setting: str, here: Path, capfd: pytest.CaptureFixture[str]

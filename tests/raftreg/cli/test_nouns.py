@@ -25,6 +25,8 @@ from tests.harness.cli.processes import COMMAND, peer_arguments, raftreg, servin
 from tests.harness.registry import free_ports
 from tests.harness.serving_peers import client, wait_until_ready
 
+pytestmark = pytest.mark.slow
+
 UUID = "0b1c2d3e-0000-4000-8000-00000000000a"
 SESSION = "5e551017-0000-4000-8000-000000000001"
 NOUNS = ("image", "id", "block", "zone", "session", "change")
@@ -72,7 +74,6 @@ def cursor(directory: Path) -> str:
 # -- images -------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_an_image_is_created_changed_and_deleted(running: Path) -> None:
     made = documented(
         *("image", "create", "--id", UUID.upper(), "--name", "cirros", "--visibility", "public", "--min-ram", 64),
@@ -110,7 +111,6 @@ def test_an_image_is_created_changed_and_deleted(running: Path) -> None:
     assert "[image_deleted]" in said("image", "show", UUID, status=1)
 
 
-@pytest.mark.slow
 def test_an_update_of_an_old_version_is_refused_if_the_same_attribute_changed(running: Path) -> None:
     made = documented("image", "create", "--name", "first")
     said("image", "update", made["number"], "--name", "second")
@@ -118,7 +118,6 @@ def test_an_update_of_an_old_version_is_refused_if_the_same_attribute_changed(ru
     assert documented("image", "update", made["number"], "--min-disk", 3, "--base-version", 1)["min_disk"] == 3
 
 
-@pytest.mark.slow
 def test_tables_show_names_as_they_are(running: Path) -> None:
     made = documented("image", "create", "--name", "[bold]x[/]", "--owner", "tables")
     listed = said("image", "list", "--owner", "tables")
@@ -157,7 +156,6 @@ def test_a_command_that_is_repeated_with_its_key_does_not_undo_a_later_one(runni
     said("project", "set", "repeated", "--images", "none")
 
 
-@pytest.mark.slow
 def test_a_write_without_an_answer_exits_with_3_and_prints_its_key() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"
@@ -404,7 +402,6 @@ def last_words(process: subprocess.Popen[bytes]) -> str:
     return process.stderr.read().decode()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_tail_prints_changes_until_a_signal_and_continues_at_the_cursor(running: Path, number: signal.Signals) -> None:
     with tailing("--after", cursor(running)) as tail:
@@ -421,7 +418,6 @@ def test_tail_prints_changes_until_a_signal_and_continues_at_the_cursor(running:
     assert f"delete_image number {made['number']} uuid {made['uuid']}" in line
 
 
-@pytest.mark.slow
 def test_a_tail_with_filters_prints_matching_changes_and_images_that_are_gone(running: Path) -> None:
     before = cursor(running)
     documented("image", "create", "--name", "other", "--visibility", "private")
@@ -439,7 +435,6 @@ def test_a_tail_with_filters_prints_matching_changes_and_images_that_are_gone(ru
     assert lines[1] == f"{cursor(running)} gone from the filter: number {made['number']} uuid {made['uuid']}"
 
 
-@pytest.mark.slow
 def test_a_tail_ends_when_the_reader_closes_its_pipe(running: Path) -> None:
     before = cursor(running)
     said("id", "allocate")
@@ -452,7 +447,6 @@ def test_a_tail_ends_when_the_reader_closes_its_pipe(running: Path) -> None:
         assert last_words(tail).startswith("raftreg: continue with --after 1.")
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(fcntl, "F_SETPIPE_SZ"), reason="only Linux tells and sets how much a pipe holds")
 def test_a_tail_with_a_blocked_reader_ends_at_a_signal(running: Path) -> None:
     before = cursor(running)
@@ -488,7 +482,6 @@ def waiting(descriptor: int) -> int:
     return count[0]
 
 
-@pytest.mark.slow
 def test_a_cursor_below_the_compaction_floor_exits_with_4_and_a_remedy(running: Path) -> None:
     for _ in range(3):
         documented("image", "create")

@@ -22,10 +22,11 @@ from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.registry import Http, Registry, from_level_1, registry, until
 from tests.harness.server_backups import BACKUPS, back_up, live_zones
 
+pytestmark = pytest.mark.slow
+
 TOKEN = "t" * 32
 
 
-@pytest.mark.slow
 async def test_a_follower_shows_all_peers_and_what_the_leader_has_heard_of_the_zones(tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster:
         leader = await cluster.leader()
@@ -102,7 +103,6 @@ async def test_of_too_many_zones_those_are_sent_that_make_a_rule_doubtful(
     assert zones == [("ams", True, None), ("fra", False, "its store is down")]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("query", "status"),
     [

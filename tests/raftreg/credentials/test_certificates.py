@@ -19,6 +19,8 @@ from raftreg.credentials.holder import CertificateHolder
 from raftreg.service.causes import cause_of
 from tests.harness.certificates import greet, issue
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def authority() -> Authority:

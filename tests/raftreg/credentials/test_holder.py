@@ -29,6 +29,8 @@ from raftreg.credentials.revocations import Revocation
 from tests.harness.certificates import greet, issue
 from tests.harness.gateway import until
 
+pytestmark = pytest.mark.slow
+
 VOTER, GATEWAY = Subject("a", "peer"), Subject("fra-1", "gateway", "fra")
 ENDED = (ssl.SSLError, ConnectionError, asyncio.IncompleteReadError)
 
@@ -148,7 +150,6 @@ def forged(voter: TlsFiles, directory: Path, subject: Subject, origin: x509.Cert
     return TlsFiles(voter.ca, file, voter.key)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("origin", ["none", "its own", "of the victim", "forged too"])
 @pytest.mark.parametrize("subject", [Subject("operator", "operator"), Subject("b", "peer"), GATEWAY], ids=str)
 async def test_a_stolen_voter_can_not_make_another_identity(
@@ -350,7 +351,6 @@ async def test_new_files_are_used_once_they_fit_together(authority: Authority, t
 # -- revocation ---------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
 @pytest.mark.parametrize("stolen", ["server", "client"])
 @pytest.mark.parametrize("speaker", ["server", "client"])

@@ -20,6 +20,8 @@ from raftreg.listeners.connections import Connections, Listener
 from raftreg.listeners.turns import Turns
 from raftreg.service.listener_limits import ListenerLimits
 
+pytestmark = pytest.mark.slow
+
 WAIT_S = 20.0
 HOST = "127.0.0.1"
 Client = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -303,7 +305,6 @@ def test_an_address_whose_handshake_failed_stays_known_between_the_waves_of_a_fl
     run(test())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("secured", [True, False], ids=["handshakes", "first requests"])
 def test_a_process_whose_commits_are_slow_lets_more_clients_in_after_each(
     run: Callable[[Awaitable[None]], None], tls: TlsFiles, secured: bool

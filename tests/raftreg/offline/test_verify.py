@@ -21,6 +21,8 @@ from raftreg.state.encoding.tables import IMAGES
 from raftreg.storage.errors import StoreError
 from tests.harness.registry import Http, Registry, registry, until
 
+pytestmark = pytest.mark.slow
+
 
 def said(name: str, *, errors: list[str] | None = None, version: int = 1, **digests: str) -> dict[str, Any]:
     """A peer's answer with digests by index, as index_7="..."."""
@@ -124,7 +126,6 @@ def test_the_table_names_every_peer_with_its_verdict_and_what_is_known_of_it(
 # -- online -------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_running_peers_are_compared_at_a_common_index_at_rest_and_while_writes_go_on(tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster, cluster.client() as client:
         await populate(cluster)
@@ -140,7 +141,6 @@ async def test_running_peers_are_compared_at_a_common_index_at_rest_and_while_wr
         await asyncio.gather(writing, return_exceptions=True)
 
 
-@pytest.mark.slow
 async def test_a_peer_that_holds_something_else_deviates(tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster, cluster.client() as client:
         await populate(cluster)
@@ -240,7 +240,6 @@ async def test_the_store_of_a_stopped_peer_is_sound_and_is_not_written_to(stoppe
     assert main.main(["verify", "--offline", str(stopped)]) == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("table", [b"I", b"C", b"K", b"U"], ids=["image", "change", "key", "uuid"])
 async def test_a_changed_row_of_a_stopped_peer_is_found(
     stopped: Path, table: bytes, capsys: pytest.CaptureFixture[str]

@@ -15,6 +15,8 @@ from raftreg.service.settings_text import Section
 from zonegw.cli import keys as gateway_keys
 from zonegw.config.gateway import Config, load, render
 
+pytestmark = pytest.mark.slow
+
 STORE = "[[stores]]\ntype = 's3'\nname = 'a.b'\n"
 
 

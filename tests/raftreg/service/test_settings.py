@@ -20,6 +20,8 @@ from zonegw.config.cors import CorsRules
 from zonegw.config.gateway import Config
 from zonegw.config.stores import TYPES
 
+pytestmark = pytest.mark.slow
+
 
 @dataclasses.dataclass(frozen=True)
 class Sizes:

@@ -8,6 +8,8 @@ import pytest
 
 from tests.harness.gateway import Zone, running
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("path", ["/v3/images", "/images", "/anything", "/v20"])
 async def test_paths_of_no_version_answer_with_the_choices_and_ask_for_no_token(zone: Zone, path: str) -> None:

@@ -8,6 +8,8 @@ import pytest
 
 from tests.harness.gateway import OCTETS, Zone, running
 
+pytestmark = pytest.mark.slow
+
 DATA = bytes(range(100))
 UUID = "11111111-2222-4333-8444-555555555555"
 GLANCE_HAS_NOT = {"os_glance_v1_id", "os_glance_home_zone", "os_glance_parked"}
@@ -33,7 +35,6 @@ async def test_a_catalogue_endpoint_may_end_in_a_slash(zone: Zone, path: str) ->
     assert await zone.status("GET", path, user=None) == 401
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("path", "status"), [("/", 300), ("/versions", 200), ("/healthcheck", 200)])
 @pytest.mark.parametrize("method", ["OPTIONS", "HEAD", "GET"])
 async def test_a_balancer_can_check_the_gateway_in_the_usual_ways(
@@ -66,7 +67,6 @@ async def test_data_can_be_sent_and_read_through_an_endpoint_with_a_slash(zone: 
     assert await zone.data(through) == DATA
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("headers", "status", "body"),
     [
@@ -160,7 +160,6 @@ async def test_attributes_that_glance_lacks_are_shown_to_those_who_ask(zone: Zon
     assert (await zone.get("/v2/images", headers=plain))["images"] == [shown]
 
 
-@pytest.mark.slow
 async def test_an_image_of_another_zone_names_its_home(fra: Zone, ams: Zone) -> None:
     """There it can't be changed while the registry is away."""
     image = await fra.create(visibility="community")

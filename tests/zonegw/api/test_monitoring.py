@@ -15,6 +15,8 @@ from tests.harness.registry import free_ports
 from tests.harness.scrapes import samples
 from zonegw.metrics import TRANSFERS
 
+pytestmark = pytest.mark.slow
+
 OF_OPERATORS = ("/metrics", "/zonegw/v1/status", "//metrics")
 ELSEWHERE = "192.0.2.7"
 
@@ -44,7 +46,6 @@ async def test_behind_a_trusted_proxy_only_administrators_and_this_machine_read_
         assert await statuses(zone, None, {}) == {200}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("header", ["X-Forwarded-For", "X-Forwarded-Proto", "X-Real-IP", "Forwarded", "Via"])
 async def test_a_proxy_on_this_machine_that_is_not_trusted_does_not_count_as_this_machine(
     zone: Zone, header: str
@@ -84,7 +85,6 @@ async def test_a_gateway_that_has_never_reached_the_registry_is_live_and_not_rea
         assert (status, lines[2], lines[-2][:5]) == (200, "[+]catalogue excluded: ok", "warn:")
 
 
-@pytest.mark.slow
 async def test_the_peers_of_a_group_are_ready_while_they_have_a_majority(tmp_path: Path) -> None:
     address = f"127.0.0.1:{free_ports(1)[0]}"
     async with group(tmp_path, "ab", rules="leader_wait_s = 0.2") as zone:
@@ -135,7 +135,6 @@ async def test_requests_are_timed_by_route_and_transfers_are_not(zone: Zone) -> 
     assert {f"{route.method} {route.resource.canonical}" for route in routes if route.resource} >= TRANSFERS
 
 
-@pytest.mark.slow
 async def test_fetches_from_another_zone_are_counted_with_their_outcome(fra: Zone, ams: Zone) -> None:
     images = [await fra.create_active(data) for data in (b"first", b"second")]
     for image in images:

@@ -14,6 +14,8 @@ from zonegw.errors import GatewayError
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import mint_key
 
+pytestmark = pytest.mark.slow
+
 JSON_BUT_NO_TEXT: tuple[object, ...] = ([], {}, 1, True)
 UUID = "11111111-2222-4333-8444-555555555555"
 
@@ -60,7 +62,6 @@ async def test_an_announced_size_with_more_digits_than_a_number_has_is_refused(z
         assert await zone.status("PUT", f"{image['self']}/{action}", data=b"abc", headers=headers) == 400
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "path", "kind"),
     [
@@ -107,7 +108,6 @@ async def test_a_wrong_method_for_a_path_of_the_api_gets_405_and_not_the_version
     assert await zone.status("POST", "/elsewhere") == 300
 
 
-@pytest.mark.slow
 async def test_the_uuid_of_a_deleted_image_can_not_be_used_again(cluster: Registry, tmp_path: Path) -> None:
     """The registry gives it to no other image: acknowledged, a create with it would be parked."""
     async with running(tmp_path / "zone", registry=cluster) as zone:
@@ -121,7 +121,6 @@ async def test_the_uuid_of_a_deleted_image_can_not_be_used_again(cluster: Regist
         assert zone.gateway.status.document()["parked"] == 0
 
 
-@pytest.mark.slow
 async def test_of_too_many_uuids_of_deleted_images_some_are_forgotten(cluster: Registry, tmp_path: Path) -> None:
     limits = {"deleted_uuids_max": 2}
     async with running(tmp_path / "zone", registry=cluster, **limits) as zone:

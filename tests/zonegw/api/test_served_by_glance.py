@@ -13,6 +13,8 @@ from tests.harness.images_api.metadefs import NAMESPACES, sent
 from tests.harness.registry import registry as a_registry
 from zonegw.database import markers
 
+pytestmark = pytest.mark.slow
+
 
 async def test_a_deleted_marker_keeps_its_place_after_a_restart_for_those_who_saw_it(tmp_path, monkeypatch):
     monkeypatch.setattr(markers, "MARKERS_MAX", 2)
@@ -51,7 +53,6 @@ async def test_links_follow_the_headers_of_trusted_proxies_only(tmp_path):
                 assert await zone.status("GET", "/metrics", user=None, headers=headers) == 401
 
 
-@pytest.mark.slow
 async def test_any_name_that_can_be_stored_works_in_a_path(tmp_path):
     chance, parts = random.Random(1), [*string.punctuation, " ", "\n", "ä", "😀", "%2F", "%25", "/../", "//"]
     names = ["".join(chance.sample(parts, count)) for count in (len(parts), 1, 1, 2, 2, 3, 5, 8)]

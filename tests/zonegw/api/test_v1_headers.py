@@ -27,6 +27,8 @@ from zonegw.images.attributes import DEFAULTS
 from zonegw.images.writes import Changes
 from zonegw.records import Image
 
+pytestmark = pytest.mark.slow
+
 TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=40)
 VISIBILITIES = st.sampled_from(["public", "private", "shared", "community"])
 

@@ -12,6 +12,8 @@ from tests.harness.images_api.v1 import create, names, zone
 
 __all__ = ["zone"]  # a fixture
 
+pytestmark = pytest.mark.slow
+
 
 LATER, EARLIER = "2100-01-01T00:00:00", "2001-01-01T00:00:00"
 
@@ -81,7 +83,6 @@ async def test_lists_are_filtered(zone: Zone) -> None:
     assert await names(zone, "?deleted=True&is_public=None", user="root") == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "query",
     ["limit=-1", "limit=x", "marker=x", "marker=999", "marker=41", "sort_key=bogus", "sort_key=owner", "sort_dir=up",

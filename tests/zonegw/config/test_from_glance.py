@@ -18,6 +18,8 @@ from zonegw.config.gateway import load
 
 __all__ = ["file", "registry", "token"]  # fixtures
 
+pytestmark = pytest.mark.slow
+
 
 SAMPLE = (Path(__file__).parent / "glance/glance-api.conf").read_text()
 PROTECTED = "[DEFAULT]\nproperty_protection_file = protections\n"
@@ -203,7 +205,6 @@ def test_what_changes_who_may_do_what_is_a_problem_and_stops_no_dry_run(text, be
     assert named in problem
 
 
-@pytest.mark.slow
 def test_a_problem_makes_the_exit_status_1_and_lost_protections_allow_nothing(token, file, tmp_path, monkeypatch):
     monkeypatch.setattr("sys.stdin", io.StringIO("password\n"))
     text = f"{PROTECTED}[glance_store]\nfilesystem_store_datadir = {tmp_path}\n"
@@ -241,7 +242,6 @@ async def test_a_store_answers_under_its_old_name(tmp_path):
         assert [await zone.status("DELETE", f"/v2/stores/old.{name}/{image['id']}") for name in "ab"] == [404, 403]
 
 
-@pytest.mark.slow
 def test_the_guide_shows_what_would_be_carried_over(tmp_path):
     with Guide(tmp_path) as guide:
         written(guide.path("/etc/glance"), SAMPLE)

@@ -30,6 +30,8 @@ from zonegw.config.inspection import InspectionRules
 from zonegw.data.inspection import HEAD_BYTES, Inspection
 from zonegw.errors import BadRequest, ConfigError
 
+pytestmark = pytest.mark.slow
+
 # Declared format, and data.
 DIFFERENT = [(declared, real) for declared in SAFE for real in SAFE if declared not in ("raw", real)]
 UNSAFE = {
@@ -193,7 +195,6 @@ async def test_unacceptable_data_are_refused_before_the_upload_ends(zone: Zone) 
     assert not files(zone)
 
 
-@pytest.mark.slow
 async def test_a_client_that_sends_everything_before_it_reads_gets_the_reason_of_the_refusal(zone: Zone) -> None:
     """Most clients do so; if the connection were closed, they would not get the response."""
     image = await zone.create(name="n", disk_format="vdi", container_format="bare")
@@ -224,7 +225,6 @@ async def test_v1_refuses_unsafe_data(zone: Zone) -> None:
     assert image["virtual_size"] == disks.GIB
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("declared", ["qcow2", "raw"])
 @pytest.mark.parametrize("safe", [True, False])
 async def test_staged_and_downloaded_data_are_inspected_before_their_import(
@@ -269,7 +269,6 @@ descriptors = st.builds(
 )  # fmt: skip
 
 
-@pytest.mark.slow
 @given(descriptors, st.sampled_from(("raw", "vmdk", "qcow2", "iso", "ami", "ploop")), st.booleans())
 def test_no_text_descriptor_of_a_vmdk_passes(data: bytes, declared: str, is_lenient: bool) -> None:
     rules = InspectionRules(allow_mismatch=is_lenient)
@@ -277,7 +276,6 @@ def test_no_text_descriptor_of_a_vmdk_passes(data: bytes, declared: str, is_leni
         asyncio.run(inspected(declared, data, rules=rules))
 
 
-@pytest.mark.slow
 @given(st.integers(16, 600), st.sampled_from(("raw", "qcow2", "ami")))
 def test_a_header_that_is_cut_off_still_counts(size: int, declared: str) -> None:
     with pytest.raises(BadRequest):
@@ -313,7 +311,6 @@ async def test_an_inspector_that_fails_counts_as_unsafe(monkeypatch: pytest.Monk
         await inspected("raw", b"anything")
 
 
-@pytest.mark.slow
 @given(st.binary(max_size=3000) | st.text(max_size=3000).map(str.encode))
 def test_ordinary_data_pass_as_raw(data: bytes) -> None:
     asyncio.run(inspected("raw", b"data " + data))

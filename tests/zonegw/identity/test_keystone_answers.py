@@ -11,6 +11,8 @@ from aiohttp import web
 
 from tests.harness.keystone.scripted import EXPIRES, Keystone, serving, status
 
+pytestmark = pytest.mark.slow
+
 VENDORS = """
 [[property_protections]]
 pattern = "vendor_.*"
@@ -51,7 +53,6 @@ async def test_long_answers_are_read_to_their_end_and_a_token_with_too_many_role
             assert await status(zone, str(roles)) == expected
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("answer", "expected"),
     [
@@ -140,7 +141,6 @@ async def test_a_second_token_adds_its_roles_only_if_it_is_that_of_a_service(tmp
             assert await status(zone, "member", second, method="POST", json={"vendor_x": "1"}) == wanted
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("body", ["{", "[]", "{}", '{"token": 1}', "deep", "long"])
 async def test_known_tokens_stay_good_while_logins_get_an_unreadable_answer(tmp_path: Path, body: str) -> None:
     body = {"deep": '{"token": {"a": ' + "[" * 200_000, "long": '{"token": {}}' + " " * (9 << 20)}.get(body, body)

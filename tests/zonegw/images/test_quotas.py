@@ -21,6 +21,8 @@ from zonegw.config.quotas import QuotaRules
 from zonegw.database import usage
 from zonegw.errors import ConfigError
 
+pytestmark = pytest.mark.slow
+
 
 async def put(zone: Zone, image: dict[str, Any], data: Any, **options: Any) -> int:
     return await zone.status("PUT", f"{image['self']}/file", data=data, headers=OCTETS, **options)
@@ -144,7 +146,6 @@ async def test_an_import_that_would_pass_the_quota_is_refused_at_once(tmp_path: 
         assert (await zone.get(image["self"]))["status"] == "uploading"
 
 
-@pytest.mark.slow
 async def test_the_sums_follow_whatever_happens_to_images_here_and_elsewhere_over_restarts_and_resyncs(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:

@@ -13,6 +13,8 @@ from tests.harness.gateway import Zone, running, settings, until
 from tests.harness.group import group
 from zonegw.images import remapping, scan
 
+pytestmark = pytest.mark.slow
+
 MAP = '[auth.projects]\ndemo = "D"\n[quotas.projects.demo]\nimage_count_total = 70'
 LOCAL, SHARED = "5d1f0c6be2a94c0f8f3b7a41c9e0d277", "0b7e54a1d3c84e6e9a2f61c08d4b93f5"
 
@@ -43,7 +45,6 @@ async def problem(zone: Zone, text: str) -> str:
     return str(zone.gateway.metadata.remapping.problem)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("learns", [False, True])
 async def test_it_keeps_its_images_shares_and_quota(
     tmp_path: Path, cluster: Any, registry: Client, learns: bool
@@ -74,7 +75,6 @@ async def test_it_keeps_its_images_shares_and_quota(
         await until(lambda: zone.gateway.status.document()["errors"] == {}, "no error")
 
 
-@pytest.mark.slow
 async def test_it_keeps_them_in_a_group_that_is_cut_off(tmp_path: Path) -> None:
     async with group(tmp_path, "a") as zone:
         image = await zone["a"].create(name="own")
@@ -92,7 +92,6 @@ async def test_it_keeps_them_in_a_group_that_is_cut_off(tmp_path: Path) -> None:
         assert await zone["a"].names() == ["own"]
 
 
-@pytest.mark.slow
 async def test_a_line_the_wrong_way_round_takes_nothing_from_another_zone(
     tmp_path: Path, cluster: Any, registry: Client
 ) -> None:
@@ -104,7 +103,6 @@ async def test_a_line_the_wrong_way_round_takes_nothing_from_another_zone(
     assert list((await registry.get_image(shared["id"]))["members"]) == ["D"]
 
 
-@pytest.mark.slow
 async def test_a_change_that_the_registry_refuses_is_parked_once_and_reported(
     tmp_path: Path, cluster: Any, registry: Client
 ) -> None:

@@ -31,6 +31,8 @@ from zonegw.errors import BodyTooLarge
 from zonegw.images import sizes
 from zonegw.images.writes import Changes, Request
 
+pytestmark = pytest.mark.slow
+
 WIDE = "\N{GRINNING FACE}"  # four bytes
 ALICE = Request(Identity("alice", "demo", frozenset({"member", "reader"})))
 
@@ -81,7 +83,6 @@ async def test_tags_are_refused_before_the_registry_would_refuse_them(fra: Zone,
     assert fra.parked() == []
 
 
-@pytest.mark.slow
 async def test_an_image_with_everything_at_its_limit_fits_into_the_registry_and_takes_data(
     fra: Zone, client: Client
 ) -> None:
@@ -99,7 +100,6 @@ async def test_an_image_with_everything_at_its_limit_fits_into_the_registry_and_
     assert len(pack(registered)) <= sizes.row_bytes(registered)
 
 
-@pytest.mark.slow
 async def test_the_estimate_covers_members_and_locations_of_the_usual_kind(fra: Zone, client: Client) -> None:
     image = await fra.create(large="v" * 65_000)
     append(fra, image, Changes(set_members={f"{n:064}": {"status": "accepted"} for n in range(ITEMS_MAX - 1)}))
@@ -111,7 +111,6 @@ async def test_the_estimate_covers_members_and_locations_of_the_usual_kind(fra: 
     assert len(pack(registered)) <= sizes.row_bytes(registered)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "locations"),
     [

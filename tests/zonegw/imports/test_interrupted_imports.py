@@ -5,6 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.harness.gateway import FORMATS, Zone, running, until
 from tests.harness.images_api.imports import BLOB, imported, job_is_over, method, staged, start
 from tests.harness.stores.data_files import files
@@ -13,6 +15,8 @@ from zonegw.database.store import Txn
 from zonegw.errors import Conflict, StorageFull
 from zonegw.images.import_jobs import Job
 from zonegw.imports.runner import Import
+
+pytestmark = pytest.mark.slow
 
 QUICK: dict[str, Any] = {"retry_delay_max_s": 0.05, "retry_delay_min_s": 0.01, "task_restart_min_s": 0.01}
 

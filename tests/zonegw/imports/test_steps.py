@@ -27,6 +27,8 @@ from tests.harness.web_source import web_source
 from zonegw.errors import ConfigError
 from zonegw.imports import preparation, runner, worker, workspace
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 DISK = random.Random(1).randbytes(200_000).ljust(MIB, b"\0") + b"end".ljust(MIB, b"\0")
 STEPS = '[import]\nunpack = true\nconvert_to = "raw"\ninject = { hw_disk_bus = "scsi" }\n'
@@ -198,7 +200,6 @@ async def test_a_conversion_to_qcow2_stays_within_the_quota(tmp_path):
         assert await zone.data(shown) == converted(tmp_path, "qcow2")
 
 
-@pytest.mark.slow
 def test_a_child_has_bounded_memory_and_ends_with_its_gateway():
     command = [sys.executable, worker.__file__, "1", "run", "sh", "-c", "ulimit -d; exec sleep 200"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True) as child:

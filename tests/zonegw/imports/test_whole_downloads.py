@@ -14,6 +14,8 @@ from zonegw.config.limits import Limits
 from zonegw.errors import DataUnavailable
 from zonegw.imports.web_download import WebDownload
 
+pytestmark = pytest.mark.slow
+
 DATA = random.Random(1).randbytes(1_500_000)
 
 
@@ -36,7 +38,6 @@ def downloaded(url, loop=Loop):
         return runner.run(slowly())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("loop", [Loop, asyncio.new_event_loop])
 @pytest.mark.parametrize("framing", FRAMINGS)
 def test_all_data_of_a_server_that_closes_at_once_arrive(tls, framing, loop):

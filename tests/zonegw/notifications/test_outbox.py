@@ -13,6 +13,8 @@ from zonegw.errors import ConfigError, OutcomeUnknown
 from zonegw.images.writes import Request
 from zonegw.notifications import broker, outbox
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def down(tmp_path):
@@ -54,7 +56,6 @@ async def test_events_outlast_a_restart_and_a_full_outbox_keeps_room_for_deletes
         assert "secret" not in str(status)
 
 
-@pytest.mark.slow
 async def test_only_the_acting_zone_tells_and_a_refused_write_is_kept_back_or_corrected(tmp_path, cluster, down):
     async with (
         running(tmp_path / "fra", registry=cluster, more=down) as fra,

@@ -18,6 +18,8 @@ from zonegw.servers.model.volumes import Volume
 from zonegw.servers.restore.newer_backups import NewerBackups
 from zonegw.servers.restore.server_plan import loss_notes
 
+pytestmark = pytest.mark.slow
+
 SECRETS = [
     "redis://:tiger@cache",
     "amqp://me@example.org:ti/ger@mq",

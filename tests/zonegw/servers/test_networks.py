@@ -32,6 +32,8 @@ from zonegw.servers.restore.networks.firewall import uncovered_rules
 from zonegw.servers.restore.networks.missing_resources import plan_missing_resources
 from zonegw.servers.restore.newer_backups import NewerBackups, added_exposures
 
+pytestmark = pytest.mark.slow
+
 
 def read(pieces, version=FORMAT):
     return details_in(pieces, Description(FLAVOR, details=(version, len(pieces))))
@@ -70,7 +72,6 @@ def test_details_hold_as_many_rules_as_the_guide_says(count, fits):
     )
 
 
-@pytest.mark.slow
 def test_no_edit_of_one_string_breaks_the_plan():
     parts, results = msgspec.json.encode(DETAILS).decode().split('"'), set()
     for place, value in product(

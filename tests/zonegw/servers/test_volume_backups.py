@@ -19,6 +19,8 @@ from zonegw.servers.errors import Refused
 from zonegw.servers.model.retention import Policy
 from zonegw.servers.model.volumes import Volume, failed_among
 
+pytestmark = pytest.mark.slow
+
 
 def as_images(backups):
     common = {"owner": "demo", "status": "active", "size": 1, "protected": False}

@@ -13,6 +13,8 @@ from ops.soak.images import ZONES, load
 from ops.soak.load.steady_writes import Writes
 from tests.harness.registry import READY_S, registry
 
+pytestmark = pytest.mark.slow
+
 
 async def test_each_item_is_sent_once_not_before_it_is_due_and_beside_a_request_that_hangs():
     sent, last, began = {}, asyncio.Event(), time.monotonic()

@@ -17,6 +17,8 @@ from tests.harness.cli.processes import peer_arguments, raftreg, serving
 from tests.harness.helm import AMS, HUB, rendered
 from tests.harness.serving_peers import wait_until_ready
 
+pytestmark = pytest.mark.slow
+
 JOB = "Job/r-restrictions"
 
 

@@ -13,11 +13,12 @@ import pytest
 
 from ops.dev import setup, targets
 
+pytestmark = pytest.mark.slow
+
 ROOT = setup.ROOT
 PHONY = re.findall(r"^\.PHONY: (.*)$", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE)[0].split()
 
 
-@pytest.mark.slow
 def test_plain_make_lists_every_target() -> None:
     output = subprocess.run(
         ["make"], cwd=ROOT, env=_environment(), capture_output=True, text=True, check=True, timeout=60
@@ -36,14 +37,12 @@ def test_each_target_runs_a_module_that_exists(name: str) -> None:
     assert path.with_suffix(".py").is_file() or (path / "__main__.py").is_file()
 
 
-@pytest.mark.slow
 def test_a_failing_program_fails_its_target_and_says_why() -> None:
     done = _make("check", "ARGS=no-such-check")
     assert done.returncode != 0
     assert "No such check: no-such-check. There are: types" in done.stdout
 
 
-@pytest.mark.slow
 def test_a_target_works_under_a_hostile_environment() -> None:
     hostile = {
         "PYTHONPATH": "/nonexistent",
@@ -61,7 +60,6 @@ def test_a_target_works_under_a_hostile_environment() -> None:
     assert "check passed" in done.stdout
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("state", ["cluster.json", "story/cluster.json"])
 def test_a_cluster_that_can_not_be_stopped_is_not_removed_nor_one_in_use(tmp_path: Path, state: str) -> None:
     checkout = tmp_path / "checkout"

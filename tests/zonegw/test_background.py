@@ -16,6 +16,8 @@ from zonegw.config.limits import Limits
 from zonegw.database.local_store import LocalStore
 from zonegw.database.store import pack, u64
 
+pytestmark = pytest.mark.slow
+
 # What a defect or a damaged disk may leave in a table; the first is no msgpack.
 BAD = [
     b"\xc1",

@@ -14,6 +14,8 @@ from zonegw.cli.main import main
 from zonegw.config.limits import Limits
 from zonegw.sync.zones import Zones
 
+pytestmark = pytest.mark.slow
+
 
 @contextlib.asynccontextmanager
 async def responding(status):

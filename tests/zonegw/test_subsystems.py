@@ -8,6 +8,8 @@ import pytest
 from tests.harness.gateway import FORMATS, OCTETS, running, until
 from zonegw.copies.subsystem import Copies
 
+pytestmark = pytest.mark.slow
+
 
 async def test_a_new_task_and_its_status_need_nothing_outside_its_subsystem(tmp_path, monkeypatch):
     tasks, document, runs = Copies.tasks, Copies.document, []
@@ -44,7 +46,6 @@ async def test_the_parts_are_still_attributes_of_a_gateway_as_in_release_0_2_0(z
     assert not hasattr(zone.gateway, "nothing")
 
 
-@pytest.mark.slow
 def test_the_modules_of_the_product_have_no_import_circle():
     graph = grimp.build_graph("raftreg", "zonegw", cache_dir=None)
     left = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}

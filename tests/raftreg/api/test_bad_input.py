@@ -15,6 +15,8 @@ from raftreg.protocol import wire
 from tests.harness.registry import Http, registry, until
 from tests.harness.registry_api.requests import BAD, create, image
 
+pytestmark = pytest.mark.slow
+
 
 async def test_bad_input_is_refused_with_a_sentence_and_changes_nothing(http: Http) -> None:
     before = (await http("GET", "status")).headers[wire.HEADER_REVISION]
@@ -26,7 +28,6 @@ async def test_bad_input_is_refused_with_a_sentence_and_changes_nothing(http: Ht
     assert (await http("GET", "status")).headers[wire.HEADER_REVISION] == before
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("headers", "sentence"),
     [

@@ -11,10 +11,11 @@ from raftreg.protocol import wire
 from raftreg.wan import compression
 from tests.harness.registry import registry
 
+pytestmark = pytest.mark.slow
+
 PROPERTIES = {"text": "compressible " * 4000}
 
 
-@pytest.mark.slow
 async def test_requests_responses_and_the_changefeed_are_compressed_at_every_peer(tmp_path):
     async with registry(tmp_path, "abc", api_tls=False) as cluster:
         for url in cluster.urls:

@@ -25,8 +25,9 @@ from tests.harness.registry import READY_S, Http, free_ports, registry, until
 from tests.harness.scrapes import samples
 from tests.harness.server_backups import BACKUPS, back_up, finding, hours_ago, live_zones
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 async def test_peers_are_ready_while_they_have_a_quorum_and_live_without_one(tmp_path: Path) -> None:
     limits = Limits(leader_wait_s=0.3)
     api, monitoring = (f"127.0.0.1:{port}" for port in free_ports(2))

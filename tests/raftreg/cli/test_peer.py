@@ -23,8 +23,9 @@ from tests.harness.cli.processes import COMMAND, end, new_registry, peer_argumen
 from tests.harness.serving_peers import READY_S, answers, wait_until_ready
 from tests.harness.state.stored_peers import fill
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 async def test_three_peers_become_five_and_keep_their_state(directory: Path) -> None:
     with new_registry(directory, "abc") as processes, contextlib.ExitStack() as stack:
         assert await create(directory, UUIDS[0]) == 1
@@ -57,7 +58,6 @@ async def test_three_peers_become_five_and_keep_their_state(directory: Path) -> 
         assert await numbers(directory) == [1, 2, 3]
 
 
-@pytest.mark.slow
 async def test_an_address_changes_without_a_new_voter_set(directory: Path) -> None:
     with new_registry(directory, "abc") as processes, contextlib.ExitStack() as stack:
         assert await create(directory, UUIDS[0]) == 1
@@ -73,7 +73,6 @@ async def test_an_address_changes_without_a_new_voter_set(directory: Path) -> No
         assert await numbers(directory) == [1]
 
 
-@pytest.mark.slow
 async def test_a_single_peer_becomes_three(directory: Path) -> None:
     with new_registry(directory, "a") as processes, contextlib.ExitStack() as stack:
         assert await create(directory, UUIDS[0]) == 1
@@ -86,7 +85,6 @@ async def test_a_single_peer_becomes_three(directory: Path) -> None:
         assert await numbers(directory) == [1, 2]
 
 
-@pytest.mark.slow
 def test_machines_are_changed_one_by_one_with_what_the_first_one_printed(directory: Path) -> None:
     """c is replaced by d. a and b are on separate machines, the certificate authority on a third."""
     create_used(directory, "abc")
@@ -141,7 +139,6 @@ def create_used(directory: Path, names: str) -> None:
         fill(config.load(directory / name), 1)
 
 
-@pytest.mark.slow
 def test_an_interrupted_change_is_shown_and_can_be_repeated(directory: Path) -> None:
     """The power fails after a's store was changed and before its configuration. b and c are unchanged."""
     create_used(directory, "abc")
@@ -183,7 +180,6 @@ def test_wrong_changes_are_refused_and_change_nothing(directory: Path, capsys: p
     refused("run the command first on a machine that has one", empty, *arguments_of(directory, "abd"))
 
 
-@pytest.mark.slow
 def test_a_set_does_not_grow_while_too_few_voters_are_left_to_elect_a_leader(directory: Path) -> None:
     create_used(directory, "abc")
     shutil.rmtree(directory / "c")
@@ -194,7 +190,6 @@ def test_a_set_does_not_grow_while_too_few_voters_are_left_to_elect_a_leader(dir
     raftreg("peer", "rewrite", directory, "--offline", *arguments_of(directory, "abd"))
 
 
-@pytest.mark.slow
 def test_a_second_change_waits_until_the_first_one_is_finished(directory: Path) -> None:
     create_used(directory, "abcde")
     raftreg("peer", "rewrite", directory, *arguments_of(directory, "abc"))
@@ -202,7 +197,6 @@ def test_a_second_change_waits_until_the_first_one_is_finished(directory: Path) 
     assert "has not finished the previous change of voters (generation 2)" in said
 
 
-@pytest.mark.slow
 def test_a_store_that_was_lost_after_the_change_is_not_made_again_as_a_voter(directory: Path) -> None:
     create_used(directory, "a")
     raftreg("peer", "rewrite", directory, *arguments_of(directory, "abc"))
@@ -212,7 +206,6 @@ def test_a_store_that_was_lost_after_the_change_is_not_made_again_as_a_voter(dir
     assert "raftreg rejoin" in said
 
 
-@pytest.mark.slow
 def test_a_change_does_not_start_from_voters_that_may_never_have_been_agreed_on(directory: Path) -> None:
     """a led and removed c, alone. b and c know nothing of that and went on."""
     create_used(directory, "abc")
@@ -229,7 +222,6 @@ def test_a_change_does_not_start_from_voters_that_may_never_have_been_agreed_on(
     raftreg("peer", "rewrite", directory / "b", *wanted)
 
 
-@pytest.mark.slow
 def test_a_change_is_refused_while_a_peer_is_running(directory: Path) -> None:
     """Use a copy of the directory, like one on another machine, while the peer is running."""
     create_used(directory, "a")
@@ -242,7 +234,6 @@ def test_a_change_is_refused_while_a_peer_is_running(directory: Path) -> None:
     assert "generation 2" in raftreg("peer", "rewrite", copy, *wanted)
 
 
-@pytest.mark.slow
 def test_directories_that_stayed_behind_when_the_peers_were_copied_are_not_taken_for_peers(directory: Path) -> None:
     """The peers run on machines of their own. The copies on the machine with ca.key were never started."""
     raftreg("init", directory, *peer_arguments("abc"))
@@ -265,7 +256,6 @@ def test_directories_that_stayed_behind_when_the_peers_were_copied_are_not_taken
 # -- rejoin -------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_a_rolled_back_disk_rejoins_with_one_command_and_keeps_the_old_store_aside(directory: Path) -> None:
     with new_registry(directory, "abc") as processes, contextlib.ExitStack() as stack:
         assert "--replace moves it aside" in raftreg("rejoin", directory / "c", status=1)
@@ -278,7 +268,6 @@ def test_a_rolled_back_disk_rejoins_with_one_command_and_keeps_the_old_store_asi
         wait_until_ready(directory, "abc")
 
 
-@pytest.mark.slow
 def test_a_voter_that_a_majority_needs_keeps_its_store(directory: Path) -> None:
     with new_registry(directory, "abc") as processes:
         end(processes["b"])
@@ -289,7 +278,6 @@ def test_a_voter_that_a_majority_needs_keeps_its_store(directory: Path) -> None:
             wait_until_ready(directory, "ac")
 
 
-@pytest.mark.slow
 def test_rejoin_reports_problems_and_changes_nothing(directory: Path) -> None:
     raftreg("init", directory, *peer_arguments("abc"))
     stranger = directory.parent / "stranger"
@@ -311,14 +299,12 @@ def test_rejoin_reports_problems_and_changes_nothing(directory: Path) -> None:
     assert not (directory / "c" / "store").exists()
 
 
-@pytest.mark.slow
 def test_a_single_peer_can_not_rejoin(directory: Path) -> None:
     raftreg("init", directory, *peer_arguments("a"))
     shutil.rmtree(directory / "a" / "store")
     assert "`raftreg restore` starts it from a backup" in raftreg("rejoin", directory / "a", status=1)
 
 
-@pytest.mark.slow
 def test_the_list_names_the_urls_if_no_peer_responds(directory: Path) -> None:
     with new_registry(directory, "a"):
         url = listed("--config", directory)["a"]["api"]

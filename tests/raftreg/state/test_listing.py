@@ -17,6 +17,8 @@ from raftreg.state.images import listing
 from tests.harness.many_images import populate
 from tests.harness.state_life import RAISES, Document, Life, a_state, create, delete, location, update, uuid_of
 
+pytestmark = pytest.mark.slow
+
 Populated = tuple[Life, list[Document]]
 MANY = 1 << 30
 
@@ -103,7 +105,6 @@ MEMBERSHIPS: st.SearchStrategy[Document] = st.one_of(
 )
 
 
-@pytest.mark.slow
 @given(
     st.builds(dict.__or__, FILTERS, MEMBERSHIPS),
     st.sampled_from(listing.SORT_KEYS),
@@ -135,7 +136,6 @@ def test_ranges_are_inclusive_in_every_order(populated: Populated, name: str, en
             assert walk(life, 7, **filters, sort=sort) == expected(images, filters, sort, False)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("descending", [False, True])
 @pytest.mark.parametrize("sort", listing.SORT_KEYS)
 @pytest.mark.parametrize("filters", [{}, {"owner": "p2"}], ids=["all", "few"])

@@ -15,6 +15,8 @@ from raftreg.state import machine
 from raftreg.state.validators.values import short_repr
 from tests.harness.state_life import Gateway, Life
 
+pytestmark = pytest.mark.slow
+
 # Their results are not stored.
 READING = {"base_images.py", "listing.py", "queries.py", "reasons.py", "scrub.py", "invariants.py"}
 BY_UNICODE_TABLES = {

@@ -14,6 +14,8 @@ from zonegw.api import cached_pages, v2
 from zonegw.identity.static_tokens import create_token, revoke_token
 from zonegw.images.pages import read_page
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def reads(monkeypatch):
@@ -97,7 +99,6 @@ async def test_large_pages_and_the_oldest_ones_are_read_again(tmp_path, monkeypa
     assert len(reads) == len(queries)
 
 
-@pytest.mark.slow
 async def test_every_gateway_of_a_group_lists_a_write_at_once(tmp_path):
     async with group(tmp_path) as gateways:
         for count, writer in enumerate("abc", 1):

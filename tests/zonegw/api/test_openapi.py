@@ -32,6 +32,8 @@ from zonegw.database.listing import SORT_CODES
 from zonegw.images import query
 from zonegw.images.attributes import CONTAINER_FORMATS, DEFAULTS, DISK_FORMATS, INT32_MAX, VISIBILITIES
 
+pytestmark = pytest.mark.slow
+
 PUBLISHED = Document(json.loads(OPENAPI.read_text()))
 DOCUMENT = PUBLISHED.raw
 operations, resolved = PUBLISHED.operations, PUBLISHED.resolved
@@ -427,7 +429,6 @@ async def exercise_metadefs(described_api: DescribedApi) -> None:
     await described_api("GET", path, 404)
 
 
-@pytest.mark.slow
 async def test_answers_are_as_documented_and_every_operation_was_asked(described_api: DescribedApi) -> None:
     await exercise_v2(described_api)
     await exercise_imports(described_api)

@@ -10,6 +10,8 @@ from zonegw.config import gateway as config
 from zonegw.errors import ConfigError
 from zonegw.identity import static_tokens as auth
 
+pytestmark = pytest.mark.slow
+
 GOOD = config.render(
     zone="fra", gateway="fra-1", data_dir="data", listen="127.0.0.1:9292", endpoints=["http://127.0.0.1:1"],
     tokens_file="tokens.json", limits={"runway_h": 12, "uploads_max": 3},

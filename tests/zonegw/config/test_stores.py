@@ -11,6 +11,8 @@ from zonegw.config import gateway as config
 from zonegw.config.stores import FilesystemConfig, S3Config, StoreConfig, SwiftConfig
 from zonegw.errors import ConfigError
 
+pytestmark = pytest.mark.slow
+
 FILES = {"name": "default", "type": "filesystem", "directory": "data"}
 SWIFT = {
     "name": "swift", "type": "swift", "auth": "v1", "auth_url": "https://swift.example/auth/v1.0/", "user": "a:b",

@@ -7,6 +7,8 @@ from zonegw.cli.main import main
 from zonegw.config.quotas import COUNT, SIZE
 from zonegw.errors import ConfigError
 
+pytestmark = pytest.mark.slow
+
 LOCAL, SHARED = "5d1f0c6be2a94c0f8f3b7a41c9e0d277", "0b7e54a1d3c84e6e9a2f61c08d4b93f5"
 SPELLINGS = [str.upper, " {} ".format, "{}\u00a0".format]
 

@@ -11,6 +11,8 @@ from zonegw.database.store import pack
 from zonegw.servers.backup.server_settings import describe
 from zonegw.servers.model.description import Network, description_in
 
+pytestmark = pytest.mark.slow
+
 QUICK = settings(max_examples=60, derandomize=True, deadline=None)
 TEXT = st.text(max_size=20) | st.sampled_from(['"', "a\nb", "\\", "日本 😀", "[red]", " " * 20])
 JSON = st.recursive(

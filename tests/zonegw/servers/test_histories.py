@@ -11,6 +11,8 @@ from zonegw.servers.model.lineage import Lineage
 from zonegw.servers.model.retention import Policy
 from zonegw.servers.restore.options import RestoreOptions
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def fleet(tmp_path):

@@ -22,6 +22,8 @@ from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.jobs import Job, Outcome, run_jobs
 from zonegw.servers.model.retention import Policy
 
+pytestmark = pytest.mark.slow
+
 NIGHTLY = Selection("daily", tags=["nightly"], excluded_tags=["large"])
 OURS = NIGHTLY.digest()
 

@@ -13,6 +13,8 @@ from zonegw.stores import checks
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import mint_key
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(("call", "number"), [("open", errno.EROFS), ("open", errno.EACCES), ("fsync", errno.EIO)])
 async def test_a_store_that_refuses_writes_is_reported_until_it_works(

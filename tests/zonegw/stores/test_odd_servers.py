@@ -22,6 +22,8 @@ from zonegw.stores.interface import DataStore, mint_key
 from zonegw.stores.opening import open_data_store
 from zonegw.stores.s3_connection import signed_headers
 
+pytestmark = pytest.mark.slow
+
 LIMITS = Limits(
     store_attempts_max=2, store_retry_delay_s=0.01, store_idle_max_s=0.5, store_put_wait_max_s=0.5,
     upload_idle_max_s=0.5, store_probe_max_s=0.5, fetch_idle_max_s=0.5, interzone_put_wait_max_s=0.5,
@@ -91,7 +93,6 @@ async def read(store: DataStore) -> None:
         pass
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["swift", "s3"])
 @pytest.mark.parametrize("answer", [PAGE, {"status": 503}, None], ids=["a page", "overloaded", "silent"])
 async def test_an_odd_server_is_reported_as_unavailable_by_name_within_a_deadline(
@@ -110,7 +111,6 @@ async def test_an_odd_server_is_reported_as_unavailable_by_name_within_a_deadlin
         assert not await store.reachable()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["swift", "s3", "interzone"])
 @pytest.mark.parametrize(
     "answer", [PAGE, {"status": 503, "text": "proxy-3 down"}, None, {"status": 403}, {"status": 507}]

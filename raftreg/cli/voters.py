@@ -22,6 +22,7 @@ from raftreg.offline.init import InitError
 from raftreg.offline.joining import Invitation, Token
 
 _POLL_S = 0.25
+_POLL_MAX_S = 10.0
 _EXPLAIN_AFTER_S = 30.0
 _ATTEMPTS = 20
 T = TypeVar("T")
@@ -227,7 +228,15 @@ async def _promote_when_ready(registry: Client, name: str) -> None:
                 elif waiting.message != last_message and time.monotonic() - began > _EXPLAIN_AFTER_S:
                     last_message = waiting.message
                     print(last_message, file=sys.stderr, flush=True)
-            await asyncio.sleep(_POLL_S)
+            await asyncio.sleep(_pause_after(time.monotonic() - began))
+
+
+def _pause_after(waited_s: float) -> float:
+    """Return the seconds until the next attempt to promote a peer: a tenth of the wait so far, within limits.
+
+    The leader logs each refused attempt, and the operator may take an hour to start the peer.
+    """
+    return min(max(waited_s / 10, _POLL_S), _POLL_MAX_S)
 
 
 # -- the other verbs ----------------------------------------------------------------------------------------------

@@ -13,6 +13,7 @@ import pytest
 
 from chaos.cluster.processes import wait_until
 from raftreg import config
+from raftreg.cli import voters
 from raftreg.credentials import certificates
 from raftreg.offline import joining
 from raftreg.offline.init import InitError
@@ -153,6 +154,16 @@ async def test_a_registry_that_was_moved_while_it_was_stopped_is_found_by_client
         for _ in range(2):  # the first answer says where the voters are
             raftreg("status", *at, "--endpoint", f"https://{moved[3]}")
             assert "leader" in raftreg("status", "--config", tmp_path / "b")
+
+
+def test_waiting_an_hour_for_a_new_peer_takes_few_attempts_and_delays_it_little():
+    waited_s, attempts = 0, 0
+    while waited_s < joining.VALID_S:
+        pause_s = voters._pause_after(waited_s)
+        assert 0 < pause_s <= min(10, 0.25 + waited_s / 10)
+        waited_s += pause_s
+        attempts += 1
+    assert attempts < 500
 
 
 @pytest.mark.slow

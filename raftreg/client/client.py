@@ -59,7 +59,7 @@ class Client(
         tls: Path | str | None = None,
         **options: Unpack[ClientOptions],
     ) -> Self:
-        """Create a client from a configuration or a certificate directory. Raises `raftreg.config.ConfigError`.
+        """Create a client from a configuration or a certificate directory. Raises `raftreg.client.ConfigError`.
 
         The arguments work like the options of the `raftreg` command. `tls` is a directory with ca.pem, cert.pem and
         key.pem. `config` supplies the defaults for `tls` and `endpoints`: it is the directory that `raftreg init`

@@ -10,8 +10,8 @@ from itertools import chain, islice
 import pytest
 
 from raftreg import errors
-from raftreg.client import Client, SyncClient, client_ssl_context
-from raftreg.config import ConfigError, load
+from raftreg.client import Client, ConfigError, SyncClient, client_ssl_context
+from raftreg.config import load
 from tests.harness.gateway import until
 from tests.harness.registry_api.endpoints import server
 

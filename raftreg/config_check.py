@@ -69,7 +69,13 @@ def listen_problems(addresses: dict[str, tuple[str, int] | None], *, running: bo
             problems.append(f"{key} is the same as {seen[address]}: give each a port of its own")
         elif error is not None and error.errno == errno.EADDRNOTAVAIL:
             problems.append(f"{key}: {address[0]} is not an address of this machine; use one that it has, or 0.0.0.0")
-        elif error is not None and not (running and error.errno == errno.EADDRINUSE):
+        elif error is not None and error.errno == errno.EADDRINUSE:
+            if not running:
+                problems.append(
+                    f"{key}: can't listen on port {address[1]} of {address[0]}: {error.strerror}; "
+                    "stop the program that listens there, or choose another port"
+                )
+        elif error is not None:
             problems.append(f"{key}: can't listen on port {address[1]} of {address[0]}: {error.strerror}")
     return problems
 

@@ -29,7 +29,7 @@ from raftreg.credentials import handshake, lineage
 from raftreg.credentials.handshake import ROLES as ROLES
 from raftreg.credentials.handshake import Subject as Subject
 from raftreg.credentials.handshake import subject_of as subject_of
-from raftreg.service.causes import cause_of
+from raftreg.service.causes import cause_of_unreadable
 
 _NAME = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,61}[A-Za-z0-9])?", re.ASCII)
 # The lifetime for peers, observers and gateways, which renew after a third of it (`raftreg.credentials.renewal`).
@@ -119,7 +119,7 @@ def load_authority(directory: Path) -> Authority:
         certificate = x509.load_pem_x509_certificate(files[0].read_bytes())
         key = serialization.load_pem_private_key(files[1].read_bytes(), password=None)
     except OSError as error:
-        raise ConfigError(f"the certificate authority can't be read: {cause_of(error)}") from None
+        raise ConfigError(f"the certificate authority can't be read: {cause_of_unreadable(error)}") from None
     except (ValueError, TypeError):
         raise ConfigError(f"{files[0]} and {files[1]} are not PEM files of `raftreg init`: copy them again") from None
     if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
@@ -376,7 +376,7 @@ def _configure(context: ssl.SSLContext, tls: PemFiles) -> ssl.SSLContext:
         try:
             file.read_bytes()
         except OSError as error:
-            raise ConfigError(f"a certificate or key can't be read: {cause_of(error)}") from None
+            raise ConfigError(f"a certificate or key can't be read: {cause_of_unreadable(error)}") from None
     try:
         context.load_verify_locations(cafile=str(tls.ca))
     except ssl.SSLError:

@@ -55,6 +55,13 @@ def cause_of(error: BaseException) -> str:
     return str(error) or type(error).__name__
 
 
+def cause_of_unreadable(error: OSError) -> str:
+    """Describe why a file that the user has named can't be read, with a remedy for a wrong relative path."""
+    if isinstance(error, FileNotFoundError) and not os.path.isabs(error.filename):
+        return f"{cause_of(error)}; check the path and the current directory"
+    return cause_of(error)
+
+
 def _refused_certificate(error: ssl.SSLCertVerificationError) -> str:
     today = datetime.datetime.now(datetime.UTC).date()
     if error.verify_code == _NOT_YET_VALID:

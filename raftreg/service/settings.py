@@ -25,7 +25,7 @@ import msgspec
 from msgspec import Meta
 
 from raftreg.service import handwritten_files
-from raftreg.service.causes import cause_of
+from raftreg.service.causes import cause_of_unreadable
 from raftreg.service.misplaced_keys import with_right_table
 from raftreg.service.mistakes import ConfigError as ConfigError
 from raftreg.service.mistakes import in_file, warn, with_location
@@ -197,7 +197,7 @@ def _text_of(file: Path) -> str:
         with file.open("rb") as opened:
             content = opened.read(_FILE_BYTES_MAX + 1)
     except OSError as error:
-        raise ConfigError(f"the configuration can't be read: {cause_of(error)}") from None
+        raise ConfigError(f"the configuration can't be read: {cause_of_unreadable(error)}") from None
     if len(content) > _FILE_BYTES_MAX:
         raise ConfigError(
             with_location(file, None, f"this is not a configuration file: it has more than {_FILE_BYTES_MAX} bytes")

@@ -89,7 +89,7 @@ class Shell:
         for written in commands_of(block.text):
             command = re.sub(r"\w+", lambda word: self.placeholders.get(word[0], word[0]), written)
             if re.match(r"\w+ serve ", command):
-                self._start_server(command)
+                self._start_server(command.partition("#")[0].strip())
             else:
                 output += self.run(command)
             if token := re.search(r"--join (\S+)", output):
@@ -146,6 +146,7 @@ def test_the_example_of_the_readme_and_then_the_tutorial_on_ids(shell):
     # Each ordinary mistake gets its remedy, and does no harm to the steps after it.
     init = next(commands_of(next(block.text for block in blocks_of("ids.md") if block.language == "sh")))
     join = "zonegw init --address 127.0.0.1 --config ams/zonegw.toml --join"
+    second_token = re.search(r"--join (\S+)", shell.run("raftreg gateway add ams-1 --zone ams --config registry"))[1]
     for mistake, remedy in (
         ("raftreg id allocate", "--config"),
         ("raftreg serve registry/a", "stop it first"),
@@ -153,6 +154,8 @@ def test_the_example_of_the_readme_and_then_the_tutorial_on_ids(shell):
         ("zonegw serve --config fra/zonegw.toml", "another gateway uses"),
         (f"{join} TOKEN", "copy the whole line"),
         (f"{join} {shell.placeholders['TOKEN'][:-9]}", "copy the whole line"),
+        ("(cd .. && zonegw serve --config fra/zonegw.toml)", "current directory"),
+        (f"{join.replace('ams/', 'again/')} {second_token}", "stop the program that listens there"),
         (init, "another directory"),
         (f"mkdir tutorial && cd tutorial && {init}", "Stop it"),
     ):

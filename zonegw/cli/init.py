@@ -232,7 +232,8 @@ def _set_up(arguments: argparse.Namespace) -> int:
     try:
         check.require_valid(file)
     except ConfigError as error:
-        raise ConfigError(*error.problems, f"wrote {file}: correct it, then run `zonegw config check`") from None
+        advice = f"wrote {file}: solve the problems above, then run `zonegw config check --config {file}`"
+        raise ConfigError(*error.problems, advice) from None
     start = "systemctl enable --now zonegw" if file == PACKAGED_CONFIG else f"zonegw serve --config {file}"
     first = "run `zonegw group init` or `zonegw join`, then " if "group" in values else ""
     if carried.problems:

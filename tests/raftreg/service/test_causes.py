@@ -9,7 +9,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from raftreg.service.causes import cause_of
+from raftreg.service.causes import cause_of, cause_of_unreadable
 
 
 def of_file(path: Path) -> OSError:
@@ -24,6 +24,13 @@ def test_a_file_is_named_with_what_is_wrong(tmp_path: Path) -> None:
     assert cause_of(of_file(tmp_path / "x")) == f"{tmp_path / 'x'}: No such file or directory"
     assert cause_of(of_file(tmp_path)) == f"{tmp_path}: Is a directory"
     assert "choose another disk" in cause_of(OSError(errno.EROFS, "Read-only file system", "/srv/a"))
+
+
+def test_only_a_missing_relative_path_points_to_the_current_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert cause_of_unreadable(of_file(Path("fra/zonegw.toml"))).endswith("; check the path and the current directory")
+    for error in (of_file(tmp_path / "x"), of_file(Path())):
+        assert cause_of_unreadable(error) == cause_of(error)
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from tests.harness import network
+from tests.harness import needs, network
 
 SERVER_FAILURE = 2
 NO_SUCH_NAME = 3
@@ -61,6 +61,7 @@ def _response(query, addresses, error):
 @contextmanager
 def name_server():
     """The names stay known after the block, since a lookup may outlive its test."""
+    assert needs.is_declared("root"), 'mark the test with needs("root"): `make test` must pass without root'
     if not network.is_isolated():
         pytest.skip(network.NO_NAMESPACE)
     server = NameServer()

@@ -79,6 +79,11 @@ def of(item):
     return [name for mark in item.iter_markers("needs") for name in mark.args]
 
 
+def is_declared(need):
+    """Whether the running test has declared this need."""
+    return need in _declared
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collectstart(collector):
     """Only processes that run tests collect them."""

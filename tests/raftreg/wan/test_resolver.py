@@ -72,12 +72,14 @@ async def test_a_malformed_name_fails_like_an_unknown_name(resolver):
         await resolver.resolve("x" * 64)
 
 
+@pytest.mark.needs("root")
 async def test_a_changed_address_serves_the_next_connection(dns, resolver):
     assert await resolver.resolve(HOST) == (OLD,)
     dns.set(HOST, NEW)
     assert await resolver.resolve(HOST) == (NEW,)
 
 
+@pytest.mark.needs("root")
 async def test_slow_names_delay_no_other_name(dns, resolver):
     for number in range(40):
         dns.hold(f"slow{number}.dns.test")
@@ -86,6 +88,7 @@ async def test_slow_names_delay_no_other_name(dns, resolver):
     assert resolver.lookup_counts == {"ok": 1, "slow": 0, "failed": 0}
 
 
+@pytest.mark.needs("root")
 async def test_one_lookup_outlives_its_callers_and_their_event_loops(dns, resolver):
     dns.hold(HOST)
     await asyncio.to_thread(asyncio.run, abandon_lookup(resolver, HOST))
@@ -95,6 +98,7 @@ async def test_one_lookup_outlives_its_callers_and_their_event_loops(dns, resolv
     assert resolver.lookup_counts["ok"] == 1
 
 
+@pytest.mark.needs("root")
 async def test_slow_dns_is_reported_and_followed_but_not_waited_for(dns, resolver, clock):
     await resolver.resolve(HOST)
     dns.hold(HOST)
@@ -110,6 +114,7 @@ async def test_slow_dns_is_reported_and_followed_but_not_waited_for(dns, resolve
 
 
 @pytest.mark.parametrize("error", [SERVER_FAILURE, NO_SUCH_NAME])
+@pytest.mark.needs("root")
 async def test_a_failure_keeps_the_address_and_clears_without_a_connection(dns, resolver, clock, error):
     await resolver.resolve(HOST)
     dns.set(HOST, error=error)
@@ -120,6 +125,7 @@ async def test_a_failure_keeps_the_address_and_clears_without_a_connection(dns, 
     await until(lambda: resolver.problem() is None, "the error to clear")
 
 
+@pytest.mark.needs("root")
 async def test_a_deleted_name_is_reported_only_while_it_is_used(dns, resolver, clock):
     dns.set(HOST, error=NO_SUCH_NAME)
     with pytest.raises(socket.gaierror, match=f"DNS lookup of {HOST} failed"):
@@ -131,6 +137,7 @@ async def test_a_deleted_name_is_reported_only_while_it_is_used(dns, resolver, c
     assert resolver.problem() is None
 
 
+@pytest.mark.needs("root")
 async def test_a_new_name_evicts_only_names_without_a_running_lookup(dns):
     resolver = Resolver(names_max=1)
     await resolver.resolve("localhost")
@@ -170,6 +177,7 @@ def test_a_running_lookup_blocks_neither_a_forked_child_nor_the_exit():
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
 
 
+@pytest.mark.needs("root")
 async def test_all_addresses_are_tried_and_tls_checks_the_name(dns, tmp_path):
     served, authority = certified(tmp_path)
     tls = ssl.create_default_context(cafile=authority)
@@ -183,6 +191,7 @@ async def test_all_addresses_are_tried_and_tls_checks_the_name(dns, tmp_path):
                 await outgoing.open_streams(HOST, port, tls)
 
 
+@pytest.mark.needs("root")
 async def test_a_tenants_name_is_checked_anew_and_never_reported(dns):
     web = WebDownload(WebRules(), Limits())
     with pytest.raises(BadRequest, match="internal address"):
@@ -193,6 +202,7 @@ async def test_a_tenants_name_is_checked_anew_and_never_reported(dns):
     assert not any(shared_resolver().lookup_counts.values())
 
 
+@pytest.mark.needs("root")
 async def test_a_client_without_an_address_names_dns_as_the_cause(dns):
     dns.hold(HOST)
     await abandon_lookup(shared_resolver(), HOST)
@@ -201,6 +211,7 @@ async def test_a_client_without_an_address_names_dns_as_the_cause(dns):
             await client.allocate_ids()
 
 
+@pytest.mark.needs("root")
 async def test_a_command_that_asks_each_peer_once_waits_for_its_first_lookup(dns):
     dns.hold(HOST)
     async with Client([f"http://{HOST}:1"], adaptive=True) as client:
@@ -211,7 +222,7 @@ async def test_a_command_that_asks_each_peer_once_waits_for_its_first_lookup(dns
     assert "DNS" not in failure.message
 
 
-@pytest.mark.slow
+@pytest.mark.needs("root")
 async def test_voters_and_clients_reconnect_while_dns_fails_and_the_status_says_so(dns, tmp_path):
     await shared_resolver().resolve(HOST)
     dns.set(HOST, error=SERVER_FAILURE)
@@ -230,7 +241,7 @@ async def test_voters_and_clients_reconnect_while_dns_fails_and_the_status_says_
     assert process_registry("raftreg").get_sample_value("raftreg_dns_names_failing") == 1
 
 
-@pytest.mark.slow
+@pytest.mark.needs("root")
 async def test_a_gateway_reports_dns_until_it_recovers(dns, tmp_path):
     dns.set(HOST, error=SERVER_FAILURE)
     async with running(tmp_path, endpoint=f"http://{HOST}:1") as zone:

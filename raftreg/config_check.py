@@ -19,7 +19,7 @@ from cryptography import x509
 from cryptography.x509.oid import NameOID
 
 from raftreg.credentials import certificates, lineage
-from raftreg.service.causes import cause_of
+from raftreg.service.causes import PORT_IN_USE_ADVICE, cause_of
 from raftreg.service.settings import ConfigError, base_of, keys_of
 
 
@@ -72,8 +72,7 @@ def listen_problems(addresses: dict[str, tuple[str, int] | None], *, running: bo
         elif error is not None and error.errno == errno.EADDRINUSE:
             if not running:
                 problems.append(
-                    f"{key}: can't listen on port {address[1]} of {address[0]}: {error.strerror}; "
-                    "stop the program that listens there, or choose another port"
+                    f"{key}: can't listen on port {address[1]} of {address[0]}: {error.strerror}; {PORT_IN_USE_ADVICE}"
                 )
         elif error is not None:
             problems.append(f"{key}: can't listen on port {address[1]} of {address[0]}: {error.strerror}")

@@ -26,13 +26,14 @@ _ALERTS = {
 }
 # aiohttp's messages when the other end closes a connection instead of responding.
 _CLOSED = ("Server disconnected", "Can not write request body")
+PORT_IN_USE_ADVICE = "stop the program that listens there, or choose another port"
 _ADVICE = {
     errno.EACCES: "run the command as the owner, or change the permissions",
     errno.EPERM: "run the command as the owner, or change the permissions",
     errno.EROFS: "choose another disk, or mount it writable",
     errno.ENOSPC: "free some space",
     errno.EDQUOT: "free some space",
-    errno.EADDRINUSE: "stop the program that listens there, or choose another port",
+    errno.EADDRINUSE: PORT_IN_USE_ADVICE,
     errno.EADDRNOTAVAIL: "use an address of this machine",
 }
 

@@ -34,6 +34,7 @@ from raftreg.raft.messages import Busy
 from raftreg.raft.node import Apply, RaftNode
 from raftreg.raft.observer_node import ObserverNode
 from raftreg.raft.scrub import Scrubber
+from raftreg.raft.slowness import SAMPLE_S
 from raftreg.raft.snapshots import Fatal
 from raftreg.storage.readers import Readers
 from raftreg.storage.store import Store
@@ -117,7 +118,7 @@ class Host(ABC):
         self._is_removed = False
         self._shares_disk = shares_disk
         self._cpu = CpuMeter()
-        self._housekeeping_at = self._left_at = float("-inf")
+        self._housekeeping_at = self._sampled_at = self._left_at = float("-inf")
         self._stuck_before: str | None = None
 
         self.readers = Readers(store.env, limits.snapshot_reader_max_s)
@@ -299,6 +300,9 @@ class Host(ABC):
         if now() - self._housekeeping_at >= _HOUSEKEEPING_PERIOD_S:
             self._housekeeping_at = now()
             self._keep_house()
+        if now() - self._sampled_at >= SAMPLE_S:
+            self._sampled_at = now()
+            self._check_fitness()
         if not self._is_removed and (why := self._why_removed()) is not None:
             self._is_removed = True
             logger.error("stopping: %s", why)
@@ -311,13 +315,16 @@ class Host(ABC):
     def _keep_house(self) -> None:
         self.readers.check(now())
         self.raft.storage_reports.report(self._growth_refusal())
-        self.raft.slowness.sample(self._ticks.blocked_s)
-        if transfer := self.succession.decide():
-            self._give_way(transfer.reason, transfer.to)
         before = self._stuck_before
         self._stuck_before = self._stuck()
         if self._stuck_before not in (None, before):
             logger.error("%s", self._stuck_before)
+
+    def _check_fitness(self) -> None:
+        """Sample how much the event loop is blocked, and give up leadership if another voter is much fitter."""
+        self.raft.slowness.sample(self._ticks.blocking)
+        if transfer := self.succession.decide():
+            self._give_way(transfer.reason, transfer.to)
 
     def _give_way(self, why: str, to: str | None = None) -> None:
         """Start a leadership transfer because of this leader's own problem `why`, at most once per `_LEAVE_RETRY_S`."""

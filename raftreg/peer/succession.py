@@ -11,15 +11,15 @@ from typing import NamedTuple
 from raftreg.config import Limits, Timing
 from raftreg.raft.clock import now
 from raftreg.raft.node import RaftNode
-from raftreg.raft.slowness import SAMPLES
+from raftreg.raft.slowness import SAMPLE_S
 
 _COMMITS_IN_A_ROW = 5
 # Both are fractions of the shortest election timeout, by default 50 and 150 ms. A lagging disk is worth a transfer to a
 # quicker voter. A slow disk is an error, even if all voters have one.
 _LAGGING_COMMIT_FRACTION = 1 / 6
 _SLOW_COMMIT_FRACTION = 1 / 2
-# A leader that is slow after so few samples has been slow since the clients found it.
-_SLOW_FROM_START_SAMPLES = SAMPLES + 3
+# A leader that is slow within its first eight seconds has been slow since the clients found it.
+_SLOW_FROM_START_SAMPLES = 8.0 / SAMPLE_S
 # After a transfer that didn't help, the leader stays until it has not been slow for this time.
 _FUTILE_S = 60.0
 

@@ -15,6 +15,7 @@ from collections.abc import Callable
 import lmdb
 
 from raftreg.raft.node import RaftNode
+from raftreg.raft.slowness import Blocking
 from raftreg.raft.snapshots import Fatal
 from raftreg.service.full_disk import full_disk_problem
 from raftreg.storage.errors import DAMAGE
@@ -35,7 +36,7 @@ class TickLoop:
 
     A tick that makes no progress for `tick_max_s` ends the process, if the watchdog thread runs (`watched`).
 
-    `blocked_s` adds up the time in which the event loop was late without computing. `cpu_s` is the process's CPU clock.
+    `blocking` adds up the time in which the event loop was late without computing. `cpu_s` is the process's CPU clock.
     """
 
     def __init__(
@@ -75,7 +76,7 @@ class TickLoop:
         self._early_timer: asyncio.TimerHandle | None = None
         self._cpu_s = cpu_s
         self._cpu_before_s = 0.0
-        self.blocked_s = 0.0
+        self.blocking = Blocking()
 
     def start(self) -> None:
         """Start running ticks on the current event loop, and start the watchdog thread if it is enabled."""
@@ -194,14 +195,18 @@ class TickLoop:
         self.wake()
 
     def _measure_blocking(self, ended_at: float) -> None:
-        """Measure for how long the event loop was blocked, if a timer period ended late, and add that to `blocked_s`.
-        The whole period counts, minus its CPU time, because it is unknown when the blocking began.
+        """Add a timer period that has ended to `blocking`. If it ended late, the whole period counts as blocked, minus
+        its CPU time, because it is unknown when the blocking began.
         """
         computed_s = self._cpu_s() - self._cpu_before_s
         self._cpu_before_s += computed_s
-        if self._timer is not None and ended_at - self._timer_at - computed_s > _BLOCKED_MIN_S:
-            began_at = self._period_ends_at - self._tick_s
-            self.blocked_s += ended_at - began_at - computed_s
+        if self._timer is None:
+            return
+        began_at = self._period_ends_at - self._tick_s
+        period_s = ended_at - began_at
+        is_late = ended_at - self._timer_at - computed_s > _BLOCKED_MIN_S
+        blocked_s = period_s - computed_s if is_late else 0.0
+        self.blocking = Blocking(self.blocking.observed_s + period_s, self.blocking.blocked_s + blocked_s)
 
     def _watch(self) -> None:
         """End the process if a tick makes no progress for `tick_max_s`, so that a leader whose disk hangs is replaced.

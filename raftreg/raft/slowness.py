@@ -11,12 +11,13 @@ from typing import NamedTuple
 
 from raftreg.raft.clock import now
 
-SAMPLES = 5
-"""The number of consecutive samples, of about a second each, in which a voter's event loop must be mostly blocked
-before the voter counts as slow.
-"""
+SAMPLE_S = 0.25
+"""The interval between two calls of `Slowness.sample`."""
+# A voter is slow after so many mostly blocked samples in a row. With fewer, a burst of load on a shared machine could
+# make the leader slow before its followers have reported that they are slow too.
+_SAMPLES = 6
 # A starved voter takes samples rarely, so a longer one counts twice. A single pause still isn't enough.
-_LONG_SAMPLE_S = 2.0
+_LONG_SAMPLE_S = 1.5 * SAMPLE_S
 # A slow voter runs for less than a quarter of the time, a quick voter for more than three quarters. The gap is wide
 # because on an evenly overloaded machine the leader, with more to do, waits longer than its followers.
 _SLOW_SHARE = 0.75
@@ -25,6 +26,16 @@ RESIGNED_S = 60.0
 """How long a voter is avoided as leader after it gave up leadership for a fault of its own. It may look healthy only
 because it has less to do.
 """
+
+
+class Blocking(NamedTuple):
+    """For how long an event loop was observed, and for how much of that time it was blocked.
+
+    Both are measured at the same moment, since a starved process may read the result a second later.
+    """
+
+    observed_s: float = 0.0
+    blocked_s: float = 0.0
 
 
 class Report(NamedTuple):
@@ -40,23 +51,21 @@ class Slowness:
     """Tracks for what fraction of the time the event loops of this voter and of the others are blocked."""
 
     def __init__(self) -> None:
-        self._shares = deque([0.0] * SAMPLES, maxlen=SAMPLES)
-        self._sampled_at = now()
-        self._blocked_s = 0.0
+        self._shares = deque([0.0] * _SAMPLES, maxlen=_SAMPLES)
+        self._sampled = Blocking()
         self._resigned_until = float("-inf")
         self._reports: dict[str, Report] = {}
 
-    def sample(self, blocked_s: float) -> None:
-        """Record for what fraction of the time since the last call the event loop was blocked. `blocked_s` is the total
-        blocked time since the process started.
+    def sample(self, total: Blocking) -> None:
+        """Record for what fraction of the time since the last call the event loop was blocked. `total` covers the time
+        since the process started.
         """
-        elapsed_s = now() - self._sampled_at
+        elapsed_s = total.observed_s - self._sampled.observed_s
         if elapsed_s > 0:
-            self._shares.append(min(1.0, (blocked_s - self._blocked_s) / elapsed_s))
+            self._shares.append(min(1.0, (total.blocked_s - self._sampled.blocked_s) / elapsed_s))
         if elapsed_s >= _LONG_SAMPLE_S:
             self._shares.append(self._shares[-1])
-        self._sampled_at = now()
-        self._blocked_s = blocked_s
+        self._sampled = total
 
     def record_resignation(self) -> None:
         """Record that this voter gave up leadership. For `RESIGNED_S`, its reports state that it should not lead."""

@@ -185,7 +185,7 @@ def test_a_late_period_counts_as_blocked_unless_it_was_spent_computing(period_s,
     node.now = period_s
     node.cpu_s = cpu_s
     node.events.drain()
-    assert node.loop.blocked_s == pytest.approx(blocked_s)
+    assert node.loop.blocking == pytest.approx((period_s, blocked_s))
 
 
 def test_a_stall_within_a_tick_counts_although_a_rest_follows():
@@ -197,4 +197,4 @@ def test_a_stall_within_a_tick_counts_although_a_rest_follows():
     node.tick = stall
     node.events.drain()
     node.run_until(0.2)
-    assert node.loop.blocked_s == pytest.approx(0.09)
+    assert node.loop.blocking.blocked_s == pytest.approx(0.09)

@@ -4,6 +4,7 @@ import pytest
 
 from raftreg.config import Limits, Timing
 from raftreg.peer.succession import Succession
+from raftreg.raft.slowness import SAMPLE_S, Blocking, Slowness
 from tests.harness.raft.services import Services
 from tests.harness.raft.voters import led
 
@@ -13,6 +14,7 @@ class Voters:
 
     def __init__(self, cluster):
         self.cluster = cluster
+        self.observed_s = 0.0
         self.blocked_s = dict.fromkeys(cluster.nodes, 0.0)
         self.successions = {}
         for name, node in cluster.nodes.items():
@@ -25,11 +27,12 @@ class Voters:
     def run(self, seconds, *, leader=0.0, commit_s=None, **blocked):
         """Return the successors. `blocked` has the blocked share of voters, `leader` that of any leader."""
         successors = []
-        for _ in range(seconds):
-            self.cluster.pump(rounds=5, step=0.2)
+        for _ in range(round(seconds / SAMPLE_S)):
+            self.cluster.pump(rounds=2, step=SAMPLE_S / 2)
+            self.observed_s += SAMPLE_S
             for name, node in self.cluster.nodes.items():
-                self.blocked_s[name] += blocked.get(name, leader if node.is_leader else 0.0)
-                node.slowness.sample(self.blocked_s[name])
+                self.blocked_s[name] += SAMPLE_S * blocked.get(name, leader if node.is_leader else 0.0)
+                node.slowness.sample(Blocking(self.observed_s, self.blocked_s[name]))
                 if commit_s:
                     node.pace.committed(commit_s[name])
                     self.successions[name].record_commit(commit_s[name])
@@ -60,7 +63,20 @@ def test_a_leader_stays_if_its_followers_are_slow_too(voters, followers):
 
 def test_a_leader_stays_through_short_stalls(voters):
     for _ in range(5):
-        assert voters.run(4, A=1.0) + voters.run(1) == []
+        assert voters.run(1.25, A=1.0) + voters.run(0.25) == []
+
+
+def test_a_starved_leader_leaves_after_one_and_a_half_seconds(voters):
+    assert voters.run(1.5, A=0.9, B=0.1) == ["C"]
+
+
+def test_three_long_pauses_in_a_row_make_a_voter_slow():
+    slowness = Slowness()
+    verdicts = []
+    for total_s in (30.0, 31.0, 31.5):
+        slowness.sample(Blocking(observed_s=total_s, blocked_s=0.9 * total_s))
+        verdicts.append(slowness.is_slow)
+    assert verdicts == [False, False, True]
 
 
 def test_a_voter_that_has_recovered_leads_again_if_no_other_can_but_leadership_does_not_go_round(voters):

@@ -35,6 +35,9 @@ _BUFFER_BYTES_MAX = 64 << 10
 _COMPUTING_MIN_S = 0.001
 # With a smaller share of a core, a leader hardly serves, and an election is quicker than its own transfer.
 _CPU_SHARE_MIN = 0.04
+# The same, if a quick voter could take over. On an evenly overloaded machine, a leader whose followers still seem quick
+# gets more than this.
+_CPU_SHARE_MIN_IF_REPLACEABLE = 0.08
 
 
 class CpuMeter:
@@ -45,6 +48,8 @@ class CpuMeter:
         self._stall_began_at = 0.0
         self._cpu_before_stall_s = 0.0
         self.is_computing = False
+        self.is_replaceable = False
+        """Whether this process leads and a voter with a quick event loop could take over. Any thread may set it."""
 
     def sample(self, at: float, cpu_s: float, *, is_stalled: bool) -> None:
         """Update `is_computing`: whether this process gets CPU time, and so is busy rather than hung or starved. `at`
@@ -53,7 +58,8 @@ class CpuMeter:
         if not is_stalled:
             self._stall_began_at = at
             self._cpu_before_stall_s = cpu_s
-        is_starved = cpu_s - self._cpu_before_stall_s < _CPU_SHARE_MIN * (at - self._stall_began_at)
+        share_min = _CPU_SHARE_MIN_IF_REPLACEABLE if self.is_replaceable else _CPU_SHARE_MIN
+        is_starved = cpu_s - self._cpu_before_stall_s < share_min * (at - self._stall_began_at)
         self.is_computing = cpu_s - self._last_cpu_s >= _COMPUTING_MIN_S and not is_starved
         self._last_cpu_s = cpu_s
 

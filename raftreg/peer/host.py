@@ -323,6 +323,7 @@ class Host(ABC):
     def _check_fitness(self) -> None:
         """Sample how much the event loop is blocked, and give up leadership if another voter is much fitter."""
         self.raft.slowness.sample(self._ticks.blocking)
+        self._cpu.is_replaceable = self.raft.is_leader and any(map(self.can_lead, self.raft.slowness.quick_voters()))
         if transfer := self.succession.decide():
             self._give_way(transfer.reason, transfer.to)
 

@@ -17,6 +17,7 @@ from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Subject
 from raftreg.peer.peer import Peer
 from raftreg.raft.messages import encode_frame
+from raftreg.raft.slowness import Report
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import initialise
 from raftreg.storage.store import Store
@@ -98,6 +99,26 @@ async def test_a_voter_with_an_overdue_tick_has_a_pulse_only_while_it_computes(t
             assert peer._busy() is None  # it has had 2 % of a core
     finally:
         await peer.stop()
+
+
+async def test_a_leader_with_6_percent_of_a_core_has_a_pulse_only_if_no_quick_voter_could_take_over(tmp_path):
+    def is_computing(peer, blocked_share):
+        for other in peer.raft.others:
+            peer.raft.slowness.record_report(other, Report(blocked_share, has_resigned=False))
+        peer._check_fitness()
+        peer._cpu.sample(0.0, 0.0, is_stalled=False)
+        peer._cpu.sample(1.0, 0.06, is_stalled=True)
+        return peer._cpu.is_computing
+
+    async with group(tmp_path, "ab") as cluster:
+        peers = cluster.running.values()
+        await until(lambda: any(peer.raft.is_leader and all(map(peer.can_lead, peer.raft.others)) for peer in peers))
+        follower, leader = sorted(peers, key=lambda peer: peer.raft.is_leader)
+        for peer in peers:
+            peer._pulse._report = lambda: None  # the thread must not take samples too
+        assert is_computing(leader, blocked_share=0.5)
+        assert not is_computing(leader, blocked_share=0.0)
+        assert is_computing(follower, blocked_share=0.0)
 
 
 async def test_the_silence_of_a_link_counts_from_when_both_directions_are_open(tmp_path):

@@ -351,14 +351,22 @@ class Roles:
                     await self.wait_for_change(self._rules.timing.tick_s)
 
     async def _resign(self) -> None:
-        """Switch to the follower role, after giving the background tasks time to stop and commit their last writes."""
+        """Switch to the follower role, after giving the background tasks time to stop and commit their last writes.
+
+        A starved gateway would need seconds for that, in which the zone accepts no write. It switches at once, and its
+        successor resumes the tasks as after a crash.
+        """
         role = self.current
         self._is_handing_over = True
         try:
-            with suppress(TimeoutError, OutcomeUnknown):
-                async with asyncio.timeout(self._config.limits.shutdown_grace_s):
-                    await role.background.stop()
-                    await role.store.durable()
+            if not self._replica.raft.slowness.is_slow:
+                await self._stop_tasks(role)
         finally:
             if self.current is role:
                 self._change(leads=False)
+
+    async def _stop_tasks(self, role: GroupRole) -> None:
+        with suppress(TimeoutError, OutcomeUnknown):
+            async with asyncio.timeout(self._config.limits.shutdown_grace_s):
+                await role.background.stop()
+                await role.store.durable()

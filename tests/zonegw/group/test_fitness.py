@@ -1,7 +1,10 @@
 """A leader hands over by itself, and only to a gateway that does better."""
 
+import asyncio
+
 import pytest
 
+from raftreg.raft.slowness import Blocking
 from tests.harness.gateway import NOWHERE, until
 from tests.harness.group import group
 from zonegw.group import fitness
@@ -63,3 +66,26 @@ async def test_a_leader_with_a_slow_disk_hands_over_to_a_gateway_and_not_to_a_wi
 
         await until(has_left, "a to hand over")
         assert (await zone.leader(), replica.raft.term) == ("b", term + 1)
+
+
+@pytest.mark.slow
+async def test_a_starved_leader_hands_over_before_its_background_tasks_have_ended(tmp_path, monkeypatch):
+    may_end = asyncio.Event()
+
+    async def end_slowly():
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await may_end.wait()
+
+    async with group(tmp_path, "ab", shutdown_grace_s=3600) as zone:
+        leader = zone.gateway("a")
+        leader.roles.current.background.start({"slow to end": end_slowly}, print)
+        slowness = leader.replica.raft.slowness
+        for total_s in (1000, 1001, 1002):
+            slowness.sample(Blocking(observed_s=total_s, blocked_s=total_s))
+        monkeypatch.setattr(slowness, "sample", lambda _total: None)
+        try:
+            await until(lambda: zone.gateway("b").roles.current.leads, "b to lead")
+        finally:
+            may_end.set()

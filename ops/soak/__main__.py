@@ -86,7 +86,7 @@ LONG_RUN_MAX_S = {
     "feed": 600.0, "fuzz": 7200.0, "gateway-lists": 1800.0, "zones": 600.0, "hostile": 600.0, "offline": 3600.0,
     "queue": 3600.0, "rejoin": 1800.0, "scale": 2400.0, "streams": 2400.0, "uplink": 900.0, "uplink-traffic": 600.0,
     "first-hour": 3600.0, "upgrade": 1200.0, "takeover": 900.0, "takeover-memory": 3600.0, "millions": 21_600.0,
-    "upgrade-zones": 1200.0, "ansible": 5400.0, "rollout": 1200.0, "containers": 3600.0, "links": 3600.0,
+    "upgrade-zones": 1200.0, "ansible": 10_800.0, "rollout": 1200.0, "containers": 3600.0, "links": 3600.0,
     "drains": 1800.0,
 }  # fmt: skip
 

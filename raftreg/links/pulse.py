@@ -49,7 +49,9 @@ class CpuMeter:
         self._cpu_before_stall_s = 0.0
         self.is_computing = False
         self.is_replaceable = False
-        """Whether this process leads and a voter with a quick event loop could take over. Any thread may set it."""
+        """Set this while the process leads and a voter with a quick event loop could take over. It then counts as
+        starved at a larger share of a core, so that its pulse doesn't prevent an election. Any thread may set it.
+        """
 
     def sample(self, at: float, cpu_s: float, *, is_stalled: bool) -> None:
         """Update `is_computing`: whether this process gets CPU time, and so is busy rather than hung or starved. `at`

@@ -29,7 +29,8 @@ because it has less to do.
 
 
 class Blocking(NamedTuple):
-    """For how long an event loop was observed, and for how much of that time it was blocked.
+    """The totals from which `Slowness` computes a voter's blocked share: for how long its event loop was observed, and
+    for how much of that time it was blocked.
 
     Both are measured at the same moment, since a starved process may read the result a second later.
     """

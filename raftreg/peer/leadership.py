@@ -1,9 +1,11 @@
 """Lets requests wait for a leader, and transfers leadership without failing requests.
 
 A request that finds no leader waits here for the next one, for about as long as an election takes; longer while a
-majority is linked, since the machines are then only slow. During a transfer new commands wait (`holding`) while the
-entries under way commit. Then the leader asks a voter that has the whole log to stand for election. The transfer ends
-when that voter is known to lead, and the waiting commands are forwarded to it.
+majority is linked, since the machines are then only slow, and while a peer that has just started is connecting.
+
+During a transfer new commands wait (`holding`) while the entries under way commit. Then the leader asks a voter that
+has the whole log to stand for election. The transfer ends when that voter is known to lead, and the waiting commands
+are forwarded to it.
 
 The peer calls `after_tick` and `expire`: they wake waiting requests when leadership changes or their time is up.
 """
@@ -29,6 +31,8 @@ Transferred = TypedDict("Transferred", {"from": str, "to": str | None, "took_s":
 """The result of a leadership transfer: the old leader, the new leader and the duration."""
 NO_WAIT = -math.inf
 """The deadline for a request that must not wait for a leader."""
+CONNECTING_MAX_S = 3.0
+"""How long after its start a peer may need to reach a majority: two attempts to connect, on a slow link."""
 
 
 @dataclass(slots=True)
@@ -67,6 +71,7 @@ class Leadership:
         self.holding = False
         self._seen = self._situation()
         self._leaderless_since: float | None = clock()
+        self._connecting_until = clock() + CONNECTING_MAX_S
         self._waiting: list[_Waiter] = []
         self._transfer: _Transfer | None = None
 
@@ -92,13 +97,14 @@ class Leadership:
     def is_over(self, until: float, latest: float) -> bool:
         """Return whether a request should stop waiting for a leader.
 
-        The deadline is `until`. While a majority is connected, it is extended by the time that a transfer may take, but
-        not beyond `latest`.
+        The deadline is `until`. While a majority is connected, or this peer is still connecting after its start, it is
+        extended by the time that a transfer may take, but not beyond `latest`.
         """
         now = self._clock()
         if now < until:
             return False
-        return now >= min(latest, until + self._raft.pace.transfer_max_s) or not reaches_majority(self._raft)
+        expects_leader = now < self._connecting_until or reaches_majority(self._raft)
+        return not expects_leader or now >= min(latest, until + self._raft.pace.transfer_max_s)
 
     def lost_for_long(self) -> bool:
         """Return whether no leader has been known for longer than `leader_wait_s`."""
@@ -140,6 +146,8 @@ class Leadership:
 
     def after_tick(self) -> None:
         """Wake waiting requests when leadership has changed, and continue a transfer."""
+        if self._clock() < self._connecting_until and reaches_majority(self._raft):
+            self._connecting_until = -math.inf
         situation = self._situation()
         if situation != self._seen:
             self._seen = situation

@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from raftreg import errors
+from raftreg.peer.leadership import CONNECTING_MAX_S
 from tests.harness.raft.services import Request, Services, go_on, settle_tasks, written
 from tests.harness.raft.voters import (
     A_HEARTBEAT_LATER,
@@ -220,8 +221,9 @@ async def test_without_a_quorum_writes_and_reads_are_refused_after_the_wait_with
     make_cluster: MakeCluster,
 ) -> None:
     cluster = leaderless(make_cluster)
-    cluster.isolate("C")
     c = Services(cluster, "C")
+    cluster.tick("C")
+    cluster.isolate("C")
     write, read = await c.write("never").started(), await c.read().started()
     await go_on(cluster, WAIT_S - 0.1, among="C")
     assert (write.waits, read.waits) == (True, True)
@@ -233,6 +235,30 @@ async def test_without_a_quorum_writes_and_reads_are_refused_after_the_wait_with
         assert refused.details["not_connected"] == ["A", "B"]
         assert "C knows no leader: not connected with A, B" in refused.message
     assert c.proposer.pending == 0
+
+
+async def test_a_peer_that_has_just_started_holds_requests_until_it_has_connected(cluster):
+    cluster.isolate("C")
+    c = Services(cluster, "C")
+    read = await c.read().started()
+    await go_on(cluster, 2 * WAIT_S, among="AB")
+    cluster.tick("C")
+    await settle_tasks()
+    assert read.waits
+    cluster.heal("C")
+    await go_on(cluster, 0.4)
+    assert await read.outcome() is None
+
+
+async def test_a_peer_that_cannot_connect_after_its_start_soon_refuses_requests_as_quickly_as_any(cluster):
+    cluster.isolate("C")
+    c = Services(cluster, "C")
+    first = await c.read().started()
+    await go_on(cluster, CONNECTING_MAX_S)
+    assert isinstance(await first.outcome(), errors.NoQuorum)
+    later = await c.read().started()
+    await go_on(cluster, WAIT_S + 0.1)
+    assert isinstance(await later.outcome(), errors.NoQuorum)
 
 
 async def test_a_lagging_follower_refuses_a_read_when_there_is_no_leader_to_catch_up_with(

@@ -43,8 +43,8 @@ __all__ = ["DEPLOY", "PAGES", "START_MAX_S", "Guide", "blocks_of", "commands_of"
 
 DEPLOY = ROOT / "ops" / "deploy"
 FIRST_MACHINE = "10.0.0.1"
-# Long enough for a busy machine.
-COMMAND_MAX_S, START_MAX_S = 120.0, 90.0
+# Long enough for a busy machine. A loop is one command, and may start `openstack` over a dozen times.
+COMMAND_MAX_S, START_MAX_S = 300.0, 90.0
 
 _DIRECTORIES = ("etc", "var", "srv", "opt", "mnt", "root")
 _EXAMPLE = re.compile(

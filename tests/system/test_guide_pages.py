@@ -174,7 +174,7 @@ def test_octavia_gets_an_image_with_data_in_a_partitioned_zone(tmp_path: Path) -
 
         # A newer build can't be copied, so the recipe must end without tagging it.
         guide.sh("systemctl stop zonegw", on=FRA)
-        with pytest.raises(AssertionError, match="ended with 1:\nfalse"):
+        with pytest.raises(AssertionError, match=r"ended with 1:\s+false"):
             guide.run("regions.md", "Octavia's images")
         guide.sh("systemctl start zonegw", on=FRA)
         newer = json.loads(guide.sh("openstack image show -f json $BUILD", on=AMS))

@@ -49,8 +49,8 @@ class CpuMeter:
         self._cpu_before_stall_s = 0.0
         self.is_computing = False
         self.is_replaceable = False
-        """Set this while the process leads and a voter with a quick event loop could take over. It then counts as
-        starved at a larger share of a core, so that its pulse doesn't prevent an election. Any thread may set it.
+        """Whether this process is a leader that a faster voter could replace. It then counts as starved at a larger
+        share of a core, so that its keepalives don't prevent an election. Any thread may set it.
         """
 
     def sample(self, at: float, cpu_s: float, *, is_stalled: bool) -> None:

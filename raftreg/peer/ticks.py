@@ -195,8 +195,9 @@ class TickLoop:
         self.wake()
 
     def _measure_blocking(self, ended_at: float) -> None:
-        """Measure for how long the event loop was blocked in the timer period that has ended, and update `blocking`. A
-        late period counts whole, minus its CPU time, because it is unknown when the blocking began.
+        """Record how long the event loop was blocked in the last timer period, so that a slow leader can be replaced.
+
+        A late period counts whole, minus its CPU time, because it is unknown when the blocking began.
         """
         computed_s = self._cpu_s() - self._cpu_before_s
         self._cpu_before_s += computed_s

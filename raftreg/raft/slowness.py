@@ -29,8 +29,7 @@ because it has less to do.
 
 
 class Blocking(NamedTuple):
-    """The totals from which `Slowness` computes a voter's blocked share: for how long its event loop was observed, and
-    for how much of that time it was blocked.
+    """Shows whether a voter is too slow to lead: how long its event loop was observed, and how long it was blocked.
 
     Both are measured at the same moment, since a starved process may read the result a second later.
     """

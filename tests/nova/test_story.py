@@ -2,10 +2,12 @@
 
 import re
 
-from tests.harness.nova.marks import MARKS
+import pytest
+
+from tests.harness.nova.marks import NEEDS, TIMEOUT_S
 from tests.nova.command import make_cloud
 
-pytestmark = MARKS
+pytestmark = [NEEDS, pytest.mark.timeout(2 * TIMEOUT_S)]
 
 
 def test_a_guest_outlives_outages_and_its_zone_with_its_data(tmp_path):

@@ -18,7 +18,7 @@ def test_generated_inputs_stop_no_part(part: str) -> None:
     assert parts.check(part, SEED, 1000).problems == {}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_rule_that_is_missing_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(registry_images, "check", lambda image: None)
     monkeypatch.setattr(node, "_TERM_STEP_MAX", 1 << 63)

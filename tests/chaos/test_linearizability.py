@@ -196,7 +196,7 @@ def few_operations(draw: st.DrawFn) -> list[Operation]:
     return history.operations
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @settings(max_examples=400)
 @given(few_operations())
 def test_the_checker_agrees_with_trying_every_order(operations: list[Operation]) -> None:

@@ -104,7 +104,7 @@ def test_a_seed_gives_the_same_events_again(tmp_path: Path, kind: str) -> None:
     assert digest.findall(alone.stdout) == digest.findall(again.stdout) != []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_violation_is_reported_with_its_last_events_and_the_command_that_repeats_it(tmp_path: Path) -> None:
     seed, voters = MISSED_BY["reads-have-a-barrier"]
     done = simulate(tmp_path, "--seeds", 1, "--base", seed, "--peers", voters, "--without", "reads-have-a-barrier")

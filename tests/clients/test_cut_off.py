@@ -82,6 +82,7 @@ COMMANDS: list[Callable[[str], tuple[str, ...]]] = [
 ]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("command", COMMANDS, ids=lambda command: command("")[0])
 def test_an_image_of_another_zone_is_read_but_not_changed(
     place_cut_off: Place, glance: Commands, command: Callable[[str], tuple[str, ...]], data: Path

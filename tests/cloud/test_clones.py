@@ -89,6 +89,7 @@ async def test_servers_and_volumes_are_clones_and_outlive_their_images(
             assert await to_thread(start_of, ceph, disk) == DISK
 
 
+@pytest.mark.release
 async def test_a_snapshot_that_nova_destroys_after_a_lost_answer_gives_no_bytes_and_leaves_nothing(
     ceph, cluster, users, service, tmp_path
 ):
@@ -116,6 +117,7 @@ def qcow2(file):
     return file
 
 
+@pytest.mark.release
 async def test_a_packed_qcow2_from_the_web_becomes_a_clone_in_the_ceph_of_another_zone(
     ceph, second_ceph, cluster, users, service, tmp_path
 ):

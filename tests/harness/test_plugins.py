@@ -73,7 +73,7 @@ def test_child():
     assert "2 passed, 1 error" in output
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_tests_that_hang_or_lack_a_service_fail_and_the_others_run(tmp_path):
     tests = """
 import signal, time, pytest
@@ -99,6 +99,7 @@ def test_after():
     assert "--no-skips: there is no Keystone" in output
 
 
+@pytest.mark.release
 @pytest.mark.needs("ceph", "openssl", "openstack", "qemu-img")
 def test_what_is_installed_is_hidden_from_a_test_that_has_not_declared_it(tmp_path):
     tests = f"""
@@ -149,7 +150,7 @@ def test_it(_):
     assert program.exists()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has /proc")
 def test_the_cost_of_a_test_includes_its_children_whether_they_have_ended_or_not(tmp_path):
     tests = """

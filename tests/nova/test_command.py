@@ -104,7 +104,7 @@ def test_a_missing_package_and_another_python_are_named_with_their_remedies(monk
     assert machine.why_not() == "These are not installed: mariadb-server-core. Run `make deps`."
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_directory_that_exists_is_not_emptied(tmp_path):
     (tmp_path / "mine").touch()
     with make_cloud(tmp_path) as command:

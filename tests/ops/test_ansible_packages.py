@@ -50,7 +50,7 @@ def test_a_machine_that_no_package_fits_is_refused(machine, message):
         chosen("debian13 amd64", **machine)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_wheel_archive_is_found_and_a_truncated_one_is_refused(tmp_path):
     archive = wheel_archive.build(release.build_wheel(ROOT, tmp_path / "packages"))
     (found,) = packages.find(tmp_path)

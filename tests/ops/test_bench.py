@@ -241,7 +241,7 @@ async def test_a_gateway_responds_correctly_without_each_shortcut():
     assert min(ratios.values()) > 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_registry_and_a_gateway_answer_every_request_of_the_bench() -> None:
     # One peer has no elections on a busy machine.
     async with peers.running(peers=("a",), gateways={images_api.GATEWAY: images_api.ZONE}) as cluster:
@@ -254,7 +254,7 @@ async def test_a_registry_and_a_gateway_answer_every_request_of_the_bench() -> N
             assert len(await registry_images(client)) == 2 * (load.STORED + 2) + 2 * load.BATCH
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_an_upload_is_held_against_sha512_and_against_no_other_system_in_place_of_glance() -> None:
     figures = Figures()
     await data.measure(figures, mib=2, turns=1, compares=False)

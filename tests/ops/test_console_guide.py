@@ -12,6 +12,7 @@ import pytest
 from tests.harness.guide import Guide
 
 
+@pytest.mark.release
 @pytest.mark.needs("openssl")
 def test_the_printed_address_shows_the_registry_and_a_browser_can_get_a_certificate(tmp_path: Path) -> None:
     with Guide(tmp_path) as guide:

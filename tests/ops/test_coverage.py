@@ -23,7 +23,7 @@ else:
 PARENT = "import subprocess, sys; subprocess.run([sys.executable, '-c', *sys.argv[1:]], check=True)"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_forks_of_children_count_and_later_runs_add_to_a_measurement(tmp_path):
     settings = branch_coverage.write_settings(tmp_path)
     for state, taken in (("closing", 1), ("open", 2)):

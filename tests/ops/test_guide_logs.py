@@ -15,6 +15,7 @@ from tests.harness.guide import Guide
 GATEWAY = GATEWAYS["ams"]
 
 
+@pytest.mark.release
 @pytest.mark.needs("curl", "jq")
 def test_the_page_about_logs_leads_to_the_reason_the_history_and_json_lines(tmp_path: Path) -> None:
     with Guide(tmp_path) as guide:

@@ -87,6 +87,7 @@ def test_peers_back_up_to_their_volumes_unless_the_values_name_a_directory(tmp_p
     assert [tomllib.loads(text)["backup"] for text in files.values()] == [expected] * 3
 
 
+@pytest.mark.release
 def test_a_gateway_must_pass_the_check_only_after_its_stores_or_mounts_have_changed(tmp_path):
     (tmp_path / "zonegw").write_text("#!/bin/sh\necho $1\n[ $1 = serve ] || exit $CHECK\nmkdir -p gateway\n")
     (tmp_path / "zonegw").chmod(0o755)

@@ -88,7 +88,7 @@ class Whole:
 '''
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_callback_and_a_collaborator_are_reported_and_data_are_not(tmp_path: Path) -> None:
     package = tmp_path / "zonegw"
     package.mkdir()

@@ -29,6 +29,7 @@ def rows(text):
     return set(re.findall(r"(?m)^\| `(.+?)`", text))
 
 
+@pytest.mark.release
 def test_each_generated_part_has_its_page(pages):
     assert {site.place(page) for page in site.DOCS.rglob("*.md") if site.GENERATED in page.read_text()} == set(pages)
 

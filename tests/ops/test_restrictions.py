@@ -85,6 +85,7 @@ def lists_at(registry):
     return {name: zone.get("restriction", {}).get("projects") for name, zone in zones_at(registry).items()}
 
 
+@pytest.mark.release
 @pytest.mark.needs("helm")
 def test_the_job_sets_the_lists_at_a_real_registry(tmp_path, registry):
     url = config.load(registry / "a").api_peers["a"]

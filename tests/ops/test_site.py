@@ -120,6 +120,7 @@ def test_the_site_has_the_same_lists_tables_and_blocks_as_the_repository(built):
     assert differences == {}
 
 
+@pytest.mark.release
 @pytest.mark.needs("docs", "git")
 def test_the_links_in_alerts_and_messages_of_all_releases_work_in_the_package_and_the_site(built, tmp_path):
     installed = tmp_path / "raftreg"
@@ -140,6 +141,7 @@ def test_the_links_in_alerts_and_messages_of_all_releases_work_in_the_package_an
     assert broken == []
 
 
+@pytest.mark.release
 @pytest.mark.needs("docs", "chromium")
 @pytest.mark.probes_ipv6
 @pytest.mark.parametrize("scheme", ["file", "http"])

@@ -96,6 +96,7 @@ def test_the_wheel_has_the_readme_and_the_markers_of_typed_packages(installed):
     assert {"raftreg/py.typed", "zonegw/py.typed"} <= set(map(str, wheel.files))
 
 
+@pytest.mark.release
 def test_mypy_finds_the_mistakes_with_either_client_and_accepts_the_manual_s_programs(installed, tmp_path):
     programs = [PROGRAM, BLOCKING_PROGRAM]
     expected = {

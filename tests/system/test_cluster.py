@@ -26,7 +26,7 @@ ROOT = Path(__file__).resolve().parents[2]
 STORY_TIMEOUT_S = 420  # against hangs: the story has nine processes, and other tests share the cores
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_cluster_comes_back_on_other_ports_with_everything_that_it_held(make_cluster: MakeCluster) -> None:
     first = make_cluster(proxied=True)
     await asyncio.to_thread(first.start)
@@ -46,7 +46,7 @@ async def test_a_cluster_comes_back_on_other_ports_with_everything_that_it_held(
         await asyncio.to_thread(again.stop)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_state_file_says_where_everything_is_and_only_its_owner_may_read_it(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(proxied=True)
     cluster.start()

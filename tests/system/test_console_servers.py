@@ -52,6 +52,7 @@ async def test_a_server_is_behind_without_an_alarm_until_its_copy_is_old_or_over
     await cloud.looks_well("overdue")
 
 
+@pytest.mark.release
 async def test_a_server_shows_when_the_store_of_its_copy_was_verified(cloud: Cloud) -> None:
     await expect(cloud.part(".scrub")).to_have_text("Store default in fra: never verified")
     (server,) = (await cloud.client.servers())["servers"]
@@ -83,6 +84,7 @@ async def test_a_server_without_a_rule_or_with_volumes_or_an_unknown_owner_is_at
     await cloud.looks_well("volumes")
 
 
+@pytest.mark.release
 async def test_servers_that_a_run_could_not_protect_are_at_risk_with_the_reason_as_text(cloud: Cloud) -> None:
     for server in ("db-1", "win-1"):
         await back_up(cloud.client, server, "ams", "fra", age_h=25)
@@ -99,6 +101,7 @@ async def test_servers_that_a_run_could_not_protect_are_at_risk_with_the_reason_
     await cloud.looks_well("findings")
 
 
+@pytest.mark.release
 async def test_exempt_servers_raise_no_alarm_and_a_stopped_run_does(cloud: Cloud) -> None:
     await deleted_server(cloud.client, "old-1")
     excluded = finding("ci-1", "excluded", name="runner", reason="it has the tag zonegw-no-backup")
@@ -120,6 +123,7 @@ async def test_exempt_servers_raise_no_alarm_and_a_stopped_run_does(cloud: Cloud
     await cloud.looks_well("only_exempt")
 
 
+@pytest.mark.release
 async def test_nothing_is_green_that_depends_on_a_zone_which_is_unreadable_away_or_retired(cloud: Cloud) -> None:
     first = cloud.page.locator("#verdict-advice")
     await live_zones(cloud.client, "lon")
@@ -159,6 +163,7 @@ async def test_nothing_is_green_that_depends_on_a_zone_which_is_unreadable_away_
     await cloud.looks_well("zone_retired")
 
 
+@pytest.mark.release
 async def test_the_worst_of_many_servers_are_listed_and_their_names_stay_text(cloud: Cloud) -> None:
     zones = [f"z{number}" for number in range(7)]
     await live_zones(cloud.client, *zones)
@@ -177,6 +182,7 @@ async def test_the_worst_of_many_servers_are_listed_and_their_names_stay_text(cl
     await cloud.looks_well("advice")
 
 
+@pytest.mark.release
 async def test_servers_have_their_names_and_last_drills_as_text(cloud: Cloud) -> None:
     names = [*HOSTILE, *ODD_NAMES]
     for age_h, name in enumerate(names):
@@ -191,6 +197,7 @@ async def test_servers_have_their_names_and_last_drills_as_text(cloud: Cloud) ->
     await cloud.looks_well("drills")
 
 
+@pytest.mark.release
 async def test_the_page_says_why_it_knows_no_servers(tmp_path: Path, open_page: Open) -> None:
     async def as_before_servers(route: Route) -> None:
         document = await (await route.fetch()).json()
@@ -215,6 +222,7 @@ async def test_the_page_says_why_it_knows_no_servers(tmp_path: Path, open_page: 
         await cloud.page.unroute_all(behavior="wait")
 
 
+@pytest.mark.release
 async def test_a_change_that_is_being_applied_is_not_all_well(
     tmp_path: Path, open_page: Open, monkeypatch: pytest.MonkeyPatch
 ) -> None:

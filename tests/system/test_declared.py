@@ -154,6 +154,7 @@ def site(tmp_path):
         directory.chmod(0o700)
 
 
+@pytest.mark.release
 def test_a_cloud_forms_in_any_order_and_each_lost_disk_recovers(site):
     assert "nothing was changed" in site.raftreg(*site.init)
     assert "nothing was changed" in site.zonegw("group", "authority", site.keys / "group")
@@ -253,6 +254,7 @@ def test_zones_refuse_a_registry_that_began_anew_until_its_backup_is_restored(si
     assert (site.cluster_of(*PEERS), site.file("b").read_text()) == (cluster, before)
 
 
+@pytest.mark.release
 def test_with_bootstrap_off_empty_members_need_a_permit_that_counts_once(site):
     for name in (*PEERS, *GATEWAYS):
         settings = read_toml(site.file(name))

@@ -42,7 +42,7 @@ async def test_a_gateway_starts_when_its_port_is_free_again(tmp_path, setting):
     await fails_and_starts(getattr(chosen, setting), start)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("name", "setting"), [("b", "raft_listen"), ("b", "api_listen"), ("W", "raft_listen")])
 async def test_a_peer_of_a_group_starts_when_its_port_is_free_again(tmp_path, name, setting):
     async with group(tmp_path, "abW") as zone:

@@ -42,7 +42,7 @@ async def start(cluster: Cluster, faults: dict[str, str] | None = None) -> None:
     await asyncio.to_thread(cluster.wait_ready, cluster.peers)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_peer_that_alone_fails_to_apply_a_command_is_found_and_stops(make_cluster: MakeCluster) -> None:
     """Only peer b has the bug: it refuses what the others apply, so its state differs. Even if it leads, the client
     gets the result of the majority in the end."""
@@ -96,7 +96,7 @@ async def test_an_entry_that_this_release_cannot_read_stops_the_peer_at_every_st
     assert_ended_fatally(cluster.processes["a"], "upgrade this peer")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_blocked_peer_exits_and_the_others_continue(make_cluster: MakeCluster) -> None:
     """A leader whose disk hangs must not stay leader. Restarted without the fault, it resumes."""
     cluster = make_cluster(gateways={})
@@ -163,7 +163,7 @@ async def fill(client: Client) -> tuple[list[str], str]:
     raise AssertionError("the database took 4000 images of 30 KB with a limit of 4 MiB")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_full_database_refuses_growth_and_takes_it_again_after_deletes_without_restart(
     make_cluster: MakeCluster,
 ) -> None:

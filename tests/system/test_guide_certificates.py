@@ -14,6 +14,7 @@ from tests.harness.guide import Guide
 FRA, CLIENT = "10.0.2.1", "10.0.0.8"
 
 
+@pytest.mark.release
 @pytest.mark.timeout(600)  # it starts Python two dozen times
 @pytest.mark.needs("curl", "jq")
 def test_the_page_issues_renews_revokes_and_extends(tmp_path: Path) -> None:

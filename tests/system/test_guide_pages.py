@@ -34,6 +34,7 @@ def test_the_example_of_the_readme(tmp_path: Path) -> None:
         assert "1" in guide.output.splitlines()
 
 
+@pytest.mark.release
 def test_the_tutorial_on_ids_can_follow_the_example_of_the_readme(tmp_path: Path) -> None:
     def first_commands(page: str) -> list[str]:
         return list(commands_of(next(block.text for block in blocks_of(page) if block.language == "sh")))
@@ -55,6 +56,7 @@ def test_the_tutorial_on_ids_can_follow_the_example_of_the_readme(tmp_path: Path
         guide.run("ids.md", "Give a zone a block")
 
 
+@pytest.mark.release
 def test_the_tutorial_on_ids(tmp_path: Path) -> None:
     def python(block):
         guide.path("/root/example.py").write_text(guide.real(block.text))

@@ -41,7 +41,7 @@ async def test_killed_peers_lose_no_acknowledged_write(make_cluster: MakeCluster
     await kill_repeatedly(make_cluster(gateways={}), seed, count)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_single_peer_killed_repeatedly_loses_no_acknowledged_write(
     make_cluster: MakeCluster, seed: int
 ) -> None:

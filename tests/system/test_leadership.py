@@ -43,7 +43,7 @@ async def command(cluster: Cluster, *arguments: str, status: int = 0) -> str:
     return await asyncio.to_thread(raftreg, *arguments, "--config", cluster.wiring.registry, status=status)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_no_request_fails_during_ten_leadership_transfers(cluster: Cluster) -> None:
     leader = await asyncio.to_thread(cluster.wait_leader)
     async with PlainClients(cluster) as clients, cluster.client() as operator:

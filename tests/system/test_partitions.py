@@ -58,6 +58,7 @@ async def test_a_flapping_link_between_two_peers_interrupts_no_peer_for_long(
     assert result.ok, f"seed {seed}, base {cluster.base}: {result.problems}"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("mode", ["blackhole", "reset"])
 @pytest.mark.needs("toxiproxy")
 async def test_without_a_quorum_every_peer_gives_the_reason_and_serves_stale_reads(

@@ -41,7 +41,7 @@ async def test_an_isolated_zone_accepts_backups_and_sends_them_later(
         await zones.check_acknowledged()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_gateway_killed_during_a_backup_job_loses_nothing_that_it_acknowledged(
     make_cluster: MakeCluster, seed: int
 ) -> None:

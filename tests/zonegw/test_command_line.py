@@ -33,6 +33,7 @@ def commands(above: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser
             yield from commands(one)
 
 
+@pytest.mark.release
 def test_the_help_of_every_command_has_a_valid_example() -> None:
     for command in commands(parser()):
         examples = [line for line in (command.epilog or "").splitlines() if line.startswith(f"  {command.prog}")]
@@ -91,6 +92,7 @@ async def test_the_status_is_asked_without_a_proxy_and_only_of_gateways(
     assert "zonegw serve" in capsys.readouterr().err
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("length", "sentence"), [(0, "is empty"), (20_000, "move it away")])
 async def test_a_cut_off_database_is_named_and_not_taken_for_a_new_one(
     tmp_path: Path, length: int, sentence: str

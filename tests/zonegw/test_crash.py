@@ -58,7 +58,7 @@ async def test_sigkill_in_a_burst_loses_no_acknowledged_create_and_reissues_no_n
         assert len(await zone.all_pages("?limit=1000")) == len(queued) + 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_second_gateway_on_the_same_directory_is_refused(tmp_path: Path) -> None:
     async with process(tmp_path):
         second = await asyncio.create_subprocess_exec(
@@ -71,7 +71,7 @@ async def test_a_second_gateway_on_the_same_directory_is_refused(tmp_path: Path)
         assert b"another gateway uses" in complaint
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_sigterm_stops_a_gateway_in_order(tmp_path: Path) -> None:
     async with process(tmp_path) as (gateway, _):
         gateway.terminate()
@@ -79,7 +79,7 @@ async def test_sigterm_stops_a_gateway_in_order(tmp_path: Path) -> None:
             assert await gateway.wait() == 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_status_and_parked_writes_are_shown_by_the_command_line(tmp_path: Path) -> None:
     async with process(tmp_path) as (_, url):
         for arguments, expected in (

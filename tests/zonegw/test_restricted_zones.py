@@ -85,6 +85,7 @@ async def key_of(zone, image):
     return locations()[0]["key"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("has_group", [False, True])
 async def test_no_route_for_other_zones_serves_another_projects_data_and_each_read_is_logged(
     tmp_path, caplog, has_group
@@ -188,6 +189,7 @@ async def test_a_restricted_zone_serves_its_projects_and_its_disk_has_nothing_of
         assert "restricted zones: ams" in await raftreg(site, "status")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("has_group", [False, True])
 async def test_a_narrower_list_removes_metadata_and_cached_data_and_a_wider_one_loads_them(tmp_path, has_group):
     async with recovery_site(tmp_path, has_group=has_group) as site, site.registry.cluster.client() as operator:
@@ -212,6 +214,7 @@ async def test_a_narrower_list_removes_metadata_and_cached_data_and_a_wider_one_
         await until(lambda: metadefs.get(edge.role.store.committed(), MARK), "the namespace")
 
 
+@pytest.mark.release
 async def test_a_narrower_list_loses_neither_a_pending_write_nor_a_last_copy(tmp_path):
     async with recovery_site(tmp_path) as site, site.registry.cluster.client() as operator:
         edge, other = site.fra, site.ams.clients
@@ -265,6 +268,7 @@ async def test_other_zones_still_read_and_delete_what_a_zone_stores_of_a_removed
         await until(lambda: site.fra.role.store.committed().count("graves") == 1, "the data to enter the trash")
 
 
+@pytest.mark.release
 async def test_gateways_give_a_restored_registry_its_lost_restriction_back(tmp_path):
     async with recovery_site(tmp_path) as site:
         await site.registry.save("before")
@@ -278,6 +282,7 @@ async def test_gateways_give_a_restored_registry_its_lost_restriction_back(tmp_p
         await restrict(site, site.fra)
 
 
+@pytest.mark.release
 async def test_zones_enforce_and_report_a_restriction_that_a_restored_registry_cannot_take(tmp_path):
     async with recovery_site(tmp_path, level=6) as site, thief(site) as send:
         await site.registry.save("before")
@@ -326,6 +331,7 @@ async def test_a_copy_of_a_removed_project_leaves_the_zone_once_its_sender_remov
         assert await other.data(secret, user="bob") == DISK
 
 
+@pytest.mark.release
 async def test_a_zone_shows_an_error_while_its_list_keeps_a_server_from_backups(tmp_path):
     async with recovery_site(tmp_path) as site:
         await restrict(site, site.fra, "demo")

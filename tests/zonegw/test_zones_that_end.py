@@ -182,7 +182,7 @@ async def test_data_that_were_put_into_a_retired_zone_are_not_withdrawn_for_ever
         await until(lambda: store.read().count("far_garbage") == 0, "ams to give up")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_retired_zone_that_comes_back_serves_nothing_and_its_writes_can_be_uploaded_elsewhere(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:

@@ -179,6 +179,7 @@ def properties(name: str) -> dict[str, Any]:
     return found
 
 
+@pytest.mark.release
 def test_enumerations_are_those_of_the_code() -> None:
     assert tuple(enum("Visibility")) == VISIBILITIES
     assert tuple(enum("ImageStatus")) == image_rules.IMPORTED_STATUSES

@@ -54,7 +54,7 @@ def no_rest(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(relays, "REFUSED_S", 0.5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_gateway_stays_with_followers_whoever_leads_until_it_is_revoked(tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster, sparing(cluster) as gateway, cluster.client() as operator:
         await gateway.register_gateway("ams", "ams-1", "")

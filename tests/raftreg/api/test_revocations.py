@@ -239,7 +239,7 @@ async def test_a_stolen_peer_can_not_lead_a_client_to_a_server_without_tls(
         assert "without TLS" in str(answers)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_stolen_peer_that_hides_the_others_from_a_gateway_can_not_hide_its_revocation(
     cluster: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -81,6 +81,7 @@ def damage(cluster, name):
     path.write_bytes(path.read_bytes()[:60] + b"damage" + path.read_bytes()[66:])
 
 
+@pytest.mark.release
 async def test_rows_wait_for_the_copies_and_every_peer_gets_or_reaches_them(tmp_path):
     async with registry(tmp_path, "abc", limits=LIMITS) as cluster, cluster.client() as client:
         leader = await cluster.leader()
@@ -241,6 +242,7 @@ async def test_images_of_a_zone_reach_the_archive_and_leave_few_rows_at_its_gate
         assert sum(image["id"].encode() in meta for image in images) <= 2
 
 
+@pytest.mark.release
 async def test_several_files_outlive_changes_of_leader_a_recovery_and_a_new_voter(tmp_path, monkeypatch):
     monkeypatch.setattr("raftreg.archive.file.IMAGES_MAX", 2)
     monkeypatch.setattr("raftreg.state.history.archiving._STEP_ROWS_MAX", 1)

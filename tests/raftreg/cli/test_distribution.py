@@ -142,6 +142,7 @@ async def test_only_zones_that_prefetch_have_a_series_for_the_alert(cloud, monke
     await until(are_counted)
 
 
+@pytest.mark.release
 async def test_a_wait_for_a_name_needs_the_publishing_zone_whichever_peer_is_asked(tmp_path, monkeypatch):
     monkeypatch.setattr(distribution, "POLL_S", 0.02)
     monkeypatch.setattr(distribution, "SETTLE_S", 0.2)

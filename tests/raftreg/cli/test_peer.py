@@ -26,6 +26,7 @@ from tests.harness.state.stored_peers import fill
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.release
 async def test_three_peers_become_five_and_keep_their_state(directory: Path) -> None:
     with new_registry(directory, "abc") as processes, contextlib.ExitStack() as stack:
         assert await create(directory, UUIDS[0]) == 1
@@ -85,6 +86,7 @@ async def test_a_single_peer_becomes_three(directory: Path) -> None:
         assert await numbers(directory) == [1, 2]
 
 
+@pytest.mark.release
 def test_machines_are_changed_one_by_one_with_what_the_first_one_printed(directory: Path) -> None:
     """c is replaced by d. a and b are on separate machines, the certificate authority on a third."""
     create_used(directory, "abc")
@@ -268,6 +270,7 @@ def test_a_rolled_back_disk_rejoins_with_one_command_and_keeps_the_old_store_asi
         wait_until_ready(directory, "abc")
 
 
+@pytest.mark.release
 def test_a_voter_that_a_majority_needs_keeps_its_store(directory: Path) -> None:
     with new_registry(directory, "abc") as processes:
         end(processes["b"])

@@ -66,7 +66,7 @@ def joined(token: str, directory: Path) -> contextlib.AbstractContextManager[sub
     return serving(directory)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_all_voters_are_replaced_one_after_the_other_and_the_registry_goes_on(
     registry: Path, at: list[object], tmp_path: Path
 ) -> None:
@@ -107,7 +107,7 @@ async def test_a_dead_machine_is_replaced_with_two_commands_even_under_its_name(
         assert await numbers(registry) == made
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_moved_registry_is_found_from_every_directory(registry: Path, at: list[object], tmp_path: Path) -> None:
     """All addresses in the configurations are outdated: the peers' own stores have the present ones."""
     observer = ["--observer", f"o=127.0.0.1:{free_ports(1)[0]}"]
@@ -136,7 +136,7 @@ def test_a_moved_registry_is_found_from_every_directory(registry: Path, at: list
         assert {"a", "b", "d", "o", "p"} == set(listed("--offline", *at))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_registry_that_was_moved_while_it_was_stopped_is_found_by_clients(
     registry: Path, at: list[object], tmp_path: Path
 ) -> None:
@@ -166,7 +166,7 @@ def test_waiting_an_hour_for_a_new_peer_takes_few_attempts_and_delays_it_little(
     assert attempts < 500
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_changes_that_are_not_possible_are_refused_before_anything_happens(
     registry: Path, at: list[object], tmp_path: Path
 ) -> None:

@@ -173,7 +173,7 @@ async def test_a_client_with_urls_alone_leaves_a_follower_for_the_leader(tmp_pat
                         await client.zones()  # an operator's write would be redirected
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_writes_succeed_while_the_leader_changes(tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster, cluster.client() as client:
         longest, last = 0.0, (await client.allocate_ids(1))[1]

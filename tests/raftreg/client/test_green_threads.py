@@ -16,7 +16,7 @@ PATCHES = [("none", "never"), *product(["gevent", "eventlet"], ["import", "creat
 ID_COUNT = 3 * (8 + 1 + 2)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("library", "patch_step"), PATCHES)
 async def test_the_client_works_and_verifies_certificates(cluster, tmp_path, library, patch_step):
     other_tls, _ = certified(tmp_path)

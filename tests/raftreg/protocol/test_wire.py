@@ -41,7 +41,7 @@ def test_the_hash_chain_is_blake2b_of_hash_and_payload() -> None:
     assert len(first) == 16
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(_VALUES)
 def test_both_encodings_can_be_decoded_again(value: Any) -> None:
     assert wire.unpack(wire.pack(value)) == value

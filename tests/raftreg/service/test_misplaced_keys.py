@@ -39,6 +39,7 @@ def test_a_limit_appended_to_the_file_is_sent_to_its_table(tmp_path: Path) -> No
     )
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("kind", "sections"), [(PeerConfig, registry_keys.sections), (Config, gateway_keys.sections)])
 def test_every_documented_key_is_sent_to_its_table(kind: type, sections: Callable[[], list[Section]]) -> None:
     for section in sections():

@@ -88,7 +88,7 @@ def test_images_beyond_the_limit_are_counted_and_can_be_named(state, monkeypatch
     assert read(state, "debian", zones=["ams"])["complete"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_5000_zones_are_judged_in_short_steps_without_reading_private_images(state, monkeypatch):
     state.validate, zones = False, [f"edge{serial}" for serial in range(5000)]
     state.do(*(base_image(f"build {serial}") for serial in range(119)))

@@ -500,7 +500,7 @@ def cuts(commands: list[Document], sizes: list[int]) -> Iterator[list[Document]]
     yield commands
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_generated_histories_cover_every_refusal_of_the_model() -> None:
     """The test below covers only what the histories reach."""
     reached: set[str] = set()

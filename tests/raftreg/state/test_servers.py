@@ -397,7 +397,7 @@ def test_the_drill_of_another_projects_image_says_nothing_of_a_server(life):
     assert found == {"p": (None, False), "q": ("theirs", True)}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_server_with_a_week_of_backups_adds_few_bytes():
     """Whole pages are counted. With a few hundred servers, the same rows differ by 10 % in how they fill them."""
     assert (size := bench.bytes_of_server(2400, 7)) <= bench.BYTES_MAX

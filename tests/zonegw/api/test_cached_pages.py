@@ -99,6 +99,7 @@ async def test_large_pages_and_the_oldest_ones_are_read_again(tmp_path, monkeypa
     assert len(reads) == len(queries)
 
 
+@pytest.mark.release
 async def test_every_gateway_of_a_group_lists_a_write_at_once(tmp_path):
     async with group(tmp_path) as gateways:
         for count, writer in enumerate("abc", 1):

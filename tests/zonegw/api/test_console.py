@@ -70,7 +70,7 @@ async def test_heartbeats_report_the_zone_and_go_on_when_its_status_fails(
     await until(lambda: len(beats) > 1, "further heartbeats")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_follower_of_a_group_lists_and_retries_parked_writes(
     tmp_path: Path, cluster: Registry, client: Client
 ) -> None:

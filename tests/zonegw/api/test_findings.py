@@ -70,6 +70,7 @@ async def test_a_request_is_stored_whole_and_only_if_it_is_valid_and_an_administ
         assert await stored(zone) == {"web": web}
 
 
+@pytest.mark.release
 async def test_the_largest_findings_outlast_a_partition_and_a_restart(site):
     await site.links["fra"].disable()
     await site.fra.cut_off()

@@ -35,7 +35,7 @@ def no_search_by_python(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     gc.enable()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_uploads_that_are_cut_off_keep_a_bounded_amount_of_memory(tmp_path: Path) -> None:
     async with running(tmp_path) as zone:
         image = await zone.create(name="n", **FORMATS)

@@ -429,6 +429,7 @@ async def exercise_metadefs(described_api: DescribedApi) -> None:
     await described_api("GET", path, 404)
 
 
+@pytest.mark.release
 async def test_answers_are_as_documented_and_every_operation_was_asked(described_api: DescribedApi) -> None:
     await exercise_v2(described_api)
     await exercise_imports(described_api)

@@ -196,6 +196,7 @@ async def test_a_write_that_is_parked_later_has_a_line_with_the_id_of_its_reques
     await log.one(api="registry", certificate="gateway fra-1", outcome="refused", code="quota_exceeded")
 
 
+@pytest.mark.release
 async def test_in_a_group_the_follower_and_the_leader_log_the_id_that_the_client_got(
     tmp_path: Path, log: RequestLines
 ) -> None:
@@ -238,6 +239,7 @@ async def test_a_gateway_that_is_asked_for_a_copy_logs_no_failure_when_another_o
         assert line["outcome"] == "read"
 
 
+@pytest.mark.release
 async def test_a_gateway_serves_and_stops_although_nobody_reads_its_log(tmp_path: Path) -> None:
     out, into = os.pipe()
     with os.fdopen(out) as reader, os.fdopen(into, "wb") as writer:

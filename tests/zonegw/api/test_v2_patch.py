@@ -107,7 +107,7 @@ ROUGHLY = st.fixed_dictionaries(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("content_type", [PATCH_V20, PATCH_V21, "application/json"])
 @given(said=JSON | st.lists(ROUGHLY | JSON, max_size=4))
 def test_any_patch_body_is_accepted_or_refused_with_a_message(content_type: str, said: Any) -> None:

@@ -29,7 +29,7 @@ SLOW = f"[cache]\nbandwidth_max_bytes_per_s = {6 << 20}"
 IMPATIENT: dict[str, Any] = {"fetch_idle_max_s": 1000, "store_probe_max_s": 0.2, "zone_away_keep_s": 1000}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("limits", [{"data_cache_max_bytes": 250, "data_pinned_max_bytes": 150}])
 async def test_pinned_data_are_not_evicted_and_have_their_own_limit(
     fra: Zone, ams: Zone, capsys: pytest.CaptureFixture[str]
@@ -111,7 +111,7 @@ async def test_nothing_is_evicted_for_data_that_would_not_fit_without_the_cache(
     assert not is_cached(fra, small)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_fetch_that_failed_leaves_no_open_file(fra: Zone, ams: Zone) -> None:
     """Its space on the disk would stay taken."""
     image = await ams.create_active(BIG, name="big", **PUBLIC)
@@ -254,7 +254,7 @@ async def test_a_silent_gateway_hardly_delays_a_download_if_its_zone_has_another
         assert await reader.data(image) == b"x"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_download_continues_from_another_zone_when_its_source_dies(tmp_path: Path) -> None:
     async with reader_of_two(tmp_path, more=SLOW, data_chunk_bytes=1 << 16) as (fra, ams, reader):
         image = await fra.create_active(BIG, name="n")
@@ -274,7 +274,7 @@ def received(zone: Zone) -> int:
     return sum(fetch.received for fetch in zone.gateway.blobs.cache.fetching().values())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_download_breaks_when_its_only_source_dies_and_works_when_that_is_back(tmp_path: Path) -> None:
     quick: dict[str, Any] = {"data_chunk_bytes": 1 << 16, "retry_delay_min_s": 0.01, "fetch_outage_max_s": 0.1}
     async with reader_of_two(tmp_path, more=SLOW, **quick) as (fra, _, reader):

@@ -83,6 +83,7 @@ async def test_a_damaged_cached_file_is_fetched_again(fra, ams):
         assert await ams.data(image) == DATA
 
 
+@pytest.mark.release
 async def test_every_gateway_of_a_group_serves_the_good_copy_which_replaces_the_bad_one(tmp_path):
     async with group(tmp_path) as zone:
         image = await zone["b"].create_active(DATA)

@@ -95,7 +95,7 @@ async def test_nothing_is_freed_while_a_manifest_is_missing(tmp_path):
         assert (await zone.data(kept), size_of(tmp_path) < 1.02 * SIZE) == (day(0), True)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_store_is_converted_in_both_directions_and_outlives_its_database(tmp_path, cluster):
     convert = "convert", "default", "--config", tmp_path / "zonegw.toml"
     async with running(tmp_path, registry=cluster, more=PLAIN) as zone:
@@ -126,7 +126,7 @@ async def test_a_store_is_converted_in_both_directions_and_outlives_its_database
         assert [await zone.data(image) for image in images] == list(map(day, range(4)))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_the_scrub_has_damaged_backups_repaired_from_another_zone(tmp_path, cluster):
     async with (
         running(tmp_path / "fra", registry=cluster, more=STORE) as fra,
@@ -151,7 +151,7 @@ async def test_the_scrub_has_damaged_backups_repaired_from_another_zone(tmp_path
         assert [await fra.data(image) for image in images] == [day(0), day(1)]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("is_shared", [False, True])
 async def test_a_backup_outlives_the_parent_that_the_leader_deletes_during_its_upload(tmp_path, cluster, is_shared):
     store = STORE.replace('"images"', '"../a/images"\nshared = true') if is_shared else STORE
@@ -178,7 +178,7 @@ async def test_a_backup_outlives_the_parent_that_the_leader_deletes_during_its_u
         assert [await zone[name].data(image) for name in "ac"] == [day(2)] * 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_group_replaces_damaged_and_lost_copies_of_packs(tmp_path):
     async with group(tmp_path, more=STORE) as zone:
         await upgraded(zone)

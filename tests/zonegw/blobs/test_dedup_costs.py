@@ -62,7 +62,7 @@ async def backups_of(zone, servers):
     return images[::3]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_delete_reads_only_the_backups_of_its_server_also_after_a_restart(
     tmp_path, cluster, reads, monkeypatch
 ):
@@ -83,7 +83,7 @@ async def test_a_delete_reads_only_the_backups_of_its_server_also_after_a_restar
         assert not reads["listings"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_new_leader_lists_nothing(tmp_path, cluster, reads):
     async with group(
         tmp_path, registry=cluster, more=STORE.replace('"images"', '"../a/images"\nshared = true')

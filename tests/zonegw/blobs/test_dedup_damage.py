@@ -113,5 +113,6 @@ async def test_a_deleted_backup_that_is_withheld_is_not_undeleted_until_its_pack
         assert await zone.data(new) == day(0)
 
 
+@pytest.mark.release
 async def test_a_late_partial_repair_does_not_replace_the_complete_one(tmp_path, cluster):
     await late_repair(tmp_path, cluster, STORE)

@@ -106,7 +106,7 @@ async def test_a_fetch_resumes_after_a_restart(cluster, fra, tmp_path, monkeypat
 
 
 @pytest.mark.parametrize("limits", [QUICK | {"data_cache_max_bytes": 300_000, "interzone_streams_max": 2}])
-@pytest.mark.slow
+@pytest.mark.release
 async def test_images_that_do_not_fit_alone_or_together_are_served_by_a_busy_zone(fra, ams):
     datas = [DATA[:400_000], *(DATA[n : n + 200_000] for n in range(3))]
     images = [await remote(fra, ams, data) for data in datas]
@@ -164,7 +164,7 @@ async def test_what_is_known_of_a_location_is_checked(fra, ams):
             await cache.open(image["id"], [location | {"key": key}])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_an_image_crosses_the_link_once_for_three_gateways(cluster, tmp_path):
     async with (
         ams_of(tmp_path, cluster) as ams,

@@ -63,7 +63,7 @@ async def cost_of(zone, directory, data, server, **more):
     return size_of(directory) - before
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_restored_servers_build_on_the_backups_they_came_from(tmp_path, monkeypatch):
     monkeypatch.setattr(parents, "_RELATIVES_AT_ONCE", 8)
     servers = [f"server {number}" for number in range(20)]
@@ -106,7 +106,7 @@ def test_samples_are_few_and_cover_each_large_source_of_a_disk():
         assert max(after / before for before, after in zip(hits, [*hits[1:], chunks], strict=True)) < 1.13
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_restored_servers_backup_outlives_a_parent_that_is_deleted_during_its_upload(
     tmp_path, cluster, monkeypatch
 ):

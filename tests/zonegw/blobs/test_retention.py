@@ -39,7 +39,7 @@ async def listed(zones):
     return " ".join((await zones.zonegw("data", "deleted", "list")).split())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_every_removal_of_a_copy_is_logged_with_its_reason_however_many(zones, caplog):
     caplog.set_level(logging.INFO, "zonegw.blobs.collector")
     made = []

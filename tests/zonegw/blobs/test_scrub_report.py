@@ -62,6 +62,7 @@ async def reports(client, verified_at):
     await until_registry(is_so, 30)
 
 
+@pytest.mark.release
 async def test_the_report_has_the_beginning_of_the_pass_until_the_zones_database_is_lost(
     tmp_path, cluster, client, fra, ams_with
 ):
@@ -138,6 +139,7 @@ async def test_a_pass_without_the_catalogue_verifies_nothing(zone):
     assert zone.gateway.blobs.verified.of_zone() == {}
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("ams_with")
 async def test_a_group_reports_the_oldest_pass_of_all_its_gateways(tmp_path, cluster, client, fra):
     async with group(tmp_path / "ams", registry=cluster, zone="ams", **QUICK) as ams:
@@ -157,6 +159,7 @@ async def test_a_group_reports_the_oldest_pass_of_all_its_gateways(tmp_path, clu
         await reports(client, None)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["files", pytest.param("s3", marks=pytest.mark.needs("weed"))])
 @pytest.mark.parametrize("deduplicate", [False, True])
 async def test_the_needed_throughput_is_known_before_any_pass_and_is_what_a_pass_reads(

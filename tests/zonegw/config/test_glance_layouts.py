@@ -114,6 +114,7 @@ def test_each_option_that_glance_reads_is_carried_over_with_its_value_or_listed(
     assert set(flat.left_out) - set(carried.left_out) <= {"[keystone_authtoken] cache_security_strategy"}
 
 
+@pytest.mark.release
 @pytest.mark.needs("glance")
 def test_no_option_that_glance_knows_vanishes(witness, tmp_path):
     (conf := tmp_path / "glance/glance-api.conf").parent.mkdir()
@@ -168,6 +169,7 @@ def use(ask):
     return outcomes
 
 
+@pytest.mark.release
 @pytest.mark.needs("glance")
 @pytest.mark.timeout(400)
 async def test_with_the_earlier_defaults_users_can_do_what_they_could_in_glance(tmp_path, cluster):

@@ -91,6 +91,7 @@ async def test_each_of_five_base_images_sends_and_stores_what_changed(zone_of, n
         assert max(shares) <= 0.1, shares
 
 
+@pytest.mark.release
 async def test_variants_with_the_same_beginning_build_on_their_own_previous_builds(zone_of):
     async with zone_of("fra") as zone:
         for number in range(2):
@@ -101,6 +102,7 @@ async def test_variants_with_the_same_beginning_build_on_their_own_previous_buil
                 await other_images(zone)
 
 
+@pytest.mark.release
 async def test_a_build_is_found_after_more_images_than_are_searched_but_only_by_its_project(zone_of, monkeypatch):
     monkeypatch.setattr(parents, "_RELATIVES_MAX", 0)
     async with zone_of("fra") as zone:
@@ -113,6 +115,7 @@ async def test_a_build_is_found_after_more_images_than_are_searched_but_only_by_
         assert await added(zone, build("rocky"), name="rocky") > 1
 
 
+@pytest.mark.release
 async def test_builds_of_an_earlier_release_get_the_samples_of_an_upload_and_lose_them_with_their_data(zone_of):
     async with zone_of("fra") as zone:
         for number in range(2):

@@ -95,6 +95,7 @@ async def test_prefetch_fills_the_store_that_it_names(tmp_path, cluster, fra):
         assert not ams.gateway.machine.blobs.cached.all()
 
 
+@pytest.mark.release
 async def test_the_gateways_of_a_group_make_one_copy_while_its_leader_changes(tmp_path, cluster, fra):
     image = await fra.create_active(NOISE)
     await fra.drained()

@@ -17,7 +17,7 @@ from tests.harness.stores.entries import DEDUPLICATED
 
 __all__ = ["site"]  # a fixture
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 BEGAN_S = time.time() - 100
 
 

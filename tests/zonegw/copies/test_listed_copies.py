@@ -39,6 +39,7 @@ async def copied(ams, fra, data):
     return image
 
 
+@pytest.mark.release
 async def test_a_further_backup_and_its_copy_read_little_in_either_zone(zone_of, reads):
     rng = random.Random(3)
     disk = bytearray(rng.randbytes(16 * MIB) + bytes(MIB) + b"end")
@@ -78,6 +79,7 @@ async def test_lists_or_chunks_of_another_image_are_not_taken(zone_of, monkeypat
         assert await ams.data(image) == day(1)
 
 
+@pytest.mark.release
 async def test_the_scrub_finds_a_copy_whose_home_zone_has_named_a_wrong_sha512(zone_of, monkeypatch):
     complete = writer._Writer._complete
     async with zone_of("fra") as fra, zone_of("ams") as ams:
@@ -93,6 +95,7 @@ async def test_the_scrub_finds_a_copy_whose_home_zone_has_named_a_wrong_sha512(z
         assert await ams.data(good) == day(1)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("is_deleted", "properties"), [(False, {}), (True, {}), (False, {"instance_uuid": "server"})])
 async def test_a_first_copy_has_a_small_journal_and_resumes_from_its_checkpoint(
     zone_of, tmp_path, monkeypatch, is_deleted, properties

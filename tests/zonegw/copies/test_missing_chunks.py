@@ -14,7 +14,7 @@ from zonegw.blobs.remote import client
 
 __all__ = ["zone_of"]  # a fixture
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @pytest.mark.parametrize("source", ["", DEDUPLICATED], ids=["whole", "deduplicated"])

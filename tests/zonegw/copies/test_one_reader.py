@@ -275,6 +275,7 @@ async def test_only_the_missing_chunks_of_a_backup_cross_the_link(cloud_with):
         assert 0 < cloud.cost < 0.05 * len(DATA)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("caller", ["download"])
 @pytest.mark.parametrize("fault", ["hangs", "fails"])
 @pytest.mark.parametrize("method", ["add_parent", "has", "read"])

@@ -49,6 +49,7 @@ async def test_an_existing_zone_fetches_nothing_and_says_what_it_lacks(tmp_path)
         assert "ams: images.hold_public is not set" in said
 
 
+@pytest.mark.release
 async def test_below_level_6_the_images_are_pinned_and_become_copies_without_the_link(tmp_path):
     async with edge_site(tmp_path, level=5) as edge, edge.registry.cluster.client() as client:
         image = await edge.held(await edge.publish())
@@ -91,6 +92,7 @@ async def test_retiring_a_zone_turns_pinned_last_bytes_into_a_copy(tmp_path, lev
         assert await edge.ams.clients.data(image, user="bob") == edge.data[image["id"]]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("lost", ["file", "database", "registration", "image", "removal"])
 async def test_the_copy_and_its_registration_return_after_a_loss(tmp_path, lost):
     async with edge_site(tmp_path) as edge:
@@ -122,6 +124,7 @@ async def test_the_copy_and_its_registration_return_after_a_loss(tmp_path, lost)
         await until(lambda: not edge.files(image), "the data to go")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "options",
     [
@@ -145,6 +148,7 @@ async def test_superseded_builds_give_up_their_space_and_a_rollback_fetches_one_
         assert await edge.boot() == builds[0]["id"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("options", [{}, {"has_group": True}, {"deduplicates": True}])
 async def test_an_upload_gets_the_space_of_the_least_useful_copy(tmp_path, options):
     async with edge_site(tmp_path, store=SMALL, **options) as edge:
@@ -180,6 +184,7 @@ async def test_a_copy_keeps_its_space_if(tmp_path, why):
             await edge.ams.clients.create_active(data)
 
 
+@pytest.mark.release
 async def test_the_copies_return_after_an_upload_that_was_too_large(tmp_path):
     async def endless():
         for _ in range(100):
@@ -213,6 +218,7 @@ async def test_copy_image_makes_a_prefetched_copy_permanent_within_the_quota(tmp
         assert await edge.boot() == image["id"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("loss", ["retired", "deleted", "corrupt"])
 async def test_a_file_repairs_lost_data(tmp_path, loss):
     async with edge_site(tmp_path) as edge:
@@ -235,6 +241,7 @@ async def test_a_file_repairs_lost_data(tmp_path, loss):
         assert (seeded["taken"], seeded["pinned"], await edge.boot()) == (True, "operator", image["id"])
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("options", [{}, {"holds": False}, {"has_group": True}])
 async def test_a_partitioned_zone_takes_an_image_from_a_file_with_its_hash(tmp_path, options):
     async with edge_site(tmp_path, **options) as edge:
@@ -258,6 +265,7 @@ async def test_a_partitioned_zone_takes_an_image_from_a_file_with_its_hash(tmp_p
         await edge.registered(image, "fra", *["ams"] * options.get("holds", True))
 
 
+@pytest.mark.release
 async def test_a_file_ends_a_slow_transfer(tmp_path):
     async with edge_site(tmp_path, store=FILES + "[cache]\nbandwidth_max_bytes_per_s = 65536\n") as edge:
         image, file = await edge.publish(size=200 * SIZE), tmp_path / "build"

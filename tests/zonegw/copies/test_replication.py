@@ -23,7 +23,7 @@ def limits():
     return PROMPT
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_after_a_fire_what_was_reported_as_replicated_downloads_and_the_rest_is_listed(tmp_path, cluster, client):
     in_ams = {"registry": cluster, "zone": "ams", **PROMPT}
     async with running(tmp_path / "fra", registry=cluster, **PROMPT) as fra:
@@ -69,7 +69,7 @@ async def test_copies_leave_the_quota_to_the_next_backup(tmp_path, cluster, clie
         assert (await fra.get("/v2/info/usage"))["usage"]["image_size_total"] == {"limit": 2, "usage": 2}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("held", [{}, {"tenants": ["other"]}, {"learns": True}])
 async def test_a_delete_follows_after_the_delay_also_in_a_zone_of_other_tenants(tmp_path, cluster, client, fra, held):
     await client.register_zone("ams")
@@ -99,7 +99,7 @@ async def test_a_delete_follows_after_the_delay_also_in_a_zone_of_other_tenants(
         assert await fra.data(image) == disk(0)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_lost_copy_is_made_again_and_a_failing_one_holds_up_no_other(cluster, client, fra, ams):
     await client.set_rule("backups", BACKUPS)
     wrong = {"tags": ["t"], "to_zones": ["ams"], "store": "nowhere"}
@@ -131,7 +131,7 @@ async def test_a_lost_copy_is_made_again_and_a_failing_one_holds_up_no_other(clu
     assert [at["status"] for at in fra.known(image)["locations"]] == ["active"] * 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_the_next_leader_of_a_group_works_off_the_backlog_of_an_outage_in_order(tmp_path, cluster, client):
     async with running(tmp_path / "fra", registry=cluster, **PROMPT) as fra:
         images = [await backup(fra, day, instance_uuid=f"server {day % 6}") for day in range(18)]
@@ -165,7 +165,7 @@ async def test_images_that_an_earlier_release_has_taken_are_copied_too(tmp_path,
         assert usage.of(ams.gateway.store.read(), "demo").size_bytes == len(disk(0))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_third_zone_reads_past_a_silent_one_and_takes_its_place_when_it_is_retired(tmp_path, monkeypatch):
     monkeypatch.setitem(GATEWAYS, "lon-1", "lon")
     async with (

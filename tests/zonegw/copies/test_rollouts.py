@@ -77,6 +77,7 @@ async def test_the_name_boots_after_every_step_of_random_rollouts(tmp_path, zone
         await until(lambda: not any(map(edge.files, deleted)), "the data of deleted builds to go")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_deleted", [False, True])
 async def test_every_list_has_the_predecessor_once_and_in_order(tmp_path, is_deleted):
     async with edge_site(tmp_path) as edge:
@@ -107,6 +108,7 @@ async def test_every_list_has_the_predecessor_once_and_in_order(tmp_path, is_del
         assert await ams.status("GET", new["file"]) == 503
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("end", ["deactivate", "private", "owner", "deactivate and delete", "purge"])
 @pytest.mark.parametrize("zone", ["new", "pins"])
 async def test_a_withdrawn_predecessor_stands_in_no_more(tmp_path, end, zone):
@@ -132,6 +134,7 @@ async def test_the_image_of_another_owner_is_no_predecessor(tmp_path):
         assert await edge.named() == [new["id"]]
 
 
+@pytest.mark.release
 async def test_a_vacant_name_is_bridged_through_a_partition_and_ends_after_it(tmp_path, monkeypatch):
     async with edge_site(tmp_path) as edge:
         old = await edge.held(await edge.publish())
@@ -146,6 +149,7 @@ async def test_a_vacant_name_is_bridged_through_a_partition_and_ends_after_it(tm
         await edge.resolves_to()
 
 
+@pytest.mark.release
 async def test_a_zone_that_fetches_nothing_uses_its_cached_predecessor_only_during_a_partition(tmp_path):
     async with edge_site(tmp_path, holds=False) as edge:
         old = await edge.publish()
@@ -172,6 +176,7 @@ async def test_the_home_zone_retains_a_build_that_another_zone_deletes_and_repla
         assert await edge.boot() == old["id"]
 
 
+@pytest.mark.release
 async def test_pins_retain_a_build_that_is_deleted_before_the_next_one_is_renamed(tmp_path):
     async with edge_site(tmp_path, **ZONES["pins"]) as edge:
         old = await edge.held(await edge.publish())
@@ -182,6 +187,7 @@ async def test_pins_retain_a_build_that_is_deleted_before_the_next_one_is_rename
         assert await edge.boot() == old["id"]
 
 
+@pytest.mark.release
 async def test_a_build_stands_in_only_for_an_active_successor_of_its_architecture(tmp_path):
     async with edge_site(tmp_path) as edge:
         x86, arm = [await edge.held(await edge.publish(architecture=name)) for name in ("x86_64", "aarch64")]

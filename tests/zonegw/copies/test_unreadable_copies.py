@@ -80,6 +80,7 @@ async def test_copies_in_a_store_that_is_emptied_are_missing_until_they_are_made
         await until(lambda: not errors(ams), "no error", lambda: errors(ams))
 
 
+@pytest.mark.release
 @S3
 async def test_a_wrong_bucket_loses_nothing(client, fra, ams_with, in_s3):
     right, wrong = await in_s3(deduplicate=True), await in_s3(deduplicate=True)
@@ -105,6 +106,7 @@ async def test_a_wrong_bucket_loses_nothing(client, fra, ams_with, in_s3):
         assert set(filter(is_container, objects)) <= now
 
 
+@pytest.mark.release
 @S3
 async def test_a_store_that_refuses_the_login_is_unreadable_also_after_a_restart(
     tmp_path, client, fra, ams_with, in_s3, s3, monkeypatch
@@ -127,6 +129,7 @@ async def test_a_store_that_refuses_the_login_is_unreadable_also_after_a_restart
         await servers_are(client, "safe")
 
 
+@pytest.mark.release
 async def test_a_store_that_hangs_is_unreadable_and_the_registry_is_told_again_after_an_outage(
     cluster, client, fra, ams_with
 ):
@@ -185,6 +188,7 @@ async def test_a_disk_that_is_mounted_again_has_its_copies_and_a_new_one_gets_th
         await copied_again(client, ams, images[:2], locations[:2])
 
 
+@pytest.mark.release
 async def test_copies_and_originals_in_a_store_that_is_no_longer_configured_go_to_the_default_one(
     client, fra, ams_with
 ):
@@ -204,6 +208,7 @@ async def test_copies_and_originals_in_a_store_that_is_no_longer_configured_go_t
         await until(lambda: "data" not in errors(ams), "no error")
 
 
+@pytest.mark.release
 @S3
 @pytest.mark.parametrize("cause", ["download", "download elsewhere", "scrub", "verify"])
 async def test_a_failed_read_or_a_command_sets_off_the_search(tmp_path, client, fra, ams_with, in_s3, cause):
@@ -221,6 +226,7 @@ async def test_a_failed_read_or_a_command_sets_off_the_search(tmp_path, client, 
         await copied_again(client, ams, images, before)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("kept_max", [health_report.KEPT_MAX, 0])
 async def test_a_last_copy_that_is_lost_in_the_trash_does_not_count_until_it_is_back(
     tmp_path, client, fra, ams_with, monkeypatch, kept_max
@@ -251,6 +257,7 @@ async def test_a_last_copy_that_is_lost_in_the_trash_does_not_count_until_it_is_
         await counts(True)
 
 
+@pytest.mark.release
 async def test_a_group_reports_a_store_only_while_no_gateway_can_read_it(tmp_path, cluster, client, fra):
     async with group(tmp_path / "ams", "abC", registry=cluster, zone="ams", **QUICK) as ams:
         await until(lambda: ams.gateway("a").status.state == "online", "the zone's registration")
@@ -269,6 +276,7 @@ async def test_a_group_reports_a_store_only_while_no_gateway_can_read_it(tmp_pat
         assert [(await client.get_image(image["id"]))["version"] for image in images] == versions
 
 
+@pytest.mark.release
 async def test_a_copy_on_a_disk_that_is_away_during_the_rotation_is_the_last_one_when_it_is_back(
     tmp_path, client, fra, ams_with
 ):

@@ -137,6 +137,7 @@ async def reported(edge, text):
     await until(is_printed, 60)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("doubt", ["restore", "record of 0.4.0"])
 async def test_a_deleted_build_stands_in_only_while_its_last_state_is_known(tmp_path, doubt):
     async with edge_site(tmp_path) as edge:

@@ -276,6 +276,7 @@ def test_no_text_descriptor_of_a_vmdk_passes(data: bytes, declared: str, is_leni
         asyncio.run(inspected(declared, data, rules=rules))
 
 
+@pytest.mark.release
 @given(st.integers(16, 600), st.sampled_from(("raw", "qcow2", "ami")))
 def test_a_header_that_is_cut_off_still_counts(size: int, declared: str) -> None:
     with pytest.raises(BadRequest):

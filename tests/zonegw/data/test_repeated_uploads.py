@@ -89,6 +89,7 @@ def a_disk(rng):
     ])  # fmt: skip
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("part", range(3))
 async def test_after_any_failure_and_from_any_offset_the_image_is_whole_or_not_active(tmp_path, part):
     rng, cases, whole = random.Random(f"{SEED} {part}"), [], 0
@@ -236,6 +237,7 @@ for upload in (with_glanceclient, with_keystoneauth):
 """
 
 
+@pytest.mark.release
 async def test_real_clients_make_placeholders_and_their_empty_retries_are_refused(tmp_path):
     with network.installing_packages():
         setup.prepare(setup.CLIENTS)
@@ -307,6 +309,7 @@ async def test_an_upload_waits_for_a_store_that_was_found_unmounted(tmp_path):
         assert await held.finish() == 204
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("more", ["", DEDUPLICATING], ids=["whole", "deduplicated"])
 async def test_in_a_group_an_upload_waits_for_stores_a_second_gateway_and_a_leader(tmp_path, more):
     async with group(tmp_path, "abC", more=more, rules="leader_wait_s = 0.1") as zone:
@@ -334,6 +337,7 @@ async def test_in_a_group_an_upload_waits_for_stores_a_second_gateway_and_a_lead
         assert [await zone["a"].data(image) for image in images] == [DATA] * 4
 
 
+@pytest.mark.release
 async def test_without_a_majority_the_requests_before_the_upload_of_a_backup_wait_too(tmp_path):
     async with group(tmp_path, "ab", rules="leader_wait_s = 0.1", images="stale_reads = true") as zone:
         backup, other = await zone["b"].create(image_type="backup"), await zone["b"].create()
@@ -381,6 +385,7 @@ async def test_haproxy_tells_of_an_attempt_that_no_gateway_has_seen(tmp_path):
         wiring.release()
 
 
+@pytest.mark.release
 async def test_the_whole_group_remembers_a_failed_attempt_also_under_a_new_leader(tmp_path):
     rules = "leader_wait_s = 0.5\ndrain_max_s = 0.1"
     async with group(tmp_path, "abc", upload_wait_max_s=0.5, shutdown_grace_s=0.1, rules=rules) as zone:

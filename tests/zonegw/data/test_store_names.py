@@ -94,6 +94,7 @@ async def test_an_interrupted_upload_leaves_nothing_in_the_other_zone(fra: Zone,
     assert (await fra.get(image["self"]))["status"] == "queued"
 
 
+@pytest.mark.release
 async def test_remote_uploads_that_a_crash_left_unregistered_are_withdrawn(cluster: Registry, tmp_path: Path) -> None:
     """The crash happens between the other zone's response and the transaction that gives the data to an image."""
 
@@ -178,6 +179,7 @@ async def test_a_copy_with_a_wrong_checksum_is_discarded(fra: Zone, ams: Zone) -
     await no_bytes(ams)
 
 
+@pytest.mark.release
 async def test_a_copy_is_removed_by_its_zone_after_the_registry_removed_the_location(
     fra: Zone, ams: Zone, cluster: Registry
 ) -> None:
@@ -198,6 +200,7 @@ async def test_a_copy_is_removed_by_its_zone_after_the_registry_removed_the_loca
     assert await ams.data(image) == BLOB
 
 
+@pytest.mark.release
 async def test_data_reach_another_zone_while_the_registry_is_away(fra: Zone, ams: Zone, cluster: Registry) -> None:
     await cluster.stop("a")
     await fra.cut_off()

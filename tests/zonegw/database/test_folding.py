@@ -45,7 +45,7 @@ def shown(base: Image, patches: Sequence[Patch]) -> dict[str, Any]:
     return {**base, "updated_at": 0, "members": members, "locations": [one["key"] for one in base["locations"]]}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @settings(deadline=None, max_examples=40)
 @given(st.lists(updates(), min_size=2, max_size=9), st.integers(1, 4))
 def test_a_folded_patch_has_the_effect_of_its_updates_while_they_are_acked_one_by_one(

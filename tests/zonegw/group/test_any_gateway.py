@@ -52,7 +52,7 @@ async def test_a_follower_that_has_not_applied_a_write_yet_waits_for_it(three: G
     assert await reading == 200
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_follower_that_lags_answers_no_write_with_an_earlier_revision(tmp_path, cluster):
     async def revision(name, method, path, status, **options):
         async with three[name].ask(method, path, **options) as answer:
@@ -77,7 +77,7 @@ async def test_a_follower_that_lags_answers_no_write_with_an_earlier_revision(tm
         link.transport.resume_reading()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_follower_answers_as_the_leader_does(three: Group) -> None:
     image = await three["a"].create_active(b"data", name="ü")
     queued = await three["a"].create(**FORMATS)
@@ -129,7 +129,7 @@ async def test_a_client_cannot_pose_as_another_one_by_the_header_of_forwarded_re
     assert await three["b"].status("DELETE", image["self"], user="bob", headers={"X-Zonegw-Origin": "x"}) == 404
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_every_gateway_shows_an_upload_under_way_and_a_broken_one_leaves_nothing(three: Group) -> None:
     image, go_on = await three["a"].create(**FORMATS), asyncio.Event()
 
@@ -147,7 +147,7 @@ async def test_every_gateway_shows_an_upload_under_way_and_a_broken_one_leaves_n
     await three["c"].upload(image, b"again")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_staged_data_are_imported_after_the_death_of_the_gateway_that_took_them(three: Group) -> None:
     images = [await three["a"].create(**FORMATS) for _ in range(6)]
     for image in images:
@@ -166,7 +166,7 @@ async def test_staged_data_are_imported_after_the_death_of_the_gateway_that_took
         assert await three["c"].data(image) == image["id"].encode() + DATA[:100_000]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_the_group_is_one_gateway_for_the_registry_and_for_other_zones(tmp_path: Path, cluster: Registry) -> None:
     async with (
         group(tmp_path / "fra", registry=cluster) as fra,

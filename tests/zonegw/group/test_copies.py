@@ -45,6 +45,7 @@ async def test_with_any_one_gateway_away_all_images_download_and_uploads_go_on(t
         await three.settled()
 
 
+@pytest.mark.release
 async def test_a_gateway_with_a_slow_disk_gets_a_copy_only_if_no_other_can(three):
     three.gateway("b").replica.raft.pace.slowest_s = 3 * three.gateway("a").replica.timing.heartbeat_s
     await until(lambda: three.gateway("a").peers.is_impaired("b"), "the report of b")
@@ -54,6 +55,7 @@ async def test_a_gateway_with_a_slow_disk_gets_a_copy_only_if_no_other_can(three
     assert three.holders(b"without c") == ["a", "b"]
 
 
+@pytest.mark.release
 async def test_downloads_at_a_gateway_without_the_data_keep_their_connections_to_the_others(
     three: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -82,6 +84,7 @@ async def test_an_upload_is_acknowledged_only_with_enough_copies(tmp_path: Path,
         await until(lambda: zone.holders(DATA) == (["a", "b"] if status == 204 else []), "two copies, or none")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_orderly", [False, True], ids=["crash", "stop"])
 async def test_an_upload_outlives_the_gateway_that_was_to_get_its_copy(three: Group, is_orderly: bool) -> None:
     image, go_on = await three["a"].create(**FORMATS), asyncio.Event()
@@ -112,6 +115,7 @@ async def test_an_upload_outlives_the_gateway_that_was_to_get_its_copy(three: Gr
     assert three.holders(2 * DATA) == sorted(three.gateways)
 
 
+@pytest.mark.release
 async def test_gateways_without_room_refuse_the_upload_and_keep_nothing(three: Group) -> None:
     for name in "bc":
         three.gateway(name).stores.local.max_bytes = 10
@@ -124,6 +128,7 @@ async def test_gateways_without_room_refuse_the_upload_and_keep_nothing(three: G
     assert three.holders(DATA) == ["a", "c"]
 
 
+@pytest.mark.release
 async def test_a_wiped_gateway_says_so_and_is_filled_again(three: Group) -> None:
     images = await uploaded(three, 8)
     staged = await three["a"].create(**FORMATS)
@@ -143,6 +148,7 @@ async def test_a_wiped_gateway_says_so_and_is_filled_again(three: Group) -> None
     assert (await three["a"].create())["os_glance_v1_id"] == 10
 
 
+@pytest.mark.release
 async def test_the_copies_of_a_gateway_that_stays_away_are_made_again_elsewhere(tmp_path: Path) -> None:
     async with group(tmp_path, rules="repair_after_s = 0.01") as zone:
         images = await uploaded(zone, 8)
@@ -150,6 +156,7 @@ async def test_the_copies_of_a_gateway_that_stays_away_are_made_again_elsewhere(
         await until(lambda: all({"a", "b"} <= set(zone.holders(data)) for data in images), "copies at a and b")
 
 
+@pytest.mark.release
 async def test_a_damaged_copy_is_not_spread_and_a_short_one_is_replaced(three: Group) -> None:
     rotten, short = b"will be rotten", b"will be short"
     for data in (rotten, short):
@@ -173,6 +180,7 @@ async def test_a_damaged_copy_is_not_spread_and_a_short_one_is_replaced(three: G
     assert three.holders(rotten.upper()) == []
 
 
+@pytest.mark.release
 async def test_a_gateway_that_was_away_during_a_delete_removes_its_copy_later(tmp_path: Path) -> None:
     async with group(tmp_path, retry_delay_max_s=0.2) as zone:
         images = await uploaded(zone, 8)
@@ -187,6 +195,7 @@ async def test_a_gateway_that_was_away_during_a_delete_removes_its_copy_later(tm
         assert not any(zone.holders(data) for data in images)
 
 
+@pytest.mark.release
 async def test_data_whose_gateway_is_away_do_not_count_as_lost(tmp_path: Path) -> None:
     async with group(tmp_path, rules="copies = 1") as zone:
         image = await zone["a"].create_active(DATA)
@@ -202,6 +211,7 @@ async def test_data_whose_gateway_is_away_do_not_count_as_lost(tmp_path: Path) -
             )
 
 
+@pytest.mark.release
 async def test_a_shared_directory_has_each_file_once_and_a_start_disturbs_no_upload(tmp_path: Path) -> None:
     more = f'[[stores]]\nname = "default"\ntype = "filesystem"\ndirectory = "{tmp_path / "nfs"}"\nshared = true\n'
     async with group(tmp_path / "zone", more=more) as zone:
@@ -223,6 +233,7 @@ async def test_a_shared_directory_has_each_file_once_and_a_start_disturbs_no_upl
         await until(lambda: not list(tmp_path.glob("nfs/??/*")), "the file to go")
 
 
+@pytest.mark.release
 async def test_the_status_counts_missing_copies_while_they_are_made(tmp_path: Path) -> None:
     async with group(tmp_path, rules="repair_bytes_per_s = 1") as zone:
         await uploaded(zone, 5)
@@ -236,6 +247,7 @@ async def test_the_status_counts_missing_copies_while_they_are_made(tmp_path: Pa
         assert repair.missing in (4, 5)  # the first one passes at once
 
 
+@pytest.mark.release
 async def test_an_import_waits_for_the_restart_of_the_gateway_that_must_take_its_copy(tmp_path: Path) -> None:
     more = '[[stores]]\nname = "fast"\ntype = "filesystem"\ndirectory = "fast"\n'
     async with group(tmp_path, "abW", more=more, upload_wait_max_s=3) as zone:

@@ -21,7 +21,7 @@ async def leader_after_probes(zone):
     return await zone.leader()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_leadership_leaves_a_failed_data_store_and_does_not_flap_in_a_cut_off_zone(tmp_path):
     async with group(tmp_path, store_probe_keep_s=3600, uplink_deadline_s=0.1) as zone:
         incoming = {name: tmp_path / name / "data/data/incoming" for name in "abc"}
@@ -37,7 +37,7 @@ async def test_leadership_leaves_a_failed_data_store_and_does_not_flap_in_a_cut_
         assert await leader_after_probes(zone) == "b"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_leader_that_alone_is_cut_off_from_the_registry_hands_over(tmp_path, cluster):
     async with group(tmp_path, "ab", registry=cluster, store_probe_keep_s=0.2, uplink_deadline_s=2) as zone:
         await zone.away("b")
@@ -53,7 +53,7 @@ async def test_a_leader_that_alone_is_cut_off_from_the_registry_hands_over(tmp_p
         await until(lambda: zone.gateway("b").status.state == "online", "the zone to be online")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_leader_with_a_slow_disk_hands_over_to_a_gateway_and_not_to_a_witness(tmp_path):
     async with group(tmp_path, "aWb") as zone:
         replica, term = zone.gateway("a").replica, zone.gateway("a").replica.raft.term

@@ -16,6 +16,7 @@ async def test_a_gateway_is_elected_although_another_one_has_won_first(tmp_path)
         assert await zone.leader() == loser
 
 
+@pytest.mark.release
 async def test_a_gateway_is_elected_although_its_log_is_shorter(tmp_path):
     async with group(tmp_path) as zone:
         await zone.away("b")

@@ -66,7 +66,7 @@ async def test_founding_is_completed_after_an_interruption(
         assert await zone["a"].names() == ["kept"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_no_request_fails_while_leadership_goes_round(three: Group) -> None:
     made: list[str] = []
     ending = asyncio.Event()
@@ -90,7 +90,7 @@ async def test_no_request_fails_while_leadership_goes_round(three: Group) -> Non
     assert sorted(image["os_glance_v1_id"] for image in images) == list(range(1, len(made) + 1))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_stopping_leader_turns_unhealthy_and_lets_an_upload_end(three: Group) -> None:
     a, image, go_on = three["a"], await three["a"].create(**FORMATS), asyncio.Event()
 
@@ -130,7 +130,7 @@ async def test_a_deposed_leader_gives_no_answer_from_its_old_state(three: Group)
     assert await asyncio.gather(*asked) == [200, 504]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_witness_that_alone_has_a_write_passes_it_on_with_leadership(tmp_path: Path) -> None:
     async with group(tmp_path, "abW") as zone:
         with pytest.raises(RuntimeError, match="'W' can't lead"):
@@ -144,7 +144,7 @@ async def test_a_witness_that_alone_has_a_write_passes_it_on_with_leadership(tmp
         assert (await zone["b"].names(), await number_of_new(zone, "b")) == (["while b was away"], 2)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_removed_leader_stops_and_its_name_can_be_given_to_another_machine(three: Group) -> None:
     image = await three["a"].create_active(b"data")
     old_certificate = three.directory / "old"
@@ -187,7 +187,7 @@ async def test_only_gateways_of_the_group_can_use_its_api(tmp_path: Path) -> Non
             await asked_with(zone, PeerDirectory(tmp_path / "other" / "b" / "group"), "/status")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_survivor_goes_on_alone_and_gives_up_the_numbers_that_others_may_have_issued(tmp_path: Path) -> None:
     async with group(tmp_path, rules="leader_wait_s = 0.1") as zone:
         await zone["a"].create(name="kept")
@@ -217,7 +217,7 @@ async def test_a_survivor_goes_on_alone_and_gives_up_the_numbers_that_others_may
         await until(zone.running["b"].failed.done, "b to stop")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_survivor_drops_a_create_whose_number_another_leader_has_issued_again(tmp_path: Path) -> None:
     async with group(tmp_path) as zone:
         await zone["a"].create(name="kept")
@@ -286,7 +286,7 @@ async def test_mistakes_of_an_operator_are_refused_with_what_to_do(tmp_path: Pat
         assert await zone.command("b", "parked", "list") == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_token_that_one_gateway_has_seen_is_good_at_all_while_keystone_is_away(tmp_path: Path) -> None:
     keystone = scripted.Keystone()
     keystone.tokens["known"] = ["reader"]
@@ -318,7 +318,7 @@ async def test_a_write_that_waits_for_the_registry_holds_up_no_other_during_a_tr
     assert (await waiting, await transfer) == (201, "c")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_leader_is_moved_by_its_successor_and_a_wrong_address_is_named(three: Group) -> None:
     raft, wrong = three.gateway("a").replica.addresses.own(), f"127.0.0.1:{free_ports(1)[0]}"
     await three.command("a", "peer", "move", "a", "--raft", raft, "--api", wrong)
@@ -356,7 +356,7 @@ async def test_a_learner_whose_api_cannot_be_reached_gets_no_vote(tmp_path: Path
         assert error.startswith("the tokens files of b and a differ")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("table", ["queue", "overlay"])
 async def test_a_row_that_is_damaged_on_the_leaders_disk_stays_intact_at_the_others(three: Group, table: str) -> None:
     image, leader, ended = await three["a"].create(), three.gateway("a"), list[str]()

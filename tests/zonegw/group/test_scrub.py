@@ -89,7 +89,7 @@ def test_scrubs_and_snapshots_find_changed_lost_and_outdated_rows(view, damage):
         snapshot(view)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_gateway_that_lost_a_row_before_its_upgrade_is_outvoted_after_its_first_scrub(three):
     image, ended = await three["a"].create(), []
     a, c = (three.gateway(name).replica for name in "ac")

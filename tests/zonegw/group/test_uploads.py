@@ -21,6 +21,7 @@ pytestmark = pytest.mark.slow
 DATA = random.Random(3).randbytes(2_400_000)
 
 
+@pytest.mark.release
 async def test_uploads_staging_and_imports_outlive_a_transfer_and_a_dead_leader(tmp_path):
     async with web_source(DATA) as source, group(tmp_path, more=source.allowed()) as zone:
         uploads = [await HeldUpload.begun(zone[name], DATA + name.encode()) for name in "ac"]
@@ -98,6 +99,7 @@ async def test_a_second_client_does_not_end_an_upload_that_lives(tmp_path):
         assert await held.finish() == 204
 
 
+@pytest.mark.release
 async def test_a_stopping_gateway_lets_its_upload_end(three):
     held = await HeldUpload.begun(three["a"], DATA)
     stopping = asyncio.ensure_future(three.stop("a"))
@@ -107,6 +109,7 @@ async def test_a_stopping_gateway_lets_its_upload_end(three):
     assert await three["b"].data(held.image) == DATA
 
 
+@pytest.mark.release
 async def test_the_import_of_a_gateway_that_stops_goes_on_at_the_leader(tmp_path):
     async with web_source(DATA) as source, group(tmp_path, rules="drain_max_s = 0.01", more=source.allowed()) as zone:
         image, body = await zone["c"].create(**FORMATS), {"name": "web-download", "uri": source.url("/held")}

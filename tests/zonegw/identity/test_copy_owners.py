@@ -49,6 +49,7 @@ def with_keystone(server: Keystone, directory: Path, cluster: Any, account: str,
     return running(directory / "ams", more="\n".join(lines), **options, **PROMPT)
 
 
+@pytest.mark.release
 async def test_owners_that_keystone_lacks_are_named_until_they_are_mapped(
     server: Keystone, tmp_path: Path, cluster: Any, client: Client
 ) -> None:
@@ -88,6 +89,7 @@ async def test_owners_that_keystone_lacks_are_named_until_they_are_mapped(
         assert "check of owners" not in ams.gateway.tasks()
 
 
+@pytest.mark.release
 async def test_the_report_by_server_has_the_owners_that_keystone_lacks_without_waiting_for_a_count(
     server: Keystone, tmp_path: Path, cluster: Any, client: Client, fra: Zone, monkeypatch: pytest.MonkeyPatch
 ) -> None:

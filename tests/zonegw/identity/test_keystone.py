@@ -87,6 +87,7 @@ async def test_a_revoked_token_is_refused_once_the_answer_about_it_is_old(users:
         assert await status(zone, token) == 401
 
 
+@pytest.mark.release
 async def test_without_keystone_only_the_tokens_that_it_has_confirmed_stay_good(
     users: Keystone, tmp_path: Path
 ) -> None:

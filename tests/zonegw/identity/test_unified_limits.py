@@ -37,6 +37,7 @@ def register(server: Keystone, service_id: str, name: str, limit: int, **more: s
     server.ask("POST", "registered_limits", {"registered_limits": [row]})
 
 
+@pytest.mark.release
 async def test_limits_of_keystone_replace_those_of_the_file(server: Keystone, tmp_path: Path) -> None:
     image, other = service(server, "image"), service(server, "volume")
     register(server, image, "image_count_total", 1)

@@ -219,7 +219,7 @@ def test_pages_contain_each_matching_image_once_and_in_order(
     assert found == ordered([image for image in catalogue if listed(image, who, asked)], sort)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @settings(deadline=None, max_examples=40, derandomize=True)
 @given(catalogue=catalogues(), sort=SORTS.filter(bool), limit=st.integers(1, 3), who=st.sampled_from((ADMIN, ME)))
 def test_a_client_that_deletes_each_page_gets_all_images_in_order(images, catalogue, sort, limit, who):

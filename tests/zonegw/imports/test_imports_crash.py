@@ -20,7 +20,7 @@ from tests.harness.web_source import web_source
 from zonegw.stores.interface import Stored
 
 # Processes are started, killed and restarted.
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @contextlib.asynccontextmanager

@@ -123,6 +123,7 @@ def test_a_disk_that_lacks_its_last_byte_is_not_whole(tmp_path, driver):
         worker.check_whole(driver, file)
 
 
+@pytest.mark.release
 @pytest.mark.needs("qemu-img")
 async def test_many_imports_of_every_format_become_raw_disks(tmp_path):
     sources = [
@@ -162,6 +163,7 @@ async def test_uploads_isos_ramdisks_and_compressed_containers_keep_their_bytes(
         assert await zone.data(await zone.create_active(packed)) == packed
 
 
+@pytest.mark.release
 @pytest.mark.needs("qemu-img")
 async def test_a_failed_step_leaves_a_queued_image_with_the_reason_and_no_data(tmp_path, monkeypatch):
     qcow2, unsafe = converted(tmp_path, "qcow2"), disk_images.qcow2(backing=True)
@@ -214,6 +216,7 @@ async def test_a_step_that_takes_too_long_is_ended(tmp_path, stalled):
         await until(lambda: stalled[0].returncode is not None, "the child to end")
 
 
+@pytest.mark.release
 @pytest.mark.needs("qemu-img")
 async def test_steps_show_progress_end_with_their_image_and_pass_to_another_gateway(tmp_path, stalled, monkeypatch):
     packed = gzip.compress(converted(tmp_path, "qcow2"))

@@ -407,6 +407,7 @@ async def delete(zone, image, user="alice"):
     assert await zone.status("DELETE", image["self"], user=user) == 204
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("deduplicate", [False, True])
 async def test_a_key_is_deleted_with_its_image_through_a_follower(site, tmp_path, cluster, caplog, deduplicate):
     store = {"name": "default", "type": "filesystem", "directory": "data/data", "deduplicate": deduplicate}

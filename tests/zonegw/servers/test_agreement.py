@@ -253,7 +253,7 @@ class MovingFleet(Fleet):
         )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_no_volume_is_unaccounted_for_after_moves_detaches_rollbacks_and_failbacks(tmp_path):
     met = Counter()
     for seed in range(SEEDS):

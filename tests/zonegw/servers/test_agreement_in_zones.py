@@ -115,6 +115,7 @@ async def test_a_backup_that_was_deleted_on_purpose_is_used_only_on_request(site
     assert (await planned(site, any_copy=True)).backup == tuesday["id"]
 
 
+@pytest.mark.release
 async def test_the_newest_data_are_the_recovery_point_whatever_the_zones_clock(site):
     for day, wrong_days in enumerate((0, -30, -60, 400, 0, 800, 0, -1)):
         if wrong_days == -1:

@@ -57,6 +57,7 @@ async def test_a_zone_lists_and_lends_its_copies_without_the_registry_and_only_f
     assert (await listed(site.ams, "fra"))[0].copies == []
 
 
+@pytest.mark.release
 @pytest.mark.needs("ceph")
 async def test_nova_on_ceph_is_told_to_download_a_backup_that_cannot_be_copied(site, ceph):
     """Nova downloads an image after a 409 for its copy, and fails the build after any other refusal."""

@@ -27,6 +27,7 @@ async def stores_of(zone, image):
     return set((await zone.get(image["self"]))["stores"].split(","))
 
 
+@pytest.mark.release
 @pytest.mark.needs("ceph")
 async def test_backups_and_their_replicas_stay_out_of_ceph_unless_it_is_named(tmp_path, cluster, client, ceph):
     pools = {zone: ceph.new_pool() for zone in ("fra", "ams")}

@@ -87,6 +87,7 @@ async def test_a_check_names_other_pools_that_new_images_can_not_use(ceph, pool,
                 await store.check()
 
 
+@pytest.mark.release
 async def test_a_download_from_an_earlier_data_pool_brings_the_missing_right_into_the_status(
     ceph, pool, tmp_path, monkeypatch
 ):

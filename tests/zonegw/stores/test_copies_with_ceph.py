@@ -13,6 +13,7 @@ from tests.harness.stores.entries import DEDUPLICATED
 from zonegw.identity.static_tokens import create_token
 
 
+@pytest.mark.release
 @pytest.mark.needs("ceph")
 async def test_ceph_gets_images_for_members_and_by_prefetch_and_sends_only_missing_chunks(tmp_path, cluster, ceph):
     pool = ceph.new_pool()
@@ -41,6 +42,7 @@ async def test_ceph_gets_images_for_members_and_by_prefetch_and_sends_only_missi
         assert await cost(ams, fra, day(1)) < 0.02 * len(NOISE)
 
 
+@pytest.mark.release
 @pytest.mark.needs("ceph")
 async def test_a_deleted_predecessor_can_be_cloned_and_superseded_builds_leave_the_pool(tmp_path, ceph):
     pool = ceph.new_pool()

@@ -14,7 +14,7 @@ from zonegw.stores.interface import is_container, mint_key
 
 __all__ = ["quick_and_small"]  # a fixture
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(300)]
 
 
 @pytest.fixture(params=[*map(case, ("swift", "seaweed", "rgw"))])
@@ -39,7 +39,6 @@ async def test_backups_are_rotated_read_without_their_gateway_and_leave_nothing(
         assert not any(map(is_container, await server.names(container)))
 
 
-@pytest.mark.release
 async def test_a_late_partial_repair_does_not_replace_the_complete_one(service, tmp_path, cluster):
     (kind, server), container = service, f"images-{mint_key()}"
     await server.ask("PUT", container)

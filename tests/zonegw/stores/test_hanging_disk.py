@@ -89,7 +89,7 @@ async def test_a_download_that_hangs_at_any_step_ends_and_leaves_no_open_file(tm
         assert await zone.data(image) == BLOB
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_gateway_whose_store_hangs_ends_at_sigterm(tmp_path: Path) -> None:
     """Opening a FIFO without a writer blocks. Its size is that of the empty image."""
     async with running(tmp_path, more=STORES) as zone:

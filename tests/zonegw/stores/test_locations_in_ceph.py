@@ -28,6 +28,7 @@ def add_by_patch(zone, image, url, user="nova"):
     return zone.patch(image, {"op": "add", "path": "/locations/-", "value": {"url": url, "metadata": {}}}, user=user)
 
 
+@pytest.mark.release
 async def test_only_a_service_adds_one_and_only_that_of_the_image_itself(ceph, tmp_path):
     pool = ceph.new_pool()
     async with running(tmp_path, more=to_toml({"stores": [ceph.store(pool=pool)]})) as zone:
@@ -68,6 +69,7 @@ async def test_that_of_a_shared_image_is_shown_for_clones(images, policy, knowin
         assert await shown_to() == []
 
 
+@pytest.mark.release
 async def test_any_gateway_of_a_group_takes_a_snapshot_and_the_leader_hashes_it(ceph, cluster, tmp_path):
     async with group(tmp_path, "ab", registry=cluster, more=to_toml({"stores": [ceph.store()]})) as gateways:
         role = gateways.gateway(leader := await gateways.leader()).roles.current

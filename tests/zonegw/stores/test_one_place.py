@@ -167,6 +167,7 @@ async def data(zone, uuid=A):
     return await zone.data({"self": f"/v2/images/{uuid}"}, user="root")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("entries", KINDS, indirect=True)
 async def test_an_object_that_both_zones_import_at_once_has_one_owner(entries, tmp_path):
     async with sites(tmp_path, entries.first, entries.second) as both:
@@ -279,6 +280,7 @@ async def test_no_clean_up_takes_what_the_other_zone_has_in_its_trash(entries, t
         assert b"".join([piece async for piece in found.whole(100)]) == DATA
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("entries", KINDS[1:2], indirect=True)
 async def test_a_snapshot_that_nova_registers_in_both_zones_has_one_owner(entries, tmp_path):
     async with sites(tmp_path, entries.first, entries.second) as both:
@@ -319,6 +321,7 @@ def follow_guide(old, directory):
         guide.run("regions.md", "One Glance for several sites")
 
 
+@pytest.mark.release
 @pytest.mark.needs("glance")
 async def test_a_central_and_an_edge_site_take_over_one_glance_by_the_guide(tmp_path):
     stores = {name: ("file", {"filesystem_store_datadir": tmp_path / name}) for name in ("central", "edge")}

@@ -50,6 +50,7 @@ def clone(ceph, parent, clone_format=1):
     return child
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("clone_format", [1, 2])
 async def test_a_deleted_parent_is_purged_after_its_last_clone_also_by_a_later_process(
     ceph, pool, store, tmp_path, clone_format
@@ -106,6 +107,7 @@ async def test_the_trash_of_others_and_their_snapshots_of_our_images_stay(ceph, 
         assert ceph.run("rbd", "export", f"{pool}/{snapshot}", "-") == SMALL
 
 
+@pytest.mark.release
 async def test_only_what_a_gateway_has_written_can_be_an_orphan(ceph, pool, store, cluster, tmp_path):
     lost, unfinished, theirs = await written(store), mint_key(), [str(uuid4()), mint_key()]
     with pytest.raises(BadRequest):
@@ -199,6 +201,7 @@ async def test_many_transfers_at_once_and_cancelled_ones_leave_no_image_open(cep
     await soon(lambda: "Watchers: none" in ceph.rbd("status", f"{pool}/{key}"))
 
 
+@pytest.mark.release
 async def test_with_a_stopped_osd_requests_get_503_and_other_stores_go_on(ceph, pool, tmp_path):
     async with gateway(tmp_path, ceph, pool) as zone:
         image, cut = await zone.create_active(SMALL), await zone.create(**FORMATS)
@@ -239,6 +242,7 @@ async def full(ceph):
         await set_ratio(0.95, False)
 
 
+@pytest.mark.release
 async def test_a_full_pool_refuses_uploads_with_507_and_still_reads_and_deletes(ceph, pool, tmp_path):
     async with gateway(tmp_path, ceph, pool) as zone:
         image, refused = await zone.create_active(SMALL), await zone.create(**FORMATS)
@@ -260,6 +264,7 @@ async def test_a_full_pool_refuses_uploads_with_507_and_still_reads_and_deletes(
         await zone.upload(refused, SMALL)
 
 
+@pytest.mark.release
 async def test_a_gateway_killed_in_an_upload_leaves_nothing_and_a_retry_works(ceph, pool, cluster, tmp_path):
     async with gateway(tmp_path, ceph, pool, registry=cluster) as zone:
         await zone.drained()

@@ -72,6 +72,7 @@ def test_a_user_who_is_no_administrator_for_glance_is_refused_whatever_its_polic
         assert both.run("import", "--dry-run")["images"] == {"created": 2}
 
 
+@pytest.mark.release
 def test_the_stores_show_the_images_that_glances_lists_lack(old, both, tmp_path):
     seen, hidden = old.add(b"seen"), old.add(b"hidden by the policy", owner="customer", visibility="private")
     pending, killed, strange = old.add(b"waits for the scrubber"), old.add(b"killed"), str(uuid4())
@@ -95,6 +96,7 @@ def test_the_stores_show_the_images_that_glances_lists_lack(old, both, tmp_path)
     ]  # fmt: skip
 
 
+@pytest.mark.release
 def test_finish_needs_a_freeze_and_finds_that_out_without_a_change(old, both):
     saving, snapshot = old.add(None), old.add(None)
     change(old, saving, status="saving")
@@ -114,6 +116,7 @@ def test_finish_needs_a_freeze_and_finds_that_out_without_a_change(old, both):
     assert both.run("finish", "--waive", snapshot)["images"] == {}
 
 
+@pytest.mark.release
 def test_an_image_that_is_refused_or_lacks_data_is_a_problem_until_it_is_solved_or_waived(old, both, tmp_path):
     elsewhere, volumes = old.add(b"at another machine"), old.add(b"", block_device_mapping="[]")
     shutil.move(old.files / elsewhere, tmp_path / "elsewhere")
@@ -188,6 +191,7 @@ def test_an_object_with_an_images_name_and_size_in_another_store_is_not_its_data
         assert {uuid: data(both.here, uuid) for uuid in wanted} == wanted
 
 
+@pytest.mark.release
 def test_only_the_first_images_of_a_store_cost_a_request_for_their_locations(old, both, monkeypatch):
     asked, locations = [], Glance.locations
     monkeypatch.setattr(Glance, "locations", lambda self, image: asked.append(image) or locations(self, image))
@@ -196,6 +200,7 @@ def test_only_the_first_images_of_a_store_cost_a_request_for_their_locations(old
     assert (both.run("import")["bytes"], len(asked)) == ({"in_place": REQUESTS_MAX + 3}, REQUESTS_MAX)
 
 
+@pytest.mark.release
 def test_images_of_an_earlier_attempt_follow_glance_in_the_next(old, both):
     deleted, renamed, later, ended = (both.add_here(content) for content in (b"a", b"b", None, b"d"))
     both.run("export")
@@ -229,6 +234,7 @@ def test_an_image_that_an_earlier_release_has_exported_is_a_problem_until_a_side
     assert both.here("GET", f"images/{uuid}")["name"] == "there"
 
 
+@pytest.mark.release
 def test_export_deletes_no_data_that_another_image_has_and_notices_lost_ones(old, both):
     lender, borrower = old.add(b"data"), old.add(b"data")
     with old.database() as sql:
@@ -244,6 +250,7 @@ def test_export_deletes_no_data_that_another_image_has_and_notices_lost_ones(old
     assert data(both.here, lender) == data(old.ask, lender) == b"data"
 
 
+@pytest.mark.release
 def test_what_glance_got_for_an_image_that_was_deleted_here_is_not_lost_without_a_word(old, both):
     filled, unchanged, renamed = old.add(None), old.add(b"unchanged"), old.add(b"renamed")
     both.run("import")
@@ -264,6 +271,7 @@ def test_what_glance_got_for_an_image_that_was_deleted_here_is_not_lost_without_
     assert (data(both.here, filled), is_absent(old.ask, unchanged)) == (b"came later", True)
 
 
+@pytest.mark.release
 def test_members_and_properties_that_glance_hides_are_problems(old, tmp_path, monkeypatch):
     uuid = old.add(b"shared", visibility="shared", owner="customer")
     old.ask("POST", f"images/{uuid}/members", {"member": "friend"})
@@ -285,6 +293,7 @@ def test_members_and_properties_that_glance_hides_are_problems(old, tmp_path, mo
         assert [one["member_id"] for one in both.here("GET", f"images/{uuid}/members")["members"]] == ["friend"]
 
 
+@pytest.mark.release
 def test_an_empty_glance_must_be_frozen_and_definitions_follow_it_until_they_are_changed_here(old, both):
     def describe(ask, text):
         ask("PUT", f"metadefs/namespaces/{name}", {"namespace": name, "description": text})
@@ -307,6 +316,7 @@ def test_an_empty_glance_must_be_frozen_and_definitions_follow_it_until_they_are
     both.run("finish")
 
 
+@pytest.mark.release
 def test_finish_is_not_done_while_the_data_of_a_deleted_image_are_kept(old, tmp_path, monkeypatch):
     uuid = old.add(b"kept")
     with sides(tmp_path, old, monkeypatch, files_of(old) + "[deletion]\ndelay_h = 24\n") as both:

@@ -24,6 +24,7 @@ def server(tmp_path, monkeypatch):
         yield started
 
 
+@pytest.mark.release
 async def test_a_delete_does_not_fail_a_pass_and_mistakes_change_nothing(server, tmp_path, monkeypatch, capsys):
     async def run(status, *words):
         ended = await asyncio.to_thread(main, ["glance", *words, "--config", str(tmp_path / "zonegw.toml")])

@@ -183,7 +183,6 @@ async def test_kept_copies_come_back_when_the_zone_has_lost_its_database(site, s
     assert (back["hw_disk_bus"], await site.ams.data(back)) == ("scsi", disk(0))
 
 
-@pytest.mark.release
 @pytest.mark.parametrize("bound", ["quota", "setting", "room", "count"])
 async def test_a_project_that_uploads_and_deletes_in_a_loop_stops_no_other(site, bound, monkeypatch):
     if bound == "count":

@@ -71,6 +71,14 @@ def test_the_commands_in_the_text_of_the_pages_exist_with_their_options() -> Non
     assert unknown_words(parsers["zonegw"], ["token", "list", "--json", "--all"]) == ["--all"]
 
 
+def test_kubectl_deletes_one_pod_per_call() -> None:
+    """With several pods, it can wait forever for one that has already been replaced."""
+    commands = [command for block in blocks_of("kubernetes.md") for command in commands_of(block.text)]
+    deletions = [command for command in commands if command.startswith("kubectl delete pod")]
+    assert deletions
+    assert [command for command in deletions if not re.fullmatch(r"kubectl delete pod \w[\w-]+", command)] == []
+
+
 def test_a_command_may_have_several_lines() -> None:
     commands = ["a \\\n  b", "c |\n  d", "cat >f <<'EOF'\n# kept\n\nEOF", "for x in 1; do\n  e\ndone", "f  # why"]
     assert list(commands_of("# on 10.0.0.1\n" + "\n\n".join(commands))) == commands

@@ -12,7 +12,7 @@ import yaml
 from ops.dev.guide_pages import chart_example
 from ops.package.image import names_of
 from ops.soak.containers.node import Shell
-from ops.soak.containers.pods import GATEWAYS, address, follow, for_one_node, ready, reports
+from ops.soak.containers.pods import DELETE_EACH, GATEWAYS, address, follow, for_one_node, ready, reports
 from ops.soak.containers.tenant import Tenant
 
 IMAGES = "192.0.2.40:9292"
@@ -75,7 +75,8 @@ def lose_the_majority(shell: Shell) -> None:
     """All gateways are then alive, and none is ready. Some image data were only on the two lost volumes."""
     tenant = Tenant(shell, IMAGES)
     reports(shell, GATEWAYS[0], ".copies_missing == 0")
-    shell.sh("kubectl delete pvc --wait=false data-ams-gateway-{1,2}; kubectl delete pod ams-gateway-{1,2}")
+    shell.sh("kubectl delete pvc --wait=false data-ams-gateway-{1,2}")
+    shell.sh(f"echo pod/ams-gateway-1 pod/ams-gateway-2 | {DELETE_EACH}")
     probes = "curl -s -o /dev/null -w %{http_code}, '127.0.0.1:9294/{livez,readyz}'"
     for gateway in GATEWAYS:
         shell.until(f"kubectl exec {gateway} -- {probes} | grep 200,503")

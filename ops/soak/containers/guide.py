@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from ops.soak.containers.node import Shell
-from ops.soak.containers.pods import GATEWAYS, address, containers, follow, ready, reports, write_examples
+from ops.soak.containers.pods import DELETE_EACH, GATEWAYS, address, containers, follow, ready, reports, write_examples
 from ops.soak.containers.tenant import Tenant
 
 AMS, FRA = "192.0.2.20:9292", "192.0.2.30:9292"
@@ -36,7 +36,8 @@ def delete_all_pods(shell: Shell) -> None:
     shell.sh(_PARTITION.format("-A"))
     # Without this mode, the kubelet applies fsGroup to all files of a volume again.
     shell.sh("chmod g-s /kubernetes/volumes/*")
-    shell.sh("printf '%s\\n' hub ams fra | xargs -P3 -n1 kubectl delete pods --all --context")
+    delete = f"kubectl --context % get pods --output name | {DELETE_EACH} --context %"
+    shell.sh(f"printf '%s\\n' hub ams fra | xargs -P3 -I% bash -o pipefail -c '{delete}'")
     ready(shell, "hub", "ams", "fra")
     reports(shell, GATEWAYS[0], '.state == "degraded"')
     Tenant(shell, AMS).upload()

@@ -12,6 +12,8 @@ from ops.dev.guide_pages import blocks_of, chart_example
 from ops.soak.containers.node import Shell
 
 GATEWAYS = ("ams-gateway-0", "ams-gateway-1", "ams-gateway-2")
+# A single `kubectl delete` of several pods can wait forever for one that has already been replaced.
+DELETE_EACH = "xargs -P9 -n1 kubectl delete --ignore-not-found"
 
 
 def follow(shell: Shell, heading: str, before_block: Callable[[], None] = lambda: None) -> None:

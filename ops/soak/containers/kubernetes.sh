@@ -92,6 +92,9 @@ balancer() {
         done
 }
 start balancer
+# A Service without ready pods refuses connections. An unanswered attempt would stay in conntrack for two minutes,
+# and fail a later client that gets the same source port.
+iptables -A OUTPUT -d 192.0.2.0/24 -j REJECT
 
 # In place of a storage class. No volume is used twice.
 for number in $(seq 50); do

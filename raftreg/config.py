@@ -265,6 +265,10 @@ class Limits(ListenerLimits):
     """Most open connections; at most half of the files that the process may open. Each zone keeps three open to the
     peer that serves its changefeed and heartbeats.
     """
+    connections_caller_max: Count = 8192
+    """Most connections that the holder of one certificate may have open at once. All instances of a program may share a
+    certificate, and replacing their connections would cost more than their requests.
+    """
     requests_max: Count = 16_384
     """Most concurrent requests. Each zone keeps two open at one of the peers: its changefeed and its heartbeats."""
     reads_waiting_max: Count = 4096
@@ -305,7 +309,7 @@ class Limits(ListenerLimits):
     forward_grace_s: Amount = 0.5
     """How long a follower waits for the leader's response beyond the deadline that it forwarded."""
     forward_connections_max: Count = 256
-    """Most connections that a follower opens to the leader to forward requests."""
+    """Most connections that a follower opens to the leader to forward requests. One caller can use half."""
     forward_connect_s: Amount = 0.4
     """Time that a follower allows for connecting to the leader to forward a write, which takes two round trips. It
     waits for `timing.transfer_max_s` more, unless the leader changes.

@@ -24,7 +24,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, ClassVar
 
 RETRY_AFTER_S = 1
-"""The value of `Retry-After` on 429 and 503: longer than an election."""
+"""The value of `Retry-After` on 429 and 503: longer than an election. Heavy overload raises it."""
 
 
 class RegistryError(Exception):

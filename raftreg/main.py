@@ -51,6 +51,7 @@ from raftreg.peer.compaction import ChangeCompactor
 from raftreg.peer.failed_commands import FailedCommands
 from raftreg.peer.host import Runtime
 from raftreg.peer.id_forecast import IdForecast
+from raftreg.peer.key_expiry import KeyExpiry, key_errors, key_status
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.peer.level_proposer import LevelProposer
 from raftreg.peer.levels import Levels, admit
@@ -245,7 +246,7 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
         async with stopped_on_failure(runner.cleanup):
             monitoring = await serve_monitoring(routes, split_address(config.monitoring_listen), peer.connections)
     # Only a leader has work in these tasks, and an observer never becomes the leader.
-    duties = () if config.observer else (proposer, leases, compactor, archiver, RulePass(peer))
+    duties = () if config.observer else (proposer, leases, compactor, archiver, RulePass(peer), KeyExpiry(peer))
     tasks = [asyncio.create_task(duty.run()) for duty in duties]
     tasks += [asyncio.create_task(census.run()) for census in (zones, lost, servers)]
     tasks.append(asyncio.create_task(archive.run()))
@@ -313,7 +314,10 @@ def _status(
         status["errors"] += backups.errors()
     if unfinished := levels.trouble():
         status["errors"].append(unfinished)
-    return {**status, "ids": ids.status(), "backup": None if backups is None else backups.status()}
+    keys = key_status(peer.reads.view())
+    status["errors"] += key_errors(keys)
+    backup = None if backups is None else backups.status()
+    return {**status, "ids": ids.status(), "idempotency_keys": keys, "backup": backup}
 
 
 def _metrics_of(peer: Peer, failed: FailedCommands) -> Iterator[Metric]:

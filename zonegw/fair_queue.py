@@ -2,8 +2,7 @@
 project has used up its share of the queue too.
 """
 
-import asyncio
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
@@ -11,6 +10,7 @@ from weakref import WeakSet
 
 from prometheus_client.metrics_core import Metric
 
+from raftreg.listeners.fair_slots import FairSlots
 from raftreg.listeners.metrics import readings
 from raftreg.listeners.shares import Shares
 from zonegw.errors import Unavailable
@@ -22,24 +22,17 @@ PROJECT: ContextVar[str | None] = ContextVar("project", default=None)
 _QUEUES: WeakSet["FairQueue"] = WeakSet()
 
 
-class FairQueue:
-    """A semaphore with `places` slots, which projects share fairly.
+class FairQueue(FairSlots):
+    """A semaphore with `places` slots, which projects share fairly, and a bounded number of waiters.
 
     `what` names the work in errors and metrics, in the plural, such as "uploads (limits.uploads_max)".
-
-    A project may take a slot while more are free than it holds. So a single project gets half of them, and its long
-    transfers leave the rest to other projects. Free slots go to the waiting projects round-robin, and within a project
-    in order of arrival.
     """
 
     def __init__(self, places: int, what: str) -> None:
+        super().__init__(places)
         self.what = what
-        self.running = self.waiting = 0
         _QUEUES.add(self)
-        self._slots = Shares(places)
         self._waiting_shares = Shares(WAITING_MAX)
-        # The waiters of each project. The project that is served next comes first.
-        self._waiters: dict[str, OrderedDict[asyncio.Future[None], None]] = {}
 
     def slot(self, project: str | None) -> AbstractAsyncContextManager[None]:
         """Return a context manager that waits for a slot and holds it during its block. Entering it raises Unavailable
@@ -47,62 +40,16 @@ class FairQueue:
         """
         return _Slot(self, project or "")
 
-    def take_if_free(self, project: str) -> bool:
-        """Take a slot if the project can have one without waiting, and return whether it did.
-
-        This never overtakes a waiter: if a slot is free for the project, none of its requests is waiting.
+    async def take(self, caller: str) -> None:
+        """Wait for a slot and take it for the project `caller`, which must release it with `release`. Raises
+        Unavailable if the project's share of the queue is full.
         """
-        is_taken = self._slots.take_if_free(project)
-        if is_taken:
-            self.running += 1
-        return is_taken
-
-    async def take(self, project: str) -> None:
-        """Wait for a slot and take it. The caller must release it with `release`. Raises Unavailable if the project's
-        share of the queue is full.
-        """
-        if self.take_if_free(project):
-            return None
-        if not self._waiting_shares.free_for(project):
+        if self.take_if_free(caller):
+            return
+        if not self._waiting_shares.free_for(caller):
             raise Unavailable(f"too many {self.what} are waiting; try again later")
-        granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiters.setdefault(project, OrderedDict())[granted] = None
-        self.waiting += 1
-        try:
-            with self._waiting_shares.taken(project):
-                return await granted
-        except asyncio.CancelledError:
-            if granted.cancelled():
-                self._leave(project, granted)
-            else:
-                self.release(project)
-            raise
-        finally:
-            self.waiting -= 1
-
-    def release(self, project: str) -> None:
-        self._slots.release(project)
-        self.running -= 1
-        while self._waiters:
-            chosen = next(filter(self._slots.free_for, self._waiters), None)
-            if chosen is None:
-                break
-            granted = next(iter(self._waiters[chosen]))
-            if not granted.cancelled():
-                self._grant(chosen)
-                granted.set_result(None)
-                self._waiters[chosen] = self._waiters.pop(chosen)
-            self._leave(chosen, granted)
-
-    def _grant(self, project: str) -> None:
-        self._slots.take(project)
-        self.running += 1
-
-    def _leave(self, project: str, granted: asyncio.Future[None]) -> None:
-        if (waiters := self._waiters.get(project)) is not None:
-            waiters.pop(granted, None)
-            if not waiters:
-                del self._waiters[project]
+        with self._waiting_shares.taken(caller):
+            await super().take(caller)
 
 
 def waiting_metrics() -> Iterator[Metric]:

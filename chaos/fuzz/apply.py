@@ -399,6 +399,9 @@ class Fuzzer:
     def apply_rules(self) -> Document:
         return {"op": "apply_rules"}
 
+    def expire_keys(self) -> Document:
+        return {"op": "expire_keys"}
+
     def forget_servers(self) -> Document:
         named = {"server": self.random.choice(SERVERS), "project": self.random.choice(("p1", None))}
         return {"op": "forget_servers", "servers": [named]}

@@ -2,7 +2,7 @@
 
     make bench                     everything, in 45 minutes; QUICK=1: in seven minutes, with one short turn each
     make bench ARGS="registry --no-rivals --work create"
-    make bench ARGS="registry gateway --no-rivals --baseline e3e4e28"
+    make bench ARGS="registry gateway --no-rivals --baseline d10d4f1"
     make bench ARGS=calls          the Python calls for each kind of request, beside the last release
     make bench ARGS=shortcuts      what each use of aiohttp's internals for speed gains
     make bench ARGS=ceph           a Ceph store beside Glance's, and what a nearly empty disk costs

@@ -17,8 +17,8 @@ from ops.dev import setup
 from ops.package import release
 from ops.package.release import BuildError, Skipped, run
 
-# Stands for the previous release until there is a tag.
-PREVIOUS = "e3e4e28"
+# The newest commit in the table of releases, in docs/guide/upgrade.md.
+PREVIOUS = "d10d4f1"
 ZONE, GATEWAY = "fra", "fra-1"
 # Only keys that every release has known: a new release must read the files of the previous one.
 _GATEWAY_CONFIG = """\
@@ -59,7 +59,7 @@ def current(directory: Path) -> Release:
 
 
 def earlier(directory: Path, wanted: str | None) -> Release:
-    """Install a wheel, or build that of a commit: by default of the newest tag before HEAD. Raises Skipped, BuildError.
+    """Install a wheel, or build that of a commit: by default of the previous release. Raises Skipped, BuildError.
 
     A commit gets its own locked dependencies, and a wheel those of this checkout.
     """
@@ -81,7 +81,7 @@ def earlier_package(directory: Path, wanted: str | None) -> tuple[Path, Path]:
 
 def _built(directory: Path, wanted: str | None) -> tuple[str, Path, Path]:
     """The name, the source tree and the wheel of a commit."""
-    name, source = wanted or _newest_tag() or PREVIOUS, directory / "source"
+    name, source = wanted or PREVIOUS, directory / "source"
     source.mkdir(parents=True)
     try:
         run("git", "archive", "--output", directory / "source.tar", name)
@@ -90,13 +90,6 @@ def _built(directory: Path, wanted: str | None) -> tuple[str, Path, Path]:
         raise (BuildError if wanted else Skipped)(reason) from None
     run("tar", "-xf", directory / "source.tar", "-C", source)
     return name, source, release.build_wheel(source, directory)
-
-
-def _newest_tag() -> str | None:
-    try:
-        return run("git", "describe", "--tags", "--abbrev=0", "HEAD^").strip()
-    except BuildError:
-        return None
 
 
 class InstalledCluster(Cluster):

@@ -15,6 +15,8 @@ from raftreg.api.compressed import compress_response, wants_compression
 from raftreg.api.console import refuse_other_sites
 from raftreg.api.context import LEADER_DEADLINE, Context
 from raftreg.api.forward import Forwarder
+from raftreg.api.metrics import STREAMS
+from raftreg.api.waiting import BULK_ROUTES, LOAD_ROUTES
 from raftreg.listeners.admission import Admission, Route
 from raftreg.listeners.request_log import note, request_id
 from raftreg.listeners.responses import ResponseSender
@@ -50,6 +52,8 @@ class RegistryAdmission(Admission):
         is_read = request.method in _NO_FORWARD
         if is_read:
             await connections.wait_for_turn(protocol)
+        if is_read or route.name in STREAMS or wire.HEADER_HOP in request.headers:
+            context.notices.stop(request)
         context.served += 1
         owner = connections.owner(protocol)
         if not self._running.take_if_free(owner):
@@ -60,7 +64,9 @@ class RegistryAdmission(Admission):
             context.admit(request, route.name)
             refuse_other_sites(request, context.config)
             wire.check_expected(request.headers.get(wire.HEADER_EXPECT), context.cluster_id, context.epoch)
-            response = await (handler(request) if is_read else self._handle_or_forward(request, handler))
+            if route.name in LOAD_ROUTES:
+                context.waiting.refuse_if_late(request)
+            response = await (handler(request) if is_read else self._handle_or_forward(request, handler, route))
             return self._finish(request, response)
         except ConnectionError:
             raise  # the client has disconnected
@@ -70,12 +76,17 @@ class RegistryAdmission(Admission):
             self._running.release(owner)
             context.running -= 1
             context.release_body_memory(request)
+            context.waiting.leave_bulk(request)
 
     def respond_over_budget(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
-        refusal = errors.TooManyRequests("this client has too many unread responses (limits.answers_max_bytes)")
+        reason = "this client has too many unread responses (limits.answers_max_bytes)"
+        resource = request.match_info.route.resource
+        is_read = request.method in _NO_FORWARD or resource is None or resource.canonical in _READ_ONLY_POSTS
+        refusal = errors.TooManyRequests(reason) if is_read else errors.OutcomeUnknown(reason)
         return _error_response(self._context, request, refusal)
 
     def _finish(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
+        self._context.notices.stop(request)
         if response.prepared:
             return response
         if self._context.stopping:
@@ -84,7 +95,7 @@ class RegistryAdmission(Admission):
             compress_response(response)
         return response
 
-    async def _handle_or_forward(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+    async def _handle_or_forward(self, request: web.Request, handler: Handler, route: Route) -> web.StreamResponse:
         """Handle a write at this peer, or forward it to the leader.
 
         A write that finds no leader was surely not applied. It is retried with the next leader, until a deadline that
@@ -98,10 +109,14 @@ class RegistryAdmission(Admission):
         LEADER_DEADLINE.set(deadline)
         while True:
             version = leadership.version
-            try:
-                return await handler(request)
-            except errors.NotLeader as not_leader:
-                refusal = not_leader
+            if route.name in BULK_ROUTES and self._context.follows:
+                await self._context.read_body(request)  # only the leader needs to decode it
+                refusal = errors.NotLeader(leadership.leader)
+            else:
+                try:
+                    return await handler(request)
+                except errors.NotLeader as not_leader:
+                    refusal = not_leader
             try:
                 return await forwarder.forward(request, refusal)
             except (errors.NotLeader, errors.NoQuorum):
@@ -145,7 +160,7 @@ def _error_response(context: Context, request: web.Request, error: errors.Regist
     note(request, code=error.code, reason=error.message)
     headers = {}
     if error.http_status in (429, 503):
-        headers["Retry-After"] = str(errors.RETRY_AFTER_S)
+        headers["Retry-After"] = str(error.details.get("retry_after_s", errors.RETRY_AFTER_S))
     if isinstance(error, errors.OutcomeUnknown) and wire.HEADER_KEY in request.headers:
         error.details.setdefault("key", request.headers[wire.HEADER_KEY])
     response = context.respond(request, error.to_wire(), error.http_status, headers)

@@ -16,6 +16,7 @@ from raftreg import config as configuration
 from raftreg.api.admission import RegistryAdmission
 from raftreg.api.archive import Archive
 from raftreg.api.bulk import Bulk
+from raftreg.api.busy_notices import BusyNotices
 from raftreg.api.certificates import Certificates
 from raftreg.api.changes import Changes
 from raftreg.api.console import Console
@@ -52,6 +53,7 @@ from raftreg.peer.archive_keeper import ArchiveKeeper
 
 # How long a stopping peer waits for running requests; changefeeds end at once.
 _SHUTDOWN_S = 2.0
+_NOTICES = web.AppKey("notices", BusyNotices)
 
 
 def build_app(
@@ -108,6 +110,7 @@ def build_app(
         app.add_routes(handlers.routes())
     context.metrics.at_scrape(lambda: _metrics_of(context))
     context.metrics.at_scrape(lambda: base_image_metrics(distribution.census.latest()))
+    app[_NOTICES] = context.notices
     app.cleanup_ctx.append(distribution.run_census)
 
     async def end_streams(_app: web.Application) -> None:
@@ -140,7 +143,7 @@ async def serve(
     )
     await runner.setup()
     try:
-        await Site(runner, connections, address, tls).start()
+        await Site(runner, connections, address, tls, app[_NOTICES].watch).start()
     except BaseException:
         await runner.cleanup()
         raise
@@ -151,5 +154,6 @@ def _metrics_of(context: Context) -> Iterator[Metric]:
     """Return the gauges of running requests and feed consumers. `raftreg.main` adds the peer's other gauges."""
     return prefixed_metrics(
         ("http_requests_running", "Requests in progress.", context.running),
+        ("bulk_requests_waiting", "Batches of writes that wait to be decoded.", context.waiting.bulk_waiting),
         ("feed_consumers", "Connected feed consumers.", context.feed.consumers),
     )

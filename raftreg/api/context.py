@@ -6,7 +6,9 @@ Handlers raise the errors of `raftreg.errors`; `raftreg.api.admission` turns the
 from __future__ import annotations
 
 import asyncio
+import math
 import re
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
@@ -17,9 +19,11 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api import bodies, compressed, rights
+from raftreg.api.busy_notices import FIRST_NOTICE_S, BusyNotices
 from raftreg.api.changefeed import Feed
 from raftreg.api.metrics import PeerMetrics
 from raftreg.api.parameters import number_parameter
+from raftreg.api.waiting import BULK_ROUTES, Waiting
 from raftreg.config import Limits, PeerConfig
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Subject
@@ -32,7 +36,7 @@ from raftreg.listeners.request_log import note, notes_of, request_id
 from raftreg.listeners.shares import Shares
 from raftreg.model.restrictions import RestrictedZone
 from raftreg.peer.leases import LeaseKeeper
-from raftreg.peer.proposer import weight_of
+from raftreg.peer.proposer import overloaded, weight_of
 from raftreg.protocol import wire
 from raftreg.state import commands, queries, zone_rights
 from raftreg.state.encoding.tables import View
@@ -65,8 +69,18 @@ _PAGE_STEP_ROWS = 50
 class Proposer(Protocol):
     """The part of the peer's `Proposer` service that the API uses to replicate commands."""
 
+    @property
+    def has_backlog(self) -> bool: ...
+
+    async def wait_for_capacity(self) -> None: ...
+
     async def propose(
-        self, commands: Sequence[Command], *, deadline_s: float = 10.0, patience: float | None = None
+        self,
+        commands: Sequence[Command],
+        *,
+        deadline_s: float,
+        patience: float | None,
+        is_abandoned: Callable[[], bool],
     ) -> list[Result]: ...
 
 
@@ -145,17 +159,32 @@ class Context:
     served: int = field(default=0)
     stopping: bool = field(default=False)
     decoding: Decoding = field(default_factory=Decoding)
+    forwarded_at: float = field(default=-math.inf)
+    """The monotonic time at which the leader last responded to a request that this peer had forwarded."""
+    waiting: Waiting = field(init=False)
+    notices: BusyNotices = field(init=False)
     _bodies: Shares = field(init=False)
     _proposals: Shares = field(init=False)
     _long_lived: set[asyncio.Transport] = field(default_factory=set)
 
     def __post_init__(self) -> None:
+        self.waiting = Waiting(self.limits)
+        self.notices = BusyNotices(self._commits_writes)
         self._bodies = Shares(self.limits.bodies_max_bytes)
         self._proposals = Shares(self.limits.propose_queue_max)
 
     @property
     def limits(self) -> Limits:
         return self.config.limits
+
+    @property
+    def follows(self) -> bool:
+        """Whether this peer knows that another peer leads."""
+        return self.leadership.leader not in (None, self.peer_name)
+
+    def _commits_writes(self) -> bool:
+        """Return whether this peer leads, or has just had a response from the leader."""
+        return self.leadership.leader == self.peer_name or time.monotonic() - self.forwarded_at < FIRST_NOTICE_S
 
     def stop(self) -> None:
         """Mark the peer as stopping, and end the long-lived requests: changefeeds and WebSockets."""
@@ -318,6 +347,9 @@ class Context:
         is_compressed = compressed.is_compressed(request)
         self._reserve_body_memory(request, min(request.content_length or max_bytes, max_bytes))
         data = await self._receive(request)
+        caller = self.caller(request)
+        if caller.route in BULK_ROUTES and not self.follows:
+            await self.waiting.enter_bulk(request, caller.subject.key)
         if is_compressed:
             self._reserve_body_memory(request, max_bytes)
             data = compressed.unpack_body(data, max_bytes)
@@ -354,12 +386,7 @@ class Context:
 
     def deadline_s(self, request: web.Request) -> float:
         """Return the seconds that a write may take: the caller's deadline header up to a limit, or else the default."""
-        text = request.headers.get(wire.HEADER_DEADLINE_MS)
-        if text is None:
-            return self.limits.propose_deadline_s
-        if not (text.isascii() and text.isdecimal() and int(text[:12]) > 0):
-            raise errors.BadRequest(f"{wire.HEADER_DEADLINE_MS} must be a whole number of milliseconds above 0")
-        return min(int(text[:12]) / 1000, self.limits.propose_deadline_max_s)
+        return self.waiting.deadline_s(request)
 
     def key(self, request: web.Request) -> str | None:
         """Return the request's idempotency key, or None. Raises BadRequest if it is invalid, Conflict if it has
@@ -410,10 +437,13 @@ class Context:
 
         Raises BadRequest, Forbidden for commands that the caller has no right to, and Overloaded.
         """
-        subject = self.caller(request).subject
+        caller = self.caller(request)
+        subject = caller.subject
+        if caller.route in BULK_ROUTES:
+            await self._wait_for_capacity(request)
         self.refuse_revoked(request)  # the body may have taken long to arrive
         if restricted := self.restricted_zone(request):
-            rights.check_restricted_route(restricted, self.caller(request).route)
+            rights.check_restricted_route(restricted, caller.route)
         try:
             proposed = [commands.validate(command) for command in unchecked]
         except Invalid as invalid:
@@ -426,7 +456,10 @@ class Context:
         try:
             with self._reserve_queue_slots(subject.key, proposed):
                 results = await self.proposer.propose(
-                    proposed, deadline_s=self.deadline_s(request), patience=LEADER_DEADLINE.get()
+                    proposed,
+                    deadline_s=self.waiting.left_s(request),
+                    patience=LEADER_DEADLINE.get(),
+                    is_abandoned=lambda: request.transport is None,
                 )
         except errors.RegistryError as error:
             self.metrics.proposals.labels(error.code).inc(len(proposed))
@@ -436,6 +469,17 @@ class Context:
         if restricted := self.restricted_zone(request):
             return [_without_hidden_image(result, restricted) for result in results]
         return results
+
+    async def _wait_for_capacity(self, request: web.Request) -> None:
+        """Hold a bulk request until the log can take it, and then let the next one be decoded. Raises Overloaded."""
+        try:
+            if self.proposer.has_backlog:
+                async with asyncio.timeout(self.waiting.left_s(request)):
+                    await self.proposer.wait_for_capacity()
+        except TimeoutError:
+            raise overloaded() from None
+        finally:
+            self.waiting.leave_bulk(request)
 
     def _reserve_queue_slots(self, caller: str, proposed: Sequence[Command]) -> AbstractContextManager[None]:
         """Return a context manager that counts commands towards the caller's share of the proposal queue.

@@ -18,6 +18,7 @@ from aiohttp.connector import Connection
 from raftreg import errors
 from raftreg.api import rights
 from raftreg.api.context import Context, format_subject
+from raftreg.listeners.fair_slots import FairSlots
 from raftreg.listeners.request_log import note, request_id
 from raftreg.protocol import cloud_size, wire
 from raftreg.protocol.http_once import send_once
@@ -90,6 +91,7 @@ class Forwarder:
         self._context = context
         self._tls = tls
         self._session: aiohttp.ClientSession | None = None
+        self._slots = FairSlots(context.limits.forward_connections_max)
         self._waits: dict[asyncio.Timeout, tuple[str, float | None]] = {}
         context.leadership.on_change(self._shorten_waits)
 
@@ -130,32 +132,47 @@ class Forwarder:
         return self._context.respond(request, not_leader.to_wire(), 307, location)
 
     async def _forward(self, request: web.Request, not_leader: errors.NotLeader) -> web.Response:
-        leader = not_leader.leader or ""
         url = self._url(request, not_leader)
-        deadline_s = self._context.deadline_s(request)
         body = await self._context.read_body(request)
+        caller = self._context.caller(request).subject.key
+        version = self._context.leadership.version
+        await self._context.waiting.take_slot(self._slots, caller, request)
+        try:
+            if self._context.leadership.version != version:
+                raise not_leader
+            return await self._exchange(request, not_leader, url, body)
+        finally:
+            self._slots.release(caller)
+
+    async def _exchange(
+        self, request: web.Request, not_leader: errors.NotLeader, url: str, body: bytes
+    ) -> web.Response:
+        leader = not_leader.leader or ""
+        wait_s = max(0.0, self._context.waiting.left_s(request))
         note(request, forwarded_to=leader)
         try:
-            async with asyncio.timeout(deadline_s + self._context.limits.forward_grace_s) as timeout:
+            async with asyncio.timeout(wait_s + self._context.limits.forward_grace_s) as timeout:
                 self._waits[timeout] = leader, timeout.when()
                 try:
-                    return await self._send(request, url, body, deadline_s)
+                    return await self._send(request, url, body, wait_s)
                 finally:
                     del self._waits[timeout]
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             why = f"this peer can't reach the leader {not_leader.leader}: {cause_of(error)}"
             raise errors.NotLeader(not_leader.leader, why) from None
         except (aiohttp.ClientError, TimeoutError) as error:
+            has_key = wire.HEADER_KEY in request.headers
+            advice = "repeat the request with the same idempotency key" if has_key else "it may have been applied"
             raise errors.OutcomeUnknown(
-                f"no response from the leader {not_leader.leader}: {cause_of(error)}; "
-                "repeat the request with the same idempotency key"
+                f"no response from the leader {not_leader.leader}: {cause_of(error)}; {advice}"
             ) from None
 
-    async def _send(self, request: web.Request, url: str, body: bytes, deadline_s: float) -> web.Response:
+    async def _send(self, request: web.Request, url: str, body: bytes, wait_s: float) -> web.Response:
         headers = {name: request.headers[name] for name in _REQUEST_HEADERS if name in request.headers}
         headers[wire.HEADER_HOP] = "1"
         headers[wire.HEADER_REQUEST_ID] = request_id(request)
-        headers[wire.HEADER_DEADLINE_MS] = str(max(1, int(deadline_s * 1000)))
+        headers[wire.HEADER_DEADLINE_MS] = wire.milliseconds(min(wait_s, self._context.deadline_s(request)))
+        headers[wire.HEADER_WAIT_MS] = wire.milliseconds(wait_s)
         if self._context.config.api_tls:
             caller = self._context.caller(request)
             headers[wire.HEADER_FORWARDED_SUBJECT] = format_subject(caller.subject)
@@ -163,6 +180,7 @@ class Forwarder:
         async with self._client().request(request.method, url, data=body, headers=headers) as response:
             response_headers = {name: response.headers[name] for name in _RESPONSE_HEADERS if name in response.headers}
             data = await response.read()
+            self._context.forwarded_at = time.monotonic()
             if response.status >= 400 and (refused := _refusal(data, response.content_type, response.status)):
                 if isinstance(refused, errors.NotLeader | errors.NoQuorum):  # it has not applied the request
                     note(request, forwarded_to=None)
@@ -170,6 +188,8 @@ class Forwarder:
                 note(request, code=refused.code, reason=refused.message)
             # Clients read this header as the name of the peer at the URL that they used.
             response_headers[wire.HEADER_PEER] = self._context.peer_name
+            if response.headers.get(wire.HEADER_PEER) == response.headers.get(wire.HEADER_LEADER):
+                response_headers[wire.HEADER_LEADER_URL] = url.removesuffix(request.raw_path)
             return web.Response(body=data, status=response.status, headers=response_headers)
 
     def _shorten_waits(self) -> None:

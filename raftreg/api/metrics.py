@@ -94,6 +94,10 @@ def status_metrics(status: Document) -> Iterator[Metric]:
     yield reading("raftreg_backup_age_seconds", text, float("inf") if age_s is None else age_s)
     yield from _archive_metrics(status["archive"])
     yield from id_metrics(status["ids"])
+    keys = status["idempotency_keys"]
+    yield reading("raftreg_idempotency_keys", "Stored idempotency keys of all callers.", keys["count"])
+    text = "Used part of a limit; at 1, requests are refused. idempotency_keys: of the fullest share of a caller."
+    yield readings("raftreg_limit_used_ratio", text, "limit", {"idempotency_keys": keys["used_ratio"]})
 
 
 def _consensus_metrics(status: Document) -> Iterator[Metric]:

@@ -204,6 +204,7 @@ COMMANDS: Mapping[str, Rights] = {
     "raise_level": _OPERATOR,
     "set_zone_lease": _INTERNAL,
     "apply_rules": _INTERNAL,
+    "expire_keys": _INTERNAL,
     "begin_epoch": _INTERNAL,
     "add_archive_file": _INTERNAL,
     "archive_images": _INTERNAL,

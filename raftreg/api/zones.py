@@ -266,6 +266,9 @@ class Zones:
                     f"operation {first} of the session was applied long ago: this request was delayed"
                 )
             if body.operations[0].ahead and first > recent.stop and context.leadership.leader == context.peer_name:
+                # This wait is for the gateway's link, so it must neither block other gateways nor look like progress.
+                context.waiting.leave_bulk(request)
+                context.notices.stop(request)
                 await self._order.wait_for(session, first - 1, context.deadline_s(request))
                 if request.transport is None:
                     raise ConnectionResetError("the gateway has abandoned the batch")

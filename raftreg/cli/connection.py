@@ -100,8 +100,10 @@ def add_noun(commands: Commands, noun: str, help_text: str, examples: str) -> Co
     )
 
 
-def add_key(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--key", help="idempotency key, to repeat a write whose outcome is unknown; default: a new key")
+def add_key(parser: argparse.ArgumentParser, default: str = "a new key") -> None:
+    parser.add_argument(
+        "--key", help=f"idempotency key, to repeat a write whose outcome is unknown; default: {default}"
+    )
 
 
 def pair(text: str) -> tuple[str, str]:

@@ -25,7 +25,7 @@ def add(commands: Commands) -> None:
     allocate.add_argument(
         "--count", type=count, default=1, metavar="N", help="the number of IDs to allocate, up to 65536; default 1"
     )
-    add_key(allocate)
+    add_key(allocate, default="none")
 
 
 def _allocate(arguments: argparse.Namespace) -> int:

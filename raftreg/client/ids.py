@@ -5,9 +5,12 @@ from __future__ import annotations
 from functools import cached_property
 from weakref import WeakSet
 
+from raftreg import errors
 from raftreg.client.prefetched import RESERVE, PrefetchedIds
 from raftreg.client.requests import Requests, new_key
 from raftreg.client.shared_allocations import SharedAllocations
+
+_CALL_AGAIN = "allocate again, which only leaves a gap in the IDs"
 
 
 class IdRequests(Requests):
@@ -17,8 +20,8 @@ class IdRequests(Requests):
         """Allocate `count` consecutive IDs, at most 65,536; return the first and the last.
 
         They are higher than those of every allocation that had returned when this call began. Concurrent calls without
-        a `key` may share a request. A call that repeats a `key` within a day returns the IDs of the first call. Raises
-        IdsWentBack.
+        a `key` may share a request, and the registry stores nothing for them. A call that repeats a `key` within a day
+        returns the IDs of the first call. Raises IdsWentBack.
         """
         self.http()  # raises in a second event loop, where the call would otherwise wait for the first loop
         if key:
@@ -56,9 +59,16 @@ class IdRequests(Requests):
         return SharedAllocations(self._allocate)
 
     async def _allocate(self, count: int, deadline_s: float | None = None, key: str | None = None) -> tuple[int, int]:
+        """Send one allocation. Even without a `key` it is safe to repeat: that only leaves a gap in the IDs."""
         cluster = self.cluster
         highest_before = self.cluster.highest_id
-        ok = await self.request("POST", "ids", body={"count": count}, key=key or new_key(), deadline_s=deadline_s)
+        try:
+            ok = await self.request("POST", "ids", body={"count": count}, key=key, safe=True, deadline_s=deadline_s)
+        except errors.OutcomeUnknown as error:
+            if key:
+                raise
+            # Programs repeat a failed write with the key in `details`. For an allocation, any unused key will do.
+            raise errors.OutcomeUnknown(f"{error.message}; {_CALL_AGAIN}", key=new_key()) from None
         if not (key and ok.get("replayed")):
             cluster.check_ids(ok["first"], highest_before)
         cluster.highest_id = max(cluster.highest_id, ok["last"])

@@ -4,6 +4,9 @@ Reads, requests with an idempotency key and requests declared `safe` may be repe
 surely not applied. A PUT is not safe by itself: its repetition could undo what another client wrote in between. Other
 requests are sent once. If their outcome is unknown, they raise an indefinite error, such as OutcomeUnknown.
 
+A peer that is only busy says so (`raftreg.api.busy_notices`), and the client keeps waiting on its connection. If the
+peer refuses the request as overloaded, the client pauses, and asks the same peer again a few times.
+
 The timeouts here are those of a fast link. `raftreg.wan` extends them with the round trip, and while data move.
 """
 
@@ -47,6 +50,13 @@ ATTEMPT_MIN_S = 0.05
 """The minimum time that must remain before the deadline for another attempt to start."""
 RETRY_MIN_S, RETRY_MAX_S = 0.02, 0.25
 """Bounds of the exponential backoff after all endpoints were tried, for example during an election."""
+OVERLOAD_RETRIES_MAX = 3
+"""The most retries of one call after the leader has refused it as overloaded."""
+# The bounds of the random pause that is added to Retry-After. A longer one would leave the registry idle after the load
+# has fallen.
+_OVERLOAD_PAUSE_MIN_S, _OVERLOAD_PAUSE_MAX_S = 2.0, 4.0
+# With less time, an overloaded leader would begin work that it can't finish before the deadline.
+_OVERLOAD_ATTEMPT_MIN_S = 2.5
 _READS = frozenset({"GET", "HEAD"})
 # Errors after which the request was surely not applied, and can succeed once there is a leader.
 _NO_LEADER_ERRORS = (errors.NotLeader, errors.NoQuorum)
@@ -124,6 +134,7 @@ class Requests(Transport):
         self._deadline_s = deadline_s
         self._attempt_s = attempt_s
         self._measuring: asyncio.Task[None] | None = None
+        self._calls = asyncio.Semaphore(connections_max)
 
     async def close(self) -> None:
         """Close all connections. Running calls raise Unreachable or OutcomeUnknown."""
@@ -179,9 +190,36 @@ class Requests(Transport):
             near = method == "GET" and (params or {}).get("consistency", "linearizable") != "linearizable"
         if deadline_s is None:
             deadline_s = self._deadline_s + 2 * self.endpoints.slack_s
-        answer = await self._send_with_retries(attempt, repeatable, near, deadline_s, work_s)
+        waited_s = await self._begin_call(deadline_s)
+        try:
+            answer = await self._send_with_retries(attempt, repeatable, near, deadline_s - waited_s, work_s)
+        finally:
+            self._calls.release()
         self.misses_voters &= near
         return answer
+
+    async def _begin_call(self, deadline_s: float) -> float:
+        """Wait until fewer than `connections_max` calls are running, and return the seconds waited. Raises Unreachable.
+
+        A wait for a free connection within an attempt would look like a peer that does not respond.
+        """
+        if not self._calls.locked():
+            await self._calls.acquire()
+            return 0.0
+        began = time.monotonic()
+        try:
+            async with asyncio.timeout(deadline_s - ATTEMPT_MIN_S):
+                await self._calls.acquire()
+        except TimeoutError:
+            raise not_sent("all connections of this client (connections_max) stayed in use") from None
+        if self._is_closed:
+            self._calls.release()
+            raise not_sent("the client was closed")
+        return time.monotonic() - began
+
+    @property
+    def _is_closed(self) -> bool:
+        return self._session is not None and self._session.closed
 
     async def _pages(self, path: str, **params: Any) -> AsyncIterator[Document]:
         """Yield all pages of a listing, passing each page's `next` as the `after` parameter of the following
@@ -208,15 +246,20 @@ class Requests(Transport):
         idle_timeout_s = work_s + self._attempt_s + 2 * self.endpoints.slack_s
         ever_sent = False
         backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S * (1 + self.endpoints.slack_s), jitter=True)
+        overload = Backoff(_OVERLOAD_PAUSE_MIN_S, _OVERLOAD_PAUSE_MAX_S, jitter=True)
+        refusals = 0
         asked = set[str]()
         foreign_urls = set[str]()
         last_error: errors.RegistryError | None = None
         forwarder = self._forwarder(attempt) if repeatable else None
         while True:
-            left_s = deadline - time.monotonic()
+            attempted_at = time.monotonic()
+            left_s = deadline - attempted_at
             endpoint = forwarder or (self.nearest(asked) if near else self._leading(asked))
             asked.add(endpoint.url)
             attempt.sent = attempt.silent = False
+            attempt.waits_until = deadline
+            is_overloaded = False
             try:
                 return await self.once(attempt, endpoint, min(left_s, idle_timeout_s) if repeatable else left_s)
             except errors.Indefinite as error:
@@ -232,7 +275,8 @@ class Requests(Transport):
                 idle_timeout_s *= 2
             except (errors.Unavailable, errors.TooManyRequests, errors.StorageFull) as error:
                 last_error = error
-                if not self._fail_over(endpoint, error, near):
+                is_overloaded = not near and _is_overload(error, repeatable)
+                if not is_overloaded and not self._fail_over(endpoint, error, near):
                     raise self._final_error(last_error, attempt, ever_sent) from None
             except errors.WrongCluster as error:
                 last_error = error
@@ -256,13 +300,22 @@ class Requests(Transport):
                 deadline = max(deadline, began + stalls * self.paths[address_of(endpoint.url)].stall_s)
             delay = 0.0 if near else random.uniform(0, RETRY_MIN_S)
             candidates = self.endpoints.readers() if near else self.endpoints.voters()
-            if asked.issuperset(candidate.url for candidate in candidates):
+            if is_overloaded:
+                refusals += 1
+                delay = attempt.retry_after_s + overload.next_s()
+                needed_s = max(_OVERLOAD_ATTEMPT_MIN_S, time.monotonic() - attempted_at)
+                if refusals > OVERLOAD_RETRIES_MAX or time.monotonic() + delay + needed_s >= deadline:
+                    # Callers tend to call again at once, so the pause comes before the error too.
+                    await asyncio.sleep(min(delay, deadline - time.monotonic() - ATTEMPT_MIN_S))
+                    raise self._final_error(last_error, attempt, ever_sent)
+                asked.clear()
+            elif asked.issuperset(candidate.url for candidate in candidates):
                 asked.clear()
                 delay = backoff.next_s()
             if time.monotonic() + delay + ATTEMPT_MIN_S >= deadline:
                 raise self._final_error(last_error, attempt, ever_sent)
             await asyncio.sleep(delay)
-            if self._session is not None and self._session.closed:
+            if self._is_closed:
                 raise self._final_error(errors.Unreachable("the client was closed"), attempt, ever_sent)
 
     def _forwarder(self, attempt: Attempt) -> Endpoint | None:
@@ -343,6 +396,19 @@ class Requests(Transport):
             self.endpoints.outdated(endpoint)
         else:
             self.endpoints.measured(endpoint, min(took))
+
+
+def not_sent(reason: str) -> errors.Unreachable:
+    """Return the definite error of a call that ends while it waits for earlier calls of the same client."""
+    error = errors.Unreachable(f"the call waited for earlier ones, and was not sent: {reason}")
+    error.definite = True
+    return error
+
+
+def _is_overload(error: errors.RegistryError, repeatable: bool) -> bool:
+    """Return whether a refusal is due to load that may have passed in seconds, so that a retry makes sense."""
+    # Peers up to release 0.5.0 may return TooManyRequests for a write that they have applied.
+    return error.code == errors.Overloaded.code or (repeatable and isinstance(error, errors.TooManyRequests))
 
 
 def path_of(*parts: int | str) -> str:

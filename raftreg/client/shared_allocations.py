@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any
 
 from raftreg import errors
+from raftreg.client.requests import not_sent
 from raftreg.state.limits import IDS_PER_COMMAND_MAX
 
 # The largest count that shares a request. Larger counts would make the other callers wait.
@@ -27,7 +28,7 @@ _Caller = tuple[int, float, asyncio.Future[_Range]]  # count, deadline, result
 class SharedAllocations:
     """Combines a client's concurrent ID allocations into shared requests.
 
-    `send(count, deadline_s)` makes a request with a new idempotency key.
+    `send(count, deadline_s)` makes one request.
     """
 
     def __init__(self, send: Callable[[int, float], Coroutine[Any, Any, _Range]]) -> None:
@@ -56,7 +57,7 @@ class SharedAllocations:
         while self._waiting:
             _, _, result = self._waiting.popleft()
             if not result.done():
-                result.set_exception(_not_sent("the client was closed"))
+                result.set_exception(not_sent("the client was closed"))
         if self._request is not None:
             self._request.cancel()
 
@@ -79,7 +80,7 @@ class SharedAllocations:
             if result.done():  # cancelled
                 continue
             if deadline <= now:
-                result.set_exception(_not_sent("no response in time"))
+                result.set_exception(not_sent("no response in time"))
             else:
                 callers.append(caller)
                 total += count
@@ -117,12 +118,6 @@ class SharedAllocations:
                 result.set_result((first, first + count - 1))
                 first += count
         self._schedule_next(len(callers))
-
-
-def _not_sent(reason: str) -> errors.Unreachable:
-    error = errors.Unreachable(f"the allocation waited for an earlier one, and was not sent: {reason}")
-    error.definite = True
-    return error
 
 
 def _without_key(error: BaseException) -> BaseException:

@@ -99,6 +99,14 @@ class IdStatus(TypedDict):
     days: dict[Literal["int32", "int53"], float | None]
 
 
+class KeyStatus(TypedDict):
+    count: int
+    max: int
+    caller: str | None
+    caller_count: int
+    used_ratio: float
+
+
 class LastBackup(TypedDict):
     file: str
     created_us: int
@@ -154,6 +162,7 @@ class PeerStatus(TypedDict):
     db: DatabaseStatus
     level: LevelStatus
     ids: IdStatus
+    idempotency_keys: NotRequired[KeyStatus]
     backup: BackupStatus | None
     backup_age_s: NotRequired[float | None]
     archive: NotRequired[ArchiveStatus]

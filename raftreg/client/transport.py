@@ -48,6 +48,9 @@ KEEPALIVE_S = 3 * MEASURED_S
 _SINGLE_CONNECT_S = 3.0
 # Ends an attempt that makes progress for ever. It suffices for a mebibyte at the lowest throughput that peers accept.
 _ATTEMPT_MAX_S = 1200.0
+# The part of a call's remaining time that a busy peer may use. Its refusal must arrive before the client gives up the
+# connection.
+_WAIT_PART = 0.9
 # Routes that a starting gateway uses. In a large cloud they are requested one at a time, over one connection.
 _STARTUP_ROUTES = ("/healthcheck", "/revocations", "/directory", "/heartbeat", "/sessions", "/blocks")
 
@@ -76,6 +79,10 @@ class Attempt:
     deadline: float | None = None
     # Whether the leader holds the request until earlier operations of its session have arrived.
     is_ahead: bool = False
+    # Monotonic time until which the caller waits for a peer that reports being busy.
+    waits_until: float | None = None
+    # The seconds in the header Retry-After of the latest refusal.
+    retry_after_s: float = errors.RETRY_AFTER_S
 
 
 class Transport:
@@ -149,7 +156,10 @@ class Transport:
         path = self.paths[address_of(endpoint.url)]
         timeout = RequestTimeout(path, timeout_s, total_s=total_s, shares_progress=attempt.path.endswith("/operations"))
         wait_s = total_s if attempt.is_ahead else min(total_s, timeout.limit_s())
-        headers = {**attempt.headers, wire.HEADER_DEADLINE_MS: str(max(1, int(wait_s * 1000)))}
+        headers = {**attempt.headers, wire.HEADER_DEADLINE_MS: wire.milliseconds(wait_s)}
+        if attempt.waits_until is not None:
+            busy_wait_s = wait_s if attempt.is_ahead else _WAIT_PART * (attempt.waits_until - began)
+            headers[wire.HEADER_WAIT_MS] = wire.milliseconds(busy_wait_s)
         try:
             async with timeout, self._startup_lock(attempt, endpoint):
                 answer = await self._exchange(attempt, endpoint, headers, timeout)
@@ -172,6 +182,7 @@ class Transport:
             timeout.path.record_round_trip(timeout.elapsed_s)
         else:
             timeout.path.record_at_most(timeout.elapsed_s)
+        timeout.path.record_response(timeout.elapsed_s)
         if 2 * (time.monotonic() - began) < self._connect_s:
             endpoint.may_be_far = False
         return answer
@@ -229,6 +240,9 @@ class Transport:
                 return document
             error = error_of(response, data)
             attempt.sent = not error.definite
+            retry_after = response.headers.get("Retry-After", "")
+            if retry_after.isascii() and retry_after.isdecimal():
+                attempt.retry_after_s = int(retry_after[:9])
             if isinstance(error, errors.BadRequest) and error.message.startswith(wire.BODY_TIMEOUT):
                 raise errors.Unreachable(f"the link to {endpoint.url} is too slow: {error.message}")
             raise error
@@ -261,6 +275,8 @@ class Transport:
         # A peer without a leader may be outdated, or have been removed itself.
         if wire.HEADER_LEADER in headers and self._known.learn(headers.get(wire.HEADER_ENDPOINTS, "")):
             self.endpoints.learn(self._known.learnt)
+        if wire.HEADER_LEADER_URL in headers:  # it saves a connection to each peer, to find the leader among them
+            self.endpoints.named(headers[wire.HEADER_LEADER_URL], headers.get(wire.HEADER_LEADER))
         self.endpoints.prefer(headers.get(wire.HEADER_LEADER))
 
     def http(self) -> aiohttp.ClientSession:

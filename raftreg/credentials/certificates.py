@@ -350,6 +350,7 @@ def server_context(tls: PemFiles) -> ssl.SSLContext:
     """Return a TLS context for listeners, which accepts only clients with a certificate of the cluster's authority."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.sslobject_class = handshake.ServerConnection
+    context.num_tickets = 1  # each takes a sixth of a handshake's CPU time, and a resumed session gets a new ticket
     return _configure(context, tls)
 
 

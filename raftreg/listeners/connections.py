@@ -27,10 +27,11 @@ from aiohttp import web
 
 from raftreg.credentials.certificates import subject_of
 from raftreg.listeners import transports
-from raftreg.listeners.intake import Intake, Parsing
+from raftreg.listeners.intake import InputListener, Intake, Parsing
 from raftreg.listeners.precedence import MUST_PAUSE, Precedence
 from raftreg.listeners.turns import Turns, spare_turns
 from raftreg.service.listener_limits import ListenerLimits
+from raftreg.wan import tcp
 
 logger = logging.getLogger(__name__)
 
@@ -233,14 +234,16 @@ class Connections:
 
     # -- listening --------------------------------------------------------------------------------------------------
 
-    async def listen(self, factory: Factory, host: str, port: int, tls: ssl.SSLContext | None) -> Listener:
+    async def listen(
+        self, factory: Factory, host: str, port: int, tls: ssl.SSLContext | None, on_input: InputListener | None = None
+    ) -> Listener:
         """Start accepting connections at an address, and return the listener.
 
-        If `tls` requires client certificates, they identify the callers. Raises OSError, with the address as its
-        `filename`.
+        If `tls` requires client certificates, they identify the callers. `on_input` sees the input of HTTP connections
+        as it arrives. Raises OSError, with the address as its `filename`.
         """
         loop = asyncio.get_running_loop()
-        listener = Listener(self, factory, tls)
+        listener = Listener(self, factory, tls, on_input)
         try:
             addresses = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
             for family, _, _, _, address in dict.fromkeys(addresses):
@@ -256,7 +259,12 @@ class Connections:
         return listener
 
     def register_socket(
-        self, plain: socket.socket, address: str, factory: Factory, tls: ssl.SSLContext | None
+        self,
+        plain: socket.socket,
+        address: str,
+        factory: Factory,
+        tls: ssl.SSLContext | None,
+        on_input: InputListener | None = None,
     ) -> asyncio.Task[None]:
         """Register an accepted socket, and return the task that opens its connection, including any TLS handshake.
 
@@ -268,19 +276,26 @@ class Connections:
         connection = _Connection(_address_key(address), tracked)
         self._join(connection)
         self._enforce_limits(connection, self._address_max, "connections_address_max")
-        opening = connection.opening = asyncio.get_running_loop().create_task(self._open(connection, factory, tls))
+        opening = connection.opening = asyncio.get_running_loop().create_task(
+            self._open(connection, factory, tls, on_input)
+        )
         # The task may be cancelled before it starts, and would then not close the socket.
         opening.add_done_callback(lambda done: tracked.close() if done.cancelled() else None)
         return opening
 
-    async def _open(self, connection: _Connection, factory: Factory, tls: ssl.SSLContext | None) -> None:
+    async def _open(
+        self, connection: _Connection, factory: Factory, tls: ssl.SSLContext | None, on_input: InputListener | None
+    ) -> None:
+        def report_input(intake: Intake, data: bytes) -> None:
+            self._on_input(connection)
+            if on_input is not None:
+                on_input(intake, data)
+
         def make_protocol() -> asyncio.BaseProtocol:
             connection.protocol = factory()
             self._by_protocol[connection.protocol] = connection
             if isinstance(connection.protocol, web.RequestHandler):
-                return Intake(
-                    connection.protocol, self._parsing, lambda: connection.owner, partial(self._on_input, connection)
-                )
+                return Intake(connection.protocol, self._parsing, lambda: connection.owner, report_input)
             return connection.protocol
 
         limit_s = self._limits.connection_handshake_max_s if tls else None
@@ -292,6 +307,9 @@ class Connections:
                     await _wait_readable(connection.socket)
                     turns = self._repeated_handshakes if connection.owner in self._failing else self._handshakes
                     await turns.begin(connection.owner)
+                if tcp.is_closed_by_peer(connection.socket):
+                    connection.socket.close()
+                    return
             connection.opening = None
             connection.transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
                 make_protocol, connection.socket, ssl=tls, ssl_handshake_timeout=limit_s
@@ -531,10 +549,13 @@ class Connections:
 class Listener:
     """Accepts connections at one host and port. It has several sockets if the host name has several addresses."""
 
-    def __init__(self, connections: Connections, factory: Factory, tls: ssl.SSLContext | None) -> None:
+    def __init__(
+        self, connections: Connections, factory: Factory, tls: ssl.SSLContext | None, on_input: InputListener | None
+    ) -> None:
         self._connections = connections
         self._factory = factory
         self._tls = tls
+        self._on_input = on_input
         self._handshakes: set[asyncio.Task[None]] = set()
         self._left_waiting_at: float | None = None  # when the last iteration reached its limit of accepts
         self.sockets: list[socket.socket] = []
@@ -569,7 +590,9 @@ class Listener:
                 loop.remove_reader(listening)
                 loop.call_later(_PAUSE_S, self._resume, listening)
                 return
-            handshake = self._connections.register_socket(accepted, address[0], self._factory, self._tls)
+            handshake = self._connections.register_socket(
+                accepted, address[0], self._factory, self._tls, self._on_input
+            )
             self._handshakes.add(handshake)
             handshake.add_done_callback(self._handshakes.discard)
         self._left_waiting_at = time.monotonic()

@@ -27,6 +27,10 @@ _PARSER_HOLDS_MAX_BYTES = 1 << 20
 _REQUEST_BYTES = 1024
 # A caller's time budget for parsing in one iteration. Beyond it, its connections take turns of this length.
 _TURN_S = 0.001
+# Connections of all callers whose input one iteration takes. Their requests delay Raft's next tick by about 25 ms.
+_INPUTS_OVERALL_MAX = 128
+
+InputListener = Callable[["Intake", bytes], None]
 
 
 class Parsing:
@@ -38,7 +42,7 @@ class Parsing:
 
     def __init__(self, inputs_at_once: int, alone_max: int = 0) -> None:
         self.turns = Turns(1)
-        self.inputs = Turns(inputs_at_once, alone_max=alone_max)
+        self.inputs = Turns(inputs_at_once, alone_max=alone_max, overall_max=_INPUTS_OVERALL_MAX)
         self.arrivals = 0
         self._used_s: dict[str, float] = {}
 
@@ -54,7 +58,9 @@ class Parsing:
 class Intake(asyncio.Protocol):
     """A wrapper of aiohttp's server protocol that feeds it a connection's input within the caller's time budget.
 
-    `caller` returns the name of the connection's caller, or its address until the caller is identified.
+    `caller` returns the name of the connection's caller, or its address until the caller is identified. `on_input` is
+    called with this object and each piece of input, before that is parsed. `input_at` is the monotonic time of the
+    latest input.
     """
 
     def __init__(
@@ -62,25 +68,43 @@ class Intake(asyncio.Protocol):
         protocol: web.RequestHandler,
         parsing: Parsing,
         caller: Callable[[], str],
-        on_input: Callable[[], None] = lambda: None,
+        on_input: InputListener = lambda _intake, _data: None,
     ) -> None:
         self._protocol = protocol
         self._parsing = parsing
         self._caller = caller
         self._on_input = on_input
-        self._transport: asyncio.Transport | None = None
+        self.transport: asyncio.Transport | None = None
         self._unparsed = b""
         self._working: asyncio.Task[None] | None = None
         self._turn: asyncio.Future[None] | None = None
+        self.input_at = 0.0
+
+    @property
+    def holds_input(self) -> bool:
+        """Whether input waits for its turn to be parsed."""
+        return bool(self._unparsed)
+
+    @property
+    def has_request(self) -> bool:
+        """Whether the handler of a request is running."""
+        return aiohttp_internals.current_request(self._protocol) is not None
+
+    @property
+    def awaits_body(self) -> bool:
+        """Whether the running request lacks a part of its body."""
+        request = aiohttp_internals.current_request(self._protocol)
+        return request is not None and not request.content.is_eof()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = transport  # type: ignore[assignment]  # of a connection, which can be read
+        self.transport = transport  # type: ignore[assignment]  # of a connection, which can be read
         self._protocol.connection_made(transport)
 
     def data_received(self, data: bytes) -> None:
         gc_tuning.count_bytes(len(data))
         self._parsing.arrivals += 1
-        self._on_input()
+        self.input_at = time.monotonic()
+        self._on_input(self, data)
         self._unparsed += data
         if self._working is not None or self._turn is not None:
             self._pause()
@@ -91,7 +115,7 @@ class Intake(asyncio.Protocol):
             turn.add_done_callback(self._on_turn)
             # Don't pause for short request headers: hundreds can come at once, and a pause costs two system calls. But
             # a body must be parsed before the end of its connection is read.
-            if len(data) > _REQUEST_BYTES or aiohttp_internals.current_request(self._protocol) is not None:
+            if len(data) > _REQUEST_BYTES or self.has_request:
                 self._pause()
 
     def _begin(self) -> None:
@@ -115,8 +139,8 @@ class Intake(asyncio.Protocol):
             self._resume()
 
     def _pause(self) -> None:
-        if self._transport is not None and not self._transport.is_closing():
-            self._transport.pause_reading()
+        if self.transport is not None and not self.transport.is_closing():
+            self.transport.pause_reading()
 
     def _parse(self) -> None:
         """Parse the buffered input for about `_TURN_S` at most, and charge the time to the caller."""
@@ -161,10 +185,10 @@ class Intake(asyncio.Protocol):
 
     def _resume(self) -> None:
         """Resume reading from the socket, unless aiohttp has paused it for backpressure."""
-        if self._transport is None or self._transport.is_closing():
+        if self.transport is None or self.transport.is_closing():
             return
         if not aiohttp_internals.has_paused_reading(self._protocol):
-            self._transport.resume_reading()
+            self.transport.resume_reading()
 
     def pause_writing(self) -> None:
         self._protocol.pause_writing()
@@ -177,8 +201,17 @@ class Intake(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._unparsed = b""
-        self._transport = None
+        self.transport = None
         if self._turn is not None:
             self._turn.cancel()
         aiohttp_internals.cancel_unstarted_request(self._protocol)
         self._protocol.connection_lost(error)
+
+
+def intake_of(request: web.BaseRequest) -> Intake | None:
+    """Return the `Intake` of a request's connection; None if that is closed, or is not one of `Connections`."""
+    transport = request.transport
+    if transport is None or transport.is_closing():
+        return None
+    protocol = transport.get_protocol()
+    return protocol if isinstance(protocol, Intake) else None

@@ -7,6 +7,7 @@ from aiohttp import web
 
 from raftreg.listeners import malformed
 from raftreg.listeners.connections import Connections
+from raftreg.listeners.intake import InputListener
 from raftreg.service.aiohttp_internals import RefusingInTurns, attach_listener
 
 
@@ -14,7 +15,12 @@ class Site(web.BaseSite):
     """An aiohttp site that accepts its connections through `Connections`, so that the limits apply."""
 
     def __init__(
-        self, runner: web.AppRunner, connections: Connections, address: tuple[str, int], tls: ssl.SSLContext | None
+        self,
+        runner: web.AppRunner,
+        connections: Connections,
+        address: tuple[str, int],
+        tls: ssl.SSLContext | None,
+        on_input: InputListener | None = None,
     ) -> None:
         super().__init__(runner, ssl_context=tls)
         assert runner.server is not None  # aiohttp has checked it
@@ -22,6 +28,7 @@ class Site(web.BaseSite):
         self._connections = connections
         self._address = address
         self._tls = tls
+        self._on_input = on_input
         malformed.log_briefly()
 
     @property
@@ -32,5 +39,5 @@ class Site(web.BaseSite):
     async def start(self) -> None:
         """Start accepting HTTP connections at the configured address."""
         await super().start()
-        listener = await self._connections.listen(self._make_protocol, *self._address, self._tls)
+        listener = await self._connections.listen(self._make_protocol, *self._address, self._tls, self._on_input)
         attach_listener(self, listener)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections import deque
 from collections.abc import Callable
@@ -31,6 +32,8 @@ class Turns:
 
     Queueing costs more than a short read, so the limit of a lone caller grows up to `alone_max`, until another caller
     takes a turn. A caller starts nothing while `holds(caller)` is true.
+
+    All callers together start about `overall_max` tasks per iteration. Those that are passed over go first in the next.
     """
 
     def __init__(
@@ -41,12 +44,16 @@ class Turns:
         short: bool = False,
         alone_max: int = 0,
         holds: Callable[[str], bool] | None = None,
+        overall_max: float = math.inf,
     ) -> None:
         self._at_once = at_once
         self._every_s = every_s
         self._short = short
         self._alone_max = max(at_once, alone_max)
         self._holds = holds
+        self._overall_max = overall_max
+        self._overall = 0  # the tasks that all callers have started in this iteration
+        self._passed_over: deque[tuple[str, float]] = deque()  # the arguments of postponed calls of `_release`
         self._last_caller = ""  # the caller that had the last turn
         self._streak = 0  # the number of its consecutive turns
         self._begun: dict[str, int] = {}
@@ -72,7 +79,8 @@ class Turns:
             self._schedule_release(caller)
             begun = self._begun[caller] = 0
         is_free = (begun < self._at_once or begun < self._allowed(caller)) and not self._waiting.get(caller)
-        if is_free and not (self._holds and self._holds(caller)):
+        if is_free and self._overall < self._overall_max and not (self._holds and self._holds(caller)):
+            self._count(1)
             self._begun[caller] = begun + 1
             self._streak = self._streak + 1 if caller == self._last_caller else 1
             self._last_caller = caller
@@ -95,6 +103,9 @@ class Turns:
         if self._holds and self._holds(caller):
             asyncio.get_running_loop().call_soon(self._release, caller, since)
             return
+        if self._overall >= self._overall_max:
+            self._passed_over.append((caller, since))
+            return
         begun = 0
         spare = spare_turns(since + self._every_s) // len(self._begun) if self._short else 0
         allowed = self._allowed(caller) + spare
@@ -103,10 +114,23 @@ class Turns:
             if not turn.done():  # its client has not gone
                 turn.set_result(None)
                 begun += 1
+        self._count(begun)
         self._begun[caller] = begun
         self._streak = self._streak + begun if caller == self._last_caller else begun
         self._last_caller = caller
         self._schedule_release(caller)
+
+    def _count(self, begun: int) -> None:
+        """Count started tasks towards `overall_max`, until the next loop iteration."""
+        if begun and self._overall_max < math.inf:
+            if not self._overall:
+                asyncio.get_running_loop().call_soon(self._begin_iteration)
+            self._overall += begun
+
+    def _begin_iteration(self) -> None:
+        self._overall = 0
+        while self._passed_over and self._overall < self._overall_max:
+            self._release(*self._passed_over.popleft())
 
     def _schedule_release(self, caller: str) -> None:
         loop = asyncio.get_running_loop()

@@ -3,7 +3,7 @@
 The level of each command is in `raftreg.state.commands`.
 """
 
-FEATURE_LEVEL = 7
+FEATURE_LEVEL = 8
 """The highest feature level that this release supports. The registry's level can't be raised above what a live gateway
 supports.
 """
@@ -38,3 +38,5 @@ LINEAGE = 7
 """The level from which the server report links each restored server to the servers that it came from."""
 RESTRICTIONS = 7
 """The level from which an operator can restrict a zone to a list of projects."""
+KEY_SHARES = 8
+"""The level from which each certificate has its own share of the idempotency keys."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from raftreg import errors
@@ -34,8 +34,20 @@ class LevelProposer:
                     await self.propose([])
             await asyncio.sleep(_POLL_PERIOD_S)
 
+    @property
+    def has_backlog(self) -> bool:
+        return self._peer.proposer.has_backlog
+
+    async def wait_for_capacity(self) -> None:
+        await self._peer.proposer.wait_for_capacity()
+
     async def propose(
-        self, commands: Sequence[Command], *, deadline_s: float = 10.0, patience: float | None = None
+        self,
+        commands: Sequence[Command],
+        *,
+        deadline_s: float = 10.0,
+        patience: float | None = None,
+        is_abandoned: Callable[[], bool] = lambda: False,
     ) -> list[Result]:
         """Replicate commands as `Proposer.propose` does. First raise a new cluster to its initial feature level, or
         convert the commands to the first release's format where that is needed.
@@ -48,7 +60,9 @@ class LevelProposer:
             await propose(raises, deadline_s=deadline_s, patience=patience)
         elif head.is_first_release or (head.format == 1 and self._has_voter_of_first_release()):
             commands = list(map(first_release.without_later_fields, commands))
-        return await propose(commands, deadline_s=deadline_s, patience=patience) if commands else []
+        if not commands:
+            return []
+        return await propose(commands, deadline_s=deadline_s, patience=patience, is_abandoned=is_abandoned)
 
     def _head(self) -> tables.Head:
         return tables.read_shared_head(self._peer.store.view())

@@ -5,7 +5,8 @@ Commands wait in a bounded queue. In every tick of the leader as many as fit bec
 to the leader. Without a leader, commands wait for the next one. Commands that wait during a leadership transfer go to
 the successor.
 
-An entry is applied within one tick, so its size follows the time that commands have recently taken to apply.
+An entry is applied within one tick, so its size follows the time that commands have recently taken to apply. A request
+that has waited for QUEUE_WAIT_S and still doesn't fit is refused.
 """
 
 from __future__ import annotations
@@ -16,8 +17,6 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
-from operator import attrgetter
 from typing import Any
 
 import msgpack
@@ -25,6 +24,7 @@ import msgpack
 from raftreg import errors
 from raftreg.config import Limits
 from raftreg.peer.leadership import NO_WAIT, Leadership
+from raftreg.peer.submissions import MergedAllocations, Submission, in_fair_order, merge_allocations
 from raftreg.raft.node import RaftNode
 from raftreg.state.encoding.tables import pack
 from raftreg.state.schema import Command, Result
@@ -35,12 +35,17 @@ _HEADER_BYTES = 32
 ENTRY_APPLY_S = 0.1
 # Smaller entries would spend their time on commits. One request is never split, and may have more commands.
 ENTRY_COMMANDS_MIN = 256
+QUEUE_WAIT_S = 2.0
+"""How long a request may wait behind other requests before it is refused. A client's default deadline then still has
+time for a retry.
+"""
 # These commands are accepted while the database is full: they free space, or are needed before space can be freed.
 _SHRINKING = frozenset(
     {
         "add_archive_file",
         "archive_images",
         "expire_archive",
+        "expire_keys",
         "delete_image",
         "confirm_deletions",
         "compact_changes",
@@ -77,18 +82,12 @@ class _NotProposed(Exception):
     """Leadership was lost before the commands were in an entry: the next leader may propose them."""
 
 
-@dataclass(slots=True)
-class _Submission:
-    commands: list[bytes]
-    weight: int
-    size: int
-    deadline: float
-    future: asyncio.Future[list[Result]]
-    is_bulk: bool
-    """Whether this request is a batch, or a write from a gateway's queue. Such requests keep their order among
-    themselves, but single commands may overtake them.
+def overloaded(waited_s: float = 0.0) -> errors.Overloaded:
+    """Return the refusal of a request that has waited behind other requests. After a long wait it asks for a long
+    pause.
     """
-    proposed: bool = field(default=False)
+    message = "the registry is overloaded, and has not applied the request; try again later"
+    return errors.Overloaded(message, retry_after_s=max(errors.RETRY_AFTER_S, math.ceil(waited_s / 2)))
 
 
 class Proposer:
@@ -121,8 +120,9 @@ class Proposer:
         self._now_us = now_us
         self._clock = clock
         self._may_date = may_date
-        self._waiting: deque[_Submission] = deque()
-        self._in_flight: dict[int, list[_Submission]] = {}
+        self._waiting: deque[Submission] = deque()
+        self._in_flight: dict[int, list[Submission]] = {}
+        self._queue_shrank = asyncio.Event()
         self._entry_counter = 0
         self._commands_waiting = 0
         self._entry_commands = limits.entry_commands_max
@@ -137,15 +137,36 @@ class Proposer:
         """The number of accepted commands that have no outcome yet."""
         return self._commands_waiting
 
+    @property
+    def has_backlog(self) -> bool:
+        """Whether the queued bulk requests already fill the next log entry."""
+        bulk = [submission for submission in self._waiting if submission.is_bulk]
+        if sum(submission.weight for submission in bulk) >= self._entry_commands:
+            return True
+        return sum(submission.size for submission in bulk) >= self._limits.entry_bytes_max
+
+    async def wait_for_capacity(self) -> None:
+        """Wait until `has_backlog` is false."""
+        while self.has_backlog:
+            self._queue_shrank.clear()
+            await self._queue_shrank.wait()
+
     async def propose(
-        self, commands: Sequence[Command], *, deadline_s: float = 10.0, patience: float | None = None
+        self,
+        commands: Sequence[Command],
+        *,
+        deadline_s: float = 10.0,
+        patience: float | None = None,
+        is_abandoned: Callable[[], bool] = lambda: False,
     ) -> list[Result]:
         """Replicate the commands in this order, with no other command in between, and return one result for each.
 
-        `patience` is the deadline for finding a leader, by default `Leadership.wait_deadline`. Definite failures are
-        NotLeader when another peer leads, NoQuorum, Overloaded, StorageFull, TooLarge and the errors of `admit`. After
-        OutcomeUnknown the commands may have been applied, or may still be: repeat them only with the same idempotency
-        key or session sequence.
+        `patience` is the deadline for finding a leader, by default `Leadership.wait_deadline`. Commands that are still
+        queued are skipped once `is_abandoned()` is true.
+
+        Definite failures are NotLeader when another peer leads, NoQuorum, Overloaded, StorageFull, TooLarge and the
+        errors of `admit`. After OutcomeUnknown the commands may have been applied, or may still be: repeat them only
+        with the same idempotency key or session sequence.
         """
         if self._commands_waiting + len(commands) > self._limits.propose_queue_max:
             raise errors.Overloaded(f"{self._commands_waiting} commands are already waiting; try again later")
@@ -153,16 +174,18 @@ class Proposer:
         self._commands_waiting += len(commands)
         try:
             leader_deadline = self._leadership.wait_deadline() if patience is None else patience
-            return await self._propose(commands, deadline, min(deadline, leader_deadline))
+            return await self._propose(commands, deadline, min(deadline, leader_deadline), is_abandoned)
         finally:
             self._commands_waiting -= len(commands)
 
-    async def _propose(self, commands: Sequence[Command], deadline: float, until: float) -> list[Result]:
+    async def _propose(
+        self, commands: Sequence[Command], deadline: float, until: float, is_abandoned: Callable[[], bool]
+    ) -> list[Result]:
         latest = NO_WAIT if until == NO_WAIT else deadline
         while True:
             if not self._raft.is_leader:
                 await self._until_leader(until, latest)
-            submission = self._accept(commands, deadline)
+            submission = self._accept(commands, deadline, is_abandoned)
             self._waiting.append(submission)
             self._wake()
             try:
@@ -177,7 +200,7 @@ class Proposer:
             if leader != self._raft.name:
                 raise errors.NotLeader(leader)
 
-    def _accept(self, commands: Sequence[Command], deadline: float) -> _Submission:
+    def _accept(self, commands: Sequence[Command], deadline: float, is_abandoned: Callable[[], bool]) -> Submission:
         refusal = self._full()
         if refusal is not None and not all(map(_shrinks, commands)):
             raise errors.StorageFull(refusal)
@@ -190,9 +213,22 @@ class Proposer:
                 f"the request has {weight} commands and {size} bytes; one request holds at most "
                 f"{self._limits.entry_commands_max} commands and {self._limits.entry_bytes_max} bytes"
             )
-        future: asyncio.Future[list[Result]] = asyncio.get_running_loop().create_future()
-        is_bulk = weight != 1 or commands[0]["op"] == "session_operation"
-        return _Submission(packed, weight, size, deadline, future, is_bulk)
+        first = commands[0]
+        allocation = None
+        if first["op"] == "allocate_ids" and weight == 1 and first.get("key") is None:
+            allocation = first
+        return Submission(
+            packed,
+            weight,
+            size,
+            caller=(first.get("actor") or {}).get("certificate") or "",
+            queued_at=self._clock(),
+            deadline=deadline,
+            future=asyncio.get_running_loop().create_future(),
+            is_abandoned=is_abandoned,
+            is_bulk=weight != 1 or first["op"] == "session_operation",
+            allocation=allocation,
+        )
 
     def _form_entries(self) -> None:
         """Append the waiting commands to the log, in a leader's tick. Nothing is appended in the last stages of a
@@ -208,61 +244,94 @@ class Proposer:
         fitting = commands * ENTRY_APPLY_S / seconds if seconds > 0 else math.inf
         self._entry_commands = int(min(max(fitting, ENTRY_COMMANDS_MIN), self._limits.entry_commands_max))
 
-    def _gather(self) -> list[_Submission]:
-        """Take the requests for the next log entry from the queue: first the oldest, then single commands, then batches
-        and gateways' queued writes.
+    def _gather(self) -> list[Submission]:
+        """Take the requests for the next log entry from the queue, and refuse those that have waited too long."""
+        now = self._clock()
+        self._skip_unwanted(now)
+        batch = self._choose(self._waiting)
+        passed_over = [submission for submission in self._waiting if not submission.proposed]
+        self._waiting = deque()
+        for submission in passed_over:
+            if now - submission.queued_at > QUEUE_WAIT_S:
+                self._fail(submission, overloaded())
+            else:
+                self._waiting.append(submission)
+        return batch
 
-        So an ID allocation or a lease doesn't wait for the backlogs of all zones, and the backlogs still advance.
-        """
+    def _choose(self, waiting: deque[Submission]) -> list[Submission]:
+        """Mark as many requests as fit into one log entry as proposed, and return them."""
         limits = self._limits
-        waiting = [submission for submission in self._waiting if not submission.future.done()]
-        batch: list[_Submission] = []
+        batch: list[Submission] = []
         size = 0
         commands = 0
-        for submission in waiting[:1] + sorted(waiting[1:], key=attrgetter("is_bulk")):
+        to_apply = 0  # merged allocations take no time to apply
+        for submission in in_fair_order(list(waiting)):
             size += submission.size
             commands += submission.weight
+            to_apply += submission.weight if submission.allocation is None else 0
             allowed = self._entry_commands
             if waiting[0].is_bulk and not submission.is_bulk:
-                allowed = min(allowed + waiting[0].weight, limits.entry_commands_max)
-            if batch and (size > limits.entry_bytes_max or commands > allowed):
+                allowed += waiting[0].weight
+            if batch and (size > limits.entry_bytes_max or commands > limits.entry_commands_max or to_apply > allowed):
                 break
             submission.proposed = True
             batch.append(submission)
-        self._waiting = deque(submission for submission in waiting if not submission.proposed)
         return batch
 
-    def _append(self, batch: list[_Submission]) -> None:
+    def _skip_unwanted(self, now: float) -> None:
+        """Remove the queued requests whose results no caller would get any more."""
+        wanted: deque[Submission] = deque()
+        for submission in self._waiting:
+            if submission.deadline < now or submission.is_abandoned():
+                self._fail(submission, errors.Overloaded("the deadline passed before the command was proposed"))
+            elif not submission.future.done():
+                wanted.append(submission)
+        self._waiting = wanted
+        self._queue_shrank.set()
+
+    def _append(self, batch: list[Submission]) -> None:
         if not batch:
             return
         self._entry_counter += 1
         number = self._entry_counter
         self._in_flight[number] = batch
         self.proposed += 1
-        self._raft.append(self._payload(batch), lambda results: self._applied(number, results))
+        parts = merge_allocations(batch)
+        self._raft.append(self._payload(parts), lambda results: self._applied(number, parts, results))
 
-    def _payload(self, batch: list[_Submission]) -> bytes:
+    def _payload(self, parts: list[Submission | MergedAllocations]) -> bytes:
         packer = self._packer
         packer.reset()
         packer.pack_array_header(3)
         packer.pack(ENTRY_VERSION)
         packer.pack(self._now_us())
-        commands = [command for submission in batch for command in submission.commands]
+        commands = [command for part in parts for command in part.commands]
         packer.pack_array_header(len(commands))
         return b"".join([packer.bytes(), *commands])
 
-    def _applied(self, number: int, results: list[Result]) -> None:
-        batch = self._in_flight.pop(number, None)
-        if batch is None:
+    def _applied(self, number: int, parts: list[Submission | MergedAllocations], results: list[Result]) -> None:
+        if self._in_flight.pop(number, None) is None:
             return
         start = 0
-        for submission in batch:
-            end = start + len(submission.commands)
-            if not submission.future.done():
-                submission.future.set_result(results[start:end])
-            start = end
+        for part in parts:
+            if isinstance(part, MergedAllocations):
+                self._finish_merged(part, results[start])
+                start += 1
+            else:
+                self._finish(part, results[start : start + len(part.commands)])
+                start += len(part.commands)
         if self._waiting:
             self._wake()
+
+    def _finish_merged(self, merged: MergedAllocations, result: Result) -> None:
+        if "ok" in result:
+            merged.divide(result["ok"])
+            return
+        # The last IDs of an epoch may suffice for some of the allocations, so each is proposed again alone.
+        for member in merged.members:
+            member.allocation = None
+            member.proposed = False
+            self._waiting.append(member)
 
     def _leadership_changed(self, leading: bool) -> None:
         """Fail all submissions when leadership is lost. Those in flight get OutcomeUnknown, since the next leader may
@@ -277,6 +346,7 @@ class Proposer:
                 self._fail(submission, errors.OutcomeUnknown("leadership was lost before the commit was known"))
         waiting = self._waiting
         self._waiting = deque()
+        self._queue_shrank.set()
         for submission in waiting:
             self._fail(submission, _NotProposed())
 
@@ -284,16 +354,18 @@ class Proposer:
         """Fail the submissions whose deadline has passed. Call it once per `tick_s`."""
         now = self._clock()
         if any(submission.deadline < now for submission in self._waiting):
-            expired = [submission for submission in self._waiting if submission.deadline < now]
-            self._waiting = deque(submission for submission in self._waiting if submission.deadline >= now)
-            for submission in expired:
-                self._fail(submission, errors.Overloaded("the deadline passed before the command was proposed"))
+            self._skip_unwanted(now)
         for batch in self._in_flight.values():
             for submission in batch:
                 if submission.deadline < now:
                     self._fail(submission, errors.OutcomeUnknown("the deadline passed before the commit was known"))
 
     @staticmethod
-    def _fail(submission: _Submission, error: Exception) -> None:
+    def _finish(submission: Submission, results: list[Result]) -> None:
+        if not submission.future.done():
+            submission.future.set_result(results)
+
+    @staticmethod
+    def _fail(submission: Submission, error: Exception) -> None:
         if not submission.future.done():
             submission.future.set_exception(error)

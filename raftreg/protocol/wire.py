@@ -24,10 +24,12 @@ HEADER_EXPECT = "X-Raftreg-Expect"
 HEADER_REVISION = "X-Raftreg-Revision"
 HEADER_APPLIED = "X-Raftreg-Applied"
 HEADER_LEADER = "X-Raftreg-Leader"
+HEADER_LEADER_URL = "X-Raftreg-Leader-Url"
 HEADER_STALENESS = "X-Raftreg-Staleness"
 HEADER_PEER = "X-Raftreg-Peer"
 HEADER_ENDPOINTS = "X-Raftreg-Endpoints"
 HEADER_DEADLINE_MS = "X-Raftreg-Deadline-Ms"
+HEADER_WAIT_MS = "X-Raftreg-Wait-Ms"
 HEADER_OWN = "X-Raftreg-Own"
 HEADER_QUIET = "X-Raftreg-Quiet"
 HEADER_COMPRESSION = "X-Raftreg-Compression"
@@ -68,6 +70,11 @@ class Cursor(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.epoch}.{self.revision}"
+
+
+def milliseconds(seconds: float) -> str:
+    """Return a duration as the value of `HEADER_DEADLINE_MS` or `HEADER_WAIT_MS`, which is at least 1."""
+    return str(max(1, int(seconds * 1000)))
 
 
 def parse_cursor(text: str) -> Cursor:

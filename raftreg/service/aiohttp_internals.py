@@ -8,13 +8,14 @@ import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
+from http import HTTPStatus
 from typing import Any, TypeAlias
 
 import aiohttp
 from aiohttp import HttpVersion11, hdrs, web
 from aiohttp.client_proto import ResponseHandler
 from aiohttp.helpers import rfc822_formatted_time
-from aiohttp.http import SERVER_SOFTWARE
+from aiohttp.http import SERVER_SOFTWARE, RawResponseMessage
 from aiohttp.http_writer import _serialize_headers
 from aiohttp.typedefs import Handler
 from aiohttp.web_protocol import _ErrInfo
@@ -184,12 +185,30 @@ def is_body_sender(task: asyncio.Task[Any]) -> bool:
     return getattr(task.get_coro(), "__qualname__", "") == aiohttp.ClientRequest.write_bytes.__qualname__
 
 
+class _NoticingProtocol(ResponseHandler):
+    """A client protocol that reports the interim response `102 Processing`, which aiohttp skips silently."""
+
+    on_processing: Callable[[], None] | None = None
+
+    def feed_data(self, data: tuple[RawResponseMessage, aiohttp.StreamReader], size: int = 0) -> None:
+        if data[0].code == HTTPStatus.PROCESSING and self.on_processing is not None:
+            self.on_processing()
+        super().feed_data(data, size)
+
+
+def on_processing(protocol: ClientProtocol, listener: Callable[[], None]) -> None:
+    """Call `listener` for each response `102 Processing` on a connection of an `ExtensibleConnector`."""
+    assert isinstance(protocol, _NoticingProtocol)
+    protocol.on_processing = listener
+
+
 class ExtensibleConnector(aiohttp.TCPConnector):
     """A connector that always uses the TLS context `tls`, and lets subclasses control how connections are made."""
 
     def __init__(self, tls: ssl.SSLContext | None, **options: Any) -> None:
         super().__init__(ssl=True, **options)
         self._tls = tls
+        self._factory = partial(_NoticingProtocol, loop=self._loop)
 
     async def dial(
         self, request: aiohttp.ClientRequest, timeout: aiohttp.ClientTimeout, open_connection: OpenConnection

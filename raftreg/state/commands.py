@@ -23,6 +23,7 @@ from raftreg.state.copies.rules import apply_rules, set_rule
 from raftreg.state.encoding import tables
 from raftreg.state.history.archiving import add_archive_file, archive_images, expire_archive
 from raftreg.state.history.compaction import compact_changes
+from raftreg.state.idempotency import expire_keys
 from raftreg.state.ids.allocator import allocate_ids, grant_block, seal_blocks
 from raftreg.state.ids.epochs import begin_epoch
 from raftreg.state.images.image_commands import create_image, delete_image, update_image
@@ -565,6 +566,13 @@ COMMANDS: dict[str, CommandSpec] = {
         required=("serials", "history_keep_s"),
     ),
     # Others
+    "expire_keys": CommandSpec(
+        schema.ExpireKeys,
+        expire_keys,
+        level=feature_levels.KEY_SHARES,
+        fields={},
+        required=(),
+    ),
     "raise_level": CommandSpec(
         schema.RaiseLevel,
         raise_level,

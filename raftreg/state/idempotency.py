@@ -6,11 +6,17 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any
 
-from raftreg.state import first_release
+from raftreg.model import feature_levels
+from raftreg.state import first_release, key_shares
 from raftreg.state.context import Context, Refused, run_handler
-from raftreg.state.encoding.tables import KEYS, KEYS_BY_AGE, Rules, hash16, pack, prefix_end, u64, unpack
-from raftreg.state.limits import IDEMPOTENCY_PRUNE_MAX, IDEMPOTENCY_RETENTION_US, IDEMPOTENCY_ROWS_MAX
-from raftreg.state.schema import Actor, Command, IdempotencyRow, Ok, Result
+from raftreg.state.encoding.tables import KEYS, KEYS_BY_AGE, Rules, View, hash16, pack, prefix_end, u64, unpack
+from raftreg.state.limits import (
+    IDEMPOTENCY_EXPIRE_MAX,
+    IDEMPOTENCY_PRUNE_MAX,
+    IDEMPOTENCY_RETENTION_US,
+    IDEMPOTENCY_ROWS_MAX,
+)
+from raftreg.state.schema import Actor, Command, ExpireKeys, IdempotencyRow, KeysExpired, Ok, Result
 from raftreg.state.stored_results import with_current_images, without_images
 
 SCOPE = ("certificate", "user", "project", "gateway")
@@ -38,17 +44,36 @@ def run_once(ctx: Context, command: Command, action: Callable[[Context, Any], Ok
             row = IdempotencyRow(*unpack(value))
             if not _is_expired(ctx, row.time):
                 return _replay(ctx, row, arguments, command)
-            _forget(ctx, row.time, known)
+            _forget(ctx, known, row)
     if not ctx.is_pruned:
-        _prune(ctx)
-    if ctx.head.keys >= IDEMPOTENCY_ROWS_MAX:
-        return Refused("too_many_keys", f"{ctx.head.keys} idempotency keys are remembered; try again later").result()
+        _prune(ctx, IDEMPOTENCY_PRUNE_MAX)
+    try:
+        account = _choose_account(ctx, command)
+    except Refused as refused:
+        return refused.result()
     result = run_handler(action, ctx, command)
-    age_us = ctx.age_us
-    ctx.insert(KEYS + name, pack((age_us, arguments, without_images(ctx, result))))  # an IdempotencyRow
-    ctx.put_derived(KEYS_BY_AGE + u64(age_us) + name)
-    ctx.head.keys += 1
+    row = IdempotencyRow(ctx.age_us, arguments, without_images(ctx, result), account)
+    _remember(ctx, name, row)
     return result
+
+
+def expire_keys(ctx: Context, _command: ExpireKeys) -> KeysExpired:
+    """Delete a bounded number of expired idempotency keys, the oldest first."""
+    return {"keys": _prune(ctx, IDEMPOTENCY_EXPIRE_MAX), "revision": ctx.head.revision}
+
+
+def has_expired_keys(view: View) -> bool:
+    """Return whether the state holds an idempotency key that had expired at the time of its last entry."""
+    return bool(_expired_names(Context(view), 1))
+
+
+def _choose_account(ctx: Context, command: Command) -> str | None:
+    """Return the account for a new key, or None below the feature level of accounts. Raises Refused at the limit."""
+    if ctx.head.level >= feature_levels.KEY_SHARES:
+        return key_shares.choose_account(ctx, command)
+    if ctx.head.keys >= IDEMPOTENCY_ROWS_MAX:
+        raise Refused("too_many_keys", f"{ctx.head.keys} idempotency keys are remembered; try again later")
+    return None
 
 
 def _replay(ctx: Context, row: IdempotencyRow, arguments: bytes, command: Command) -> Result:
@@ -119,22 +144,38 @@ def _is_expired(ctx: Context, age_us: int) -> bool:
     return age_us + kept_us <= ctx.age_us
 
 
-def _prune(ctx: Context) -> None:
-    """Delete a few of the oldest expired idempotency rows. It runs per command, so that batching does not affect the
-    state.
-    """
-    expired: list[tuple[int, bytes]] = []
+def _expired_names(ctx: Context, rows_max: int) -> list[bytes]:
+    """Return the names of the oldest expired idempotency rows."""
+    expired: list[bytes] = []
     for key, _ in ctx.view.scan(KEYS_BY_AGE, prefix_end(KEYS_BY_AGE)):
-        age_us = int.from_bytes(key[1:9], "big")
-        if len(expired) == IDEMPOTENCY_PRUNE_MAX or not _is_expired(ctx, age_us):
+        if len(expired) == rows_max or not _is_expired(ctx, int.from_bytes(key[1:9], "big")):
             break
-        expired.append((age_us, key[9:]))
-    ctx.is_pruned = len(expired) < IDEMPOTENCY_PRUNE_MAX  # all commands of an entry have the same time
-    for age_us, name in expired:
-        _forget(ctx, age_us, name)
+        expired.append(key[9:])
+    return expired
 
 
-def _forget(ctx: Context, age_us: int, name: bytes) -> None:
+def _prune(ctx: Context, rows_max: int) -> int:
+    """Delete the oldest expired idempotency rows, and return their number. It runs per command, so that batching does
+    not affect the state.
+    """
+    expired = _expired_names(ctx, rows_max)
+    ctx.is_pruned = len(expired) < rows_max  # all commands of an entry have the same time
+    for name in expired:
+        _forget(ctx, name, IdempotencyRow(*ctx.row(KEYS + name)))
+    return len(expired)
+
+
+def _remember(ctx: Context, name: bytes, row: IdempotencyRow) -> None:
+    ctx.insert(KEYS + name, pack(row[:-1] if row.account is None else row))
+    ctx.put_derived(KEYS_BY_AGE + u64(row.time) + name)
+    ctx.head.keys += 1
+    if row.account is not None:
+        key_shares.charge(ctx, row.account, 1)
+
+
+def _forget(ctx: Context, name: bytes, row: IdempotencyRow) -> None:
     ctx.delete(KEYS + name)
-    ctx.delete_derived(KEYS_BY_AGE + u64(age_us) + name)
+    ctx.delete_derived(KEYS_BY_AGE + u64(row.time) + name)
     ctx.head.keys -= 1
+    if row.account is not None:
+        key_shares.charge(ctx, row.account, -1)

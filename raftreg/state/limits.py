@@ -61,6 +61,10 @@ SESSIONS_PER_GATEWAY_MAX = 64
 # An hour more than the age up to which the API accepts a key, since clocks differ and jump.
 IDEMPOTENCY_RETENTION_US = 25 * 3600 * 1_000_000
 IDEMPOTENCY_ROWS_MAX = 20_000_000
+# A reserve for operators or ID blocks holds this fraction of the rows: two commands a second, day and night.
+IDEMPOTENCY_RESERVE_DIVISOR = 100
+# Expired rows that the command `expire_keys` deletes, which takes about 10 ms.
+IDEMPOTENCY_EXPIRE_MAX = 1000
 # Expired rows that each command with a key deletes, so that the table shrinks faster than it grows.
 IDEMPOTENCY_PRUNE_MAX = 2
 # Deletions that one command confirms, which takes a fraction of a millisecond.

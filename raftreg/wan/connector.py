@@ -19,7 +19,7 @@ from aiohttp.connector import Connection
 from yarl import URL
 
 from raftreg.service import unpatched
-from raftreg.service.aiohttp_internals import ClientProtocol, OpenConnection
+from raftreg.service.aiohttp_internals import ClientProtocol, OpenConnection, on_processing
 from raftreg.wan import tcp
 from raftreg.wan.idle_timeout import IdleTimeout
 from raftreg.wan.outgoing import HttpConnector
@@ -30,6 +30,10 @@ _SPARE_MAX_S = STALL_MAX_S
 # The interval of measurements while connecting, so that the request's own timeout learns the round trip before it
 # expires.
 _MEASURE_EVERY_S = 0.1
+# How long a busy peer may take to begin a TLS handshake. After that, the path may have broken unnoticed.
+_QUEUED_MAX_S = 10.0
+# How long a request waits for the handshake of a host that seems busy, before it tries another host.
+_BUSY_HANDSHAKE_S = 5.0
 # One for TCP, and one for TLS.
 _HANDSHAKE_ROUND_TRIPS = 2
 # A handshake that suggests a longer round trip has waited for a busy or paused peer.
@@ -76,6 +80,7 @@ class _Dial:
             round_trip_s = (self._loop.time() - self._began_at - self.lookup_s) / _HANDSHAKE_ROUND_TRIPS
             self._path.record_round_trip(min(round_trip_s, _HANDSHAKE_ROUND_TRIP_MAX_S))
         self.measure()
+        on_processing(protocol, self._path.record_busy)
         return protocol
 
     @staticmethod
@@ -97,6 +102,14 @@ class _Dial:
         task = self.task
         return task.done() and not task.cancelled() and not task.exception() and task.result().is_connected()
 
+    @property
+    def is_queued(self) -> bool:
+        """Whether the other host has recently accepted the connection, and its program still owes the handshake."""
+        if self.task.done() or self._loop.time() - self._began_at > _QUEUED_MAX_S:
+            return False
+        infos = filter(None, map(tcp.read_info, self._sockets))
+        return any(info.acked_bytes and not info.unacked_segments for info in infos)
+
     def measure(self) -> None:
         """Record TCP's round trip, which is known before the TLS handshake ends."""
         for info in filter(None, map(tcp.read_info, self._sockets)):
@@ -114,7 +127,8 @@ class Connector(HttpConnector):
 
     One abandoned connection attempt for each host goes on as a *spare*. If the timeout was only too short for the link,
     the spare measures the round trip and serves the next request. So timeouts need no backoff, which would slow down
-    the failover from a dead host.
+    the failover from a dead host. While a spare is queued at a busy host, the next request waits for it, since a new
+    attempt would only join the end of that queue.
     """
 
     def __init__(self, paths: Paths, tls: ssl.SSLContext | None = None, **options: Any) -> None:
@@ -146,19 +160,38 @@ class Connector(HttpConnector):
         if (protocol := self._take_spare(key)) is not None:
             return protocol
         path = self._paths[request.url.raw_host, request.url.port]
-        dial = _Dial(path, partial(open_connection, aiohttp.ClientTimeout()))
+        if key in self._spares and self._spares[key].is_queued:
+            dial = self._spares.pop(key)
+            poll_max_s = math.inf  # its round trip is known
+        else:
+            poll_max_s = _MEASURE_EVERY_S
+            dial = _Dial(path, partial(open_connection, aiohttp.ClientTimeout()))
+
+        request_timeout = _REQUEST.get()
 
         def limit_s() -> float:
             for running in (dial, *self._spares.values()):
                 running.measure()
-            return dial.lookup_s + max(timeout.sock_connect or math.inf, path.stall_s)
+            busy_s = _BUSY_HANDSHAKE_S if self._seems_busy(key, path) and dial.is_queued else 0.0
+            if request_timeout is not None:
+                request_timeout.connect_s = busy_s
+            return dial.lookup_s + max(timeout.sock_connect or math.inf, path.stall_s, busy_s)
 
         try:
-            async with IdleTimeout(limit_s, poll_max_s=_MEASURE_EVERY_S):
+            async with IdleTimeout(limit_s, poll_max_s=poll_max_s):
                 return await self._race_with_spare(key, dial)
         except (TimeoutError, asyncio.CancelledError):
             self._keep_as_spare(key, dial)
             raise
+
+    def _seems_busy(self, key: object, path: Path) -> bool:
+        """Return whether a host that delays a handshake is more likely busy than frozen.
+
+        That holds if it has reported being busy, or if another host has delayed a handshake too: two rarely freeze
+        together, but a wave of new clients reaches them all. Trying each host would only prolong that wave.
+        """
+        others = (spare for other, spare in self._spares.items() if other != key)
+        return bool(path.busy_silence_s) or any(spare.is_queued or spare.is_connected for spare in others)
 
     async def _race_with_spare(self, key: object, dial: _Dial) -> ClientProtocol:
         """Return the connection of whichever attempt finishes first: `dial`, or a successful earlier attempt (the
@@ -203,9 +236,9 @@ class StaleConnection(aiohttp.ClientConnectionError):
 class RequestTimeout:
     """An idle timeout for one HTTP request, which must use a `Connector`.
 
-    It raises TimeoutError when no data have moved for `idle_s`. A slow path extends that time, and so does a long
-    transfer (see `IdleTimeout`). The block may be entered again, to read more of the response; each time it ends after
-    `total_s` in any case.
+    It raises TimeoutError when no data have moved for `idle_s`. A slow path or a busy host extends that time, and so
+    does a long transfer (see `IdleTimeout`). The block may be entered again, to read more of the response; each time it
+    ends after `total_s` in any case.
 
     - `shares_progress`: the progress of other such requests to the host counts too, since they wait for each other
       there.
@@ -238,6 +271,7 @@ class RequestTimeout:
         self._is_reused = False
         self._is_stale = False
         self.progress = 0
+        self.connect_s = 0.0  # the connector's extension of the wait for a connection
 
     @property
     def elapsed_s(self) -> float:
@@ -275,7 +309,8 @@ class RequestTimeout:
         """Return how long the request may be idle."""
         if not (self._limits_connect or self.has_connected):
             return math.inf
-        return max(self._idle_s, self.path.stall_s)
+        connect_s = 0.0 if self.has_connected else self.connect_s
+        return max(self._idle_s, self.path.stall_s, self.path.busy_silence_s, connect_s)
 
     def watch(self, connection: Connection, path: Path, *, is_reused: bool) -> None:
         """Start watching the request's connection for progress, and restart the idle time."""

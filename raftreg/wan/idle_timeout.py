@@ -13,6 +13,7 @@ _EARNED_PART = 0.5
 _EARNED_MAX_S = 30.0
 # Event loops round their timers.
 _RESOLUTION_S = 0.001
+_LATE_MIN_S = 0.02
 _NOT_POLLED = object()
 
 
@@ -64,7 +65,12 @@ class IdleTimeout:
         if not self._timeout.expired():
             self._timeout.reschedule(0)
 
-    def _poll(self) -> None:
+    def _poll(self, due_at: float) -> None:
+        # While this process was too busy to poll, it read no responses either. That is no silence of the other end.
+        late_s = self._loop.time() - max(due_at, self._moved_at)
+        if late_s > _LATE_MIN_S:
+            self._began_at += late_s
+            self._moved_at += late_s
         progress = self._progress()
         if self._seen is not _NOT_POLLED and progress != self._seen:
             self._moved_at = self._loop.time()
@@ -78,4 +84,5 @@ class IdleTimeout:
         if left_s < _RESOLUTION_S:
             self.expire()
         else:
-            self._timer = self._loop.call_later(min(left_s, limit_s / _POLLS_PER_LIMIT, self._poll_max_s), self._poll)
+            delay_s = min(left_s, limit_s / _POLLS_PER_LIMIT, self._poll_max_s)
+            self._timer = self._loop.call_later(delay_s, self._poll, self._loop.time() + delay_s)

@@ -6,6 +6,7 @@ holds, and failover is as quick as it says.
 
 import asyncio
 import math
+import time
 
 from raftreg.wan import tcp
 
@@ -17,6 +18,12 @@ STALLS_PER_DEADLINE = 3
 """The number of attempts that can time out on a slow path within one deadline: one for each voter of a usual
 registry.
 """
+BUSY_SILENCE_S = 3.0
+"""How long a host may be silent after it has reported that it is busy."""
+# How long such a report counts, unless a quick response ends that earlier. It outlasts a client's pause before a retry.
+_BUSY_FOR_S = 10.0
+# A busy host would have sent a notice within this time.
+_QUICK_S = 0.25
 # The weight of a longer round trip. A single slow response is mostly a busy peer or a lost packet.
 _RISE = 0.25
 
@@ -44,6 +51,21 @@ class Path:
         self.shared_progress = 0
         # When a connection last lost its packets, by the event loop's clock. Connections idle since then are closed.
         self.broken_at = -math.inf
+        self._busy_until = 0.0
+
+    @property
+    def busy_silence_s(self) -> float:
+        """How long the host may be silent because it is busy; 0 unless it has recently reported that."""
+        return BUSY_SILENCE_S if self._busy_until and time.monotonic() < self._busy_until else 0.0
+
+    def record_busy(self) -> None:
+        """Record the host's report that a request is waiting there."""
+        self._busy_until = time.monotonic() + _BUSY_FOR_S
+
+    def record_response(self, seconds: float) -> None:
+        """Record how long a request took. After a quick response, the host no longer counts as busy."""
+        if seconds < _QUICK_S:
+            self._busy_until = 0.0
 
     @property
     def stall_s(self) -> float:

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 # The fields of `TcpInfo` in Linux's struct tcp_info, which has them all since 4.18.
 _LAYOUT = struct.Struct("=16xI4xI28xI8xI28xI16xQ16xIII36xI")
+_ESTABLISHED = 1  # in the first field of that struct, the state
 _NO_LINGER = struct.pack("ii", 1, 0)
 
 
@@ -52,6 +53,16 @@ def read_info(connection: socket.socket | None) -> TcpInfo | None:
         return TcpInfo._make(_LAYOUT.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAYOUT.size)))
     except (OSError, ValueError, struct.error):
         return None
+
+
+def is_closed_by_peer(connection: socket.socket) -> bool:
+    """Return whether the other end has closed or reset a connection, even if data from it are still unread."""
+    if not hasattr(socket, "TCP_INFO"):
+        return False
+    try:
+        return connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] != _ESTABLISHED
+    except OSError:
+        return False
 
 
 def discard_on_close(connection: socket.socket | None) -> None:

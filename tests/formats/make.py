@@ -115,7 +115,7 @@ async def fill(client: Client, peer: Peer) -> None:
     await client.forget_servers([{"server": "web", "project": "demo"}], runs_of="ams")
     await client.restrict_zone("fra", ["demo", "other"], force=True)
     await client.set_rule("twice", {"copies": 2, "projects": ["demo"], "keep_s": 60})
-    await peer.proposer.propose([{"op": "apply_rules", "actor": {}}])
+    await peer.proposer.propose([{"op": "apply_rules", "actor": {}}, {"op": "expire_keys", "actor": {}}])
     await client.compact(floor=(await client.image_history(gone["number"]))["acts"][-1]["revision"] + 1)
     await peer.proposer.propose([{"op": "add_archive_file", "digest": bytes(16), "size": 1}])  # which expires
     await Archiver(peer, ArchiveKeeper(peer)).run_pass(archived_us)

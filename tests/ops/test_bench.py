@@ -133,7 +133,7 @@ def test_the_earlier_release_and_the_targets_are_on_the_screen_but_not_on_the_pa
 
 
 def test_against_another_release_every_target_is_to_be_no_slower(capsys: pytest.CaptureFixture[str]) -> None:
-    other = dataclasses.replace(parts.FULL, baseline="e3e4e28")
+    other = dataclasses.replace(parts.FULL, baseline="d10d4f1")
     assert [parts.FULL.to_baseline(least)[BASELINE] for least in (None, 1.5)] == [None, 1.5]
     assert [other.to_baseline(least)[BASELINE] for least in (None, 1.5)] == [1, 1]
     with pytest.raises(SystemExit, match="2"):

@@ -211,7 +211,7 @@ def test_the_job_passes_its_options_on_and_counts_skipped_servers_as_a_success(t
 REFUSED = {
     "{registry: {enabled: false}, zone: {enabled: false}}": "this release would be empty",
     "image: {repository: ''}": "image.repository is missing",
-    "image: {repository: 'raftreg:0.5.0'}": "/image/repository",
+    "image: {repository: 'raftreg:0.6.0'}": "/image/repository",
     "zone: {replicas: 3}": "'replicas' not allowed",
     "zone: {gateways: 2}": "/zone/gateways",
     "zone: {name: no}": "/zone/name",

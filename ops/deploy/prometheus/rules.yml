@@ -73,6 +73,15 @@ groups:
           summary: "Peer {{ $labels.instance }} will be full within two weeks."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#registrystoragefillsup
 
+      # A program at full speed takes the last quarter of its idempotency keys in about ten minutes.
+      - alert: RegistryLimitNear
+        expr: max by (job, limit) (raftreg_limit_used_ratio) >= 0.75
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Three quarters of the limit {{ $labels.limit }} are used."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#registrylimitnear
+
       - alert: RegistryRequestsFailing
         expr: |
           sum by (job, instance) (rate(raftreg_http_requests_total{route=~".* /registry/.*", status=~"5.."}[5m]))

@@ -20,6 +20,7 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 | `R` | session (16 bytes), sequence | result of a recent operation, for retries |
 | `K` | hash of scope (16 bytes), key | idempotency row |
 | `E` | time, hash of scope, key | nothing: idempotency rows by age |
+| `u` | account, or its hash | the number of idempotency rows of a caller (`raftreg.state.key_shares`) |
 | `O` | project, or its hash | project |
 | `P` | epoch | epoch that a recovery began |
 | `D` | namespace | metadata definitions of a namespace |
@@ -77,6 +78,7 @@ SESSIONS = b"S"
 RESULTS = b"R"
 KEYS = b"K"
 KEYS_BY_AGE = b"E"
+KEY_ACCOUNTS = b"u"
 EPOCHS = b"P"
 PROJECTS = b"O"
 METADEFS = b"D"
@@ -92,7 +94,7 @@ ARCHIVE_FILES = b"F"
 ARCHIVED_NUMBERS = b"N"
 ARCHIVED_UUIDS = b"W"
 
-DIGESTED = frozenset(b"AITCBZGSRKPODMJVHXQFNWY")
+DIGESTED = frozenset(b"AITCBZGSRKPODMJVHXQFNWYu")
 """The key prefixes of the canonical rows, which the state's digest covers together with the head's counters.
 
 The rows of all other tables are derived from the canonical ones.

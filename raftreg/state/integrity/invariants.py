@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any, get_args
 
 from raftreg.model import public_images
+from raftreg.state import key_shares
 from raftreg.state.copies import holdings, replication
 from raftreg.state.encoding import image_rows
 from raftreg.state.encoding.image_rows import is_compact, unpack_image
@@ -54,7 +56,7 @@ from raftreg.state.encoding.tables import (
 from raftreg.state.history import archived, image_history, kept_acts
 from raftreg.state.images.projects import charged_copies
 from raftreg.state.limits import BLOCKS_PER_SESSION_MAX, SESSIONS_PER_GATEWAY_MAX
-from raftreg.state.schema import ActKind, Image, Session, Tombstone
+from raftreg.state.schema import ActKind, IdempotencyRow, Image, Session, Tombstone
 from raftreg.state.servers import changes as servers
 from raftreg.state.validators.definitions import METADEFS_MAX
 from raftreg.state.zones.sessions import window
@@ -351,3 +353,6 @@ def _check_metadefs(view: View, head: Head) -> None:
 def _check_keys(view: View) -> None:
     by_age = {KEYS_BY_AGE + u64(row[0]) + name for name, row in rows(view, KEYS)}
     assert by_age == _keys(view, KEYS_BY_AGE), "the idempotency rows by age do not match those by key"
+    charged = Counter(IdempotencyRow(*row).account for _, row in rows(view, KEYS))
+    del charged[None]
+    assert dict(key_shares.accounts(view)) == charged, "the accounts of idempotency keys do not match their rows"

@@ -336,6 +336,12 @@ class ApplyRules(_Command):
     op: Literal["apply_rules"]
 
 
+class ExpireKeys(_Command):
+    """The command that deletes a bounded number of expired idempotency keys."""
+
+    op: Literal["expire_keys"]
+
+
 class ForgetServers(_Command):
     """The command that removes servers from the recovery report, until they get a new backup or a backup run reports
     them.
@@ -481,6 +487,7 @@ Command = (
     | SetMetadef
     | SetRule
     | ApplyRules
+    | ExpireKeys
     | ForgetServers
     | SetDoubts
     | RecordDrill

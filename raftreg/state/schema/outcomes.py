@@ -186,6 +186,12 @@ class ArchiveChanged(_Revised):
 
 
 @final
+class KeysExpired(_Revised):
+    """The result of deleting expired idempotency keys. `keys` is their number."""
+
+    keys: int
+
+
 class RulesApplied(_Revised):
     """The result of one step of applying the replication rules.
 
@@ -262,6 +268,7 @@ Ok = (
     | MetadefSet
     | RuleSet
     | RulesApplied
+    | KeysExpired
     | ServersForgotten
     | DoubtsSet
     | DrillRecorded
@@ -327,11 +334,15 @@ class SessionResult(NamedTuple):
 
 
 class IdempotencyRow(NamedTuple):
-    """The first result for an idempotency key, with the hash of the command's arguments."""
+    """The first result for an idempotency key, with the hash of the command's arguments.
+
+    `account` is that of `raftreg.state.key_shares`. Rows from below feature level 8 lack this field.
+    """
 
     time: int
     arguments: bytes
     result: Result
+    account: str | None = None
 
 
 # -- change records -----------------------------------------------------------------------------------------------

@@ -69,6 +69,7 @@ GOOD: list[dict[str, Any]] = [
     {"op": "recover_restriction", "zone": "fra", "projects": ["demo"]},
     {"op": "set_rule", "name": "r", "rule": {"to_zones": ["ams"], "copies": 2, "properties": {"a": "b"}}},
     {"op": "apply_rules"},
+    {"op": "expire_keys"},
     {"op": "forget_servers", "servers": [{"server": "web", "project": None}]},
     {"op": "set_places", "zone": "fra", "places": {"ceph": ["1f"], "swift": None}},
     {

@@ -1,0 +1,90 @@
+"""Tells waiting clients that this peer is busy and not dead, with the interim HTTP response `102 Processing`.
+
+A client that hears nothing must assume that the peer has failed. It then closes its connection and tries another peer,
+which costs the registry more than the request did. A frozen or partitioned peer sends no notices, so they don't delay a
+failover.
+
+Not every HTTP library accepts interim responses. So only clients that send `wire.HEADER_WAIT_MS` get them, and the
+Python client of release 0.5.0, which is recognised by `wire.HEADER_COMPRESSION`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from aiohttp import web
+
+from raftreg.listeners.intake import Intake, intake_of
+from raftreg.protocol import wire
+from raftreg.wan.paths import BUSY_SILENCE_S
+
+FIRST_NOTICE_S = 0.3
+"""How long a request waits for its first notice: well below the 0.8 s after which the Python client tries another peer.
+
+The client of release 0.5.0 needs every notice at this interval.
+"""
+# After a notice, later clients accept a longer silence.
+_NEXT_NOTICE_S = BUSY_SILENCE_S / 2
+_CHECK_EVERY_S = 0.05
+_NOTICE = b"HTTP/1.1 102 Processing\r\n\r\n"
+# Requests wait even before they are parsed, so the headers are searched in the first bytes of the input.
+_HEAD_BYTES = 2048
+_WAIT_HEADER = f"\r\n{wire.HEADER_WAIT_MS}:".lower().encode()
+_COMPRESSION_HEADER = f"\r\n{wire.HEADER_COMPRESSION}:".lower().encode()
+
+
+@dataclass(slots=True)
+class _Waiting:
+    due_at: float
+    every_s: float
+
+
+class BusyNotices:
+    """Sends `102 Processing` to clients whose requests wait, from the arrival of a request until `stop`.
+
+    A request that waits to be parsed always gets notices. Afterwards it gets them while `commits_writes()` is true: a
+    client should leave a peer that has no leader, or can't reach it.
+    """
+
+    def __init__(self, commits_writes: Callable[[], bool]) -> None:
+        self._commits_writes = commits_writes
+        self._waiting: dict[Intake, _Waiting] = {}
+        self._is_scheduled = False
+
+    def watch(self, intake: Intake, data: bytes) -> None:
+        """Start the notices for a connection if its new input begins a request that accepts them."""
+        head = data[:_HEAD_BYTES].lower()
+        is_patient = _WAIT_HEADER in head
+        if (is_patient or _COMPRESSION_HEADER in head) and not intake.has_request:
+            every_s = _NEXT_NOTICE_S if is_patient else FIRST_NOTICE_S
+            self._waiting[intake] = _Waiting(intake.input_at + FIRST_NOTICE_S, every_s)
+            self._schedule()
+
+    def stop(self, request: web.Request) -> None:
+        """End the notices for a request. This must precede the first byte of its response."""
+        if self._waiting and (intake := intake_of(request)) is not None:
+            self._waiting.pop(intake, None)
+
+    def _schedule(self) -> None:
+        if self._waiting and not self._is_scheduled:
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_later(_CHECK_EVERY_S, self._send_due)
+
+    def _send_due(self) -> None:
+        self._is_scheduled = False
+        now = time.monotonic()
+        commits_writes = self._commits_writes()
+        for intake in [intake for intake, waiting in self._waiting.items() if waiting.due_at <= now]:
+            transport = intake.transport
+            if transport is None or transport.is_closing():
+                del self._waiting[intake]
+            # A notice during an upload would hide from the client that the upload has stalled.
+            elif intake.holds_input or (commits_writes and not intake.awaits_body):
+                waiting = self._waiting[intake]
+                waiting.due_at = now + waiting.every_s
+                if not transport.get_write_buffer_size():
+                    transport.write(_NOTICE)
+        self._schedule()

@@ -1,0 +1,94 @@
+"""Divides the registry's capacity for idempotency keys among the callers, so that none can use up the keys of others.
+
+Each stored key is charged to an *account*, usually that of its caller's certificate. A certificate may store another
+key while it holds fewer keys than are free. So a single caller gets half of the capacity, and `n` busy callers each get
+as much as stays free for the others.
+
+An operator's commands and the requests for ID blocks must work even then. Beyond the certificate's share, each of these
+commands has a reserve in an account of its own.
+"""
+
+from __future__ import annotations
+
+from operator import attrgetter
+from typing import NamedTuple
+
+from raftreg.state import limits
+from raftreg.state.context import Context, Refused
+from raftreg.state.encoding.tables import (
+    KEY_ACCOUNTS,
+    View,
+    pack,
+    prefix_end,
+    read_shared_head,
+    scope_value,
+    unpack_row,
+)
+from raftreg.state.schema import Actor, Command
+
+_BLOCK_OPS = frozenset(("grant_block", "seal_blocks"))
+_HOUR_US = 3600 * 1_000_000
+
+REMEDY = (
+    "Allocate IDs without a key, as the Python client does from release 0.6.0 on; put several writes into one atomic "
+    "batch; or send fewer writes"
+)
+"""What a caller can do to store fewer idempotency keys."""
+
+
+class Account(NamedTuple):
+    """The number of stored idempotency keys that are charged to a certificate, or to one of its reserves."""
+
+    name: str
+    keys: int
+
+
+def choose_account(ctx: Context, command: Command) -> str:
+    """Return the account that has capacity for the command's new idempotency key. Raises Refused if there is none."""
+    actor: Actor = command.get("actor") or {}
+    certificate = actor.get("certificate") or ""
+    held = _held(ctx, certificate)
+    if held < limits.IDEMPOTENCY_ROWS_MAX - ctx.head.keys:
+        return certificate
+    if actor.get("admin") or command["op"] in _BLOCK_OPS:
+        reserve = f"{certificate} ({command['op']})"
+        if _held(ctx, reserve) < limits.IDEMPOTENCY_ROWS_MAX // limits.IDEMPOTENCY_RESERVE_DIVISOR:
+            return reserve
+    raise Refused(
+        "too_many_keys",
+        f"{certificate} has used up its share of the idempotency keys: it holds {held}, and each is kept for "
+        f"{limits.IDEMPOTENCY_RETENTION_US // _HOUR_US} hours. {REMEDY}",
+    )
+
+
+def charge(ctx: Context, account: str, keys: int) -> None:
+    """Add `keys` to an account, or subtract them if negative. An account without keys has no row."""
+    if held := _held(ctx, account) + keys:
+        ctx.put(_row_key(account), pack((account, held)))
+    else:
+        ctx.delete(_row_key(account))
+
+
+def accounts(view: View) -> list[Account]:
+    """Return all accounts that hold idempotency keys."""
+    return [Account(*unpack_row(value)) for _, value in view.scan(KEY_ACCOUNTS, prefix_end(KEY_ACCOUNTS))]
+
+
+def largest_account(view: View) -> Account | None:
+    """Return the account with the most idempotency keys, which is the first to reach its share; None without any."""
+    return max(accounts(view), key=attrgetter("keys"), default=None)
+
+
+def share_of(view: View, account: Account) -> int:
+    """Return how many idempotency keys a certificate can hold if the keys of all other callers stay as they are."""
+    others = read_shared_head(view).keys - account.keys
+    return max(0, limits.IDEMPOTENCY_ROWS_MAX - others + 1) // 2
+
+
+def _held(ctx: Context, account: str) -> int:
+    row = ctx.row(_row_key(account))
+    return 0 if row is None else Account(*row).keys
+
+
+def _row_key(account: str) -> bytes:
+    return KEY_ACCOUNTS + scope_value(account)

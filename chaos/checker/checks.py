@@ -28,6 +28,7 @@ from chaos.checker.validators.feeds import check_feeds
 from chaos.checker.validators.groups import GroupEvidence, check_groups
 from chaos.checker.validators.night import NightEvidence, check_night
 from chaos.checker.validators.offline import check_partitioned_zones
+from chaos.checker.validators.overload import check_overload
 from chaos.checker.validators.peers import check_digests
 from chaos.checker.validators.privacy import check_privacy
 from chaos.checker.validators.retries import check_applied_once, check_retries, merge_retries
@@ -98,6 +99,7 @@ def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check
         check_digests(evidence.digests, evidence.processes),
         *check_groups(evidence.groups, evidence.registry, histories, operations),
         *check_dedup(operations, histories),
+        *check_overload(operations),
         *server_checks,
     ]
     if any(operation.kind == EXPECTATION for operation in operations):

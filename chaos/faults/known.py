@@ -11,6 +11,7 @@ from chaos.faults.full_disk import FullDisk
 from chaos.faults.gray import disks, dns, slow_leader
 from chaos.faults.kill import Kill, RestartAll
 from chaos.faults.operations import BackupUnderLoad, Stop, Transfer
+from chaos.faults.overload import Overload
 from chaos.faults.partition import LeaderAlone, MajorityRing, OneWay, ZoneAlone, ZoneFromPeer
 from chaos.faults.pause import Pause
 from chaos.faults.poisoned_message import PoisonedMessage
@@ -47,6 +48,7 @@ _ALL: tuple[type[Fault], ...] = (
     RolledBackZone,
     Restore,
     VoterChange,
+    Overload,
     group.KillLeader,
     group.KillFollower,
     group.PauseLeader,

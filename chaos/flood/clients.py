@@ -25,6 +25,8 @@ from raftreg.client import Client, client_ssl_context
 from raftreg.errors import RegistryError
 
 BATCH_IMAGES = 100
+# New clients start at random within this time.
+_RAMP_S = 1.0
 # Like Nova and Cinder, a client calls again almost at once after an error.
 _PAUSE_AFTER_ERROR_S = 0.1
 # With Python's default, each client would pay for scanning the objects of a thousand others.
@@ -35,24 +37,27 @@ _ATTRIBUTES = {"name": "flood", "disk_format": "qcow2", "container_format": "bar
 class Job(NamedTuple):
     """What the clients of a flood do.
 
-    `work` is "id" or "batch". `tls` is a certificate directory. New clients start at random within `ramp_s`. `pause_s`
-    is a client's average pause between two calls.
+    `work` is "id" or "batch". `tls` is a certificate directory. `pause_s` is a client's average pause between two
+    calls.
     """
 
     work: str
     urls: list[str]
     tls: str
-    ramp_s: float = 1.0
     pause_s: float = 0.0
 
 
 class Call(NamedTuple):
-    """A finished call, with monotonic times. `error` is the code of its error; `number` is the first ID that it got."""
+    """A finished call, with monotonic times. `error` is the code of its error; `number` is the first ID that it got.
+
+    `client` identifies its client within the flood.
+    """
 
     began: float
     ended: float
     error: str | None
     number: int
+    client: int
 
 
 class _Clients:
@@ -76,17 +81,18 @@ class _Clients:
         return calls
 
     async def _run(self) -> None:
-        await asyncio.sleep(random.uniform(0, self._job.ramp_s))
+        name = random.getrandbits(62)
+        await asyncio.sleep(random.uniform(0, _RAMP_S))
         async with Client(self._job.urls, ssl=self._tls) as client:
             while True:
                 began = time.monotonic()
                 try:
                     number = await self._call(client)
                 except RegistryError as error:
-                    self._calls.append(Call(began, time.monotonic(), error.code, 0))
+                    self._calls.append(Call(began, time.monotonic(), error.code, 0, name))
                     await asyncio.sleep(_PAUSE_AFTER_ERROR_S)
                     continue
-                self._calls.append(Call(began, time.monotonic(), None, number))
+                self._calls.append(Call(began, time.monotonic(), None, number, name))
                 if self._job.pause_s:
                     await asyncio.sleep(self._job.pause_s * random.uniform(0.5, 1.5))
 

@@ -6,30 +6,58 @@ import asyncio
 import contextlib
 import json
 import sys
+import time
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
 from chaos.cluster.processes import ProcessError
 from chaos.flood import clients
 from chaos.flood.clients import Call, Job
+from raftreg.errors import Overloaded
 
+RECOVERY_MAX_S = 3.0
+"""The time in which throughput must recover after the load has fallen."""
+_CONNECTED_PART = 0.99
+_CONNECTING_MAX_S = 90.0
+_POLL_S = 0.5
 # One process would limit the load to one core, and its clients would mostly wait for each other.
 _WORKERS = 2
 _LINE_BYTES_MAX = 1 << 28
 
 
 class Flood:
-    """Running worker processes with clients of a registry. `calls` are those that had ended at the last `resize`."""
+    """Running worker processes with clients of a registry. `calls` are those that have been collected."""
 
     def __init__(self, workers: Sequence[asyncio.subprocess.Process]) -> None:
         self._workers = workers
+        self.clients = 0
         self.calls: list[Call] = []
 
     async def resize(self, count: int) -> None:
         """Let `count` clients run from now on, and collect the finished calls. Raises ProcessError."""
+        self.clients = count
         shares = (len(range(number, count, len(self._workers))) for number in range(len(self._workers)))
         for calls in await asyncio.gather(*map(_resize, self._workers, shares)):
             self.calls += calls
+
+    async def collect(self) -> None:
+        """Add the calls that have ended meanwhile to `calls`."""
+        await self.resize(self.clients)
+
+    async def grow(self, count: int) -> None:
+        """Let `count` clients run, and wait until nearly all have connected: each has had a response of the leader.
+
+        The wait ends after `_CONNECTING_MAX_S` in any case, so that a collapse is measured.
+        """
+        began = time.monotonic()
+        position = len(self.calls)
+        connected = set[int]()
+        await self.resize(count)
+        while len(connected) < _CONNECTED_PART * count and time.monotonic() - began < _CONNECTING_MAX_S:
+            await asyncio.sleep(_POLL_S)
+            await self.collect()
+            connected |= {call.client for call in self.calls[position:] if call.error in (None, Overloaded.code)}
+            position = len(self.calls)
 
 
 @contextlib.asynccontextmanager

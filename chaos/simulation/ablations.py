@@ -20,6 +20,7 @@ from raftreg.offline.recovery import begin_epoch_entry
 from raftreg.peer import leadership
 from raftreg.peer.reads import Reads
 from raftreg.peer.registry_time import RegistryTime
+from raftreg.peer.submissions import MergedAllocations
 from raftreg.raft import clock, engine
 from raftreg.raft.founding import Join, decide
 from raftreg.raft.journal import Journal
@@ -63,6 +64,12 @@ def _apply_again(ctx: Any, command: Any, session: Any) -> Any:
 def _continue_numbers(epoch: int, _id_floor: int | None, now_us: int, _age_us: int = 0) -> bytes:
     """Build an unsafe `begin_epoch` entry whose image numbers stay in the old epoch's range, and may be reused."""
     return begin_epoch_entry(epoch, 1, now_us)
+
+
+def _all_begin_at_first(merged: MergedAllocations, ok: Any) -> None:
+    for member, count in zip(merged.members, merged._counts, strict=True):
+        if not member.future.done():
+            member.future.set_result([{"ok": {**ok, "last": ok["first"] + count - 1}}])
 
 
 def _invented(view: Any, ref: Any) -> Any:
@@ -119,6 +126,7 @@ RULES: dict[str, Callable[[], Patches]] = {
         (machine, "run_once", lambda ctx, command, action: run_handler(action, ctx, command))
     ],
     "keys-belong-to-callers": lambda: [(idempotency, "SCOPE", ())],
+    "merged-allocations-are-divided": lambda: [(MergedAllocations, "divide", _all_begin_at_first)],
     "sessions-apply-once": lambda: [(sessions, "_replay", _apply_again)],
     "epochs-have-numbers-of-their-own": lambda: [(recovery, "begin_epoch_entry", _continue_numbers)],
     "grown-sets-elect-a-leader": lambda: [(voter_change, "new_voters_recover", lambda **_: True)],

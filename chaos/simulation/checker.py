@@ -2,7 +2,8 @@
 
 The log orders all writes, and every response contains its revision, so linearizability needs no search. The revision of
 a write or linearizable read must not be below that of any such response before its request. A read's content must be
-that of its revision (`chaos.simulation.model`). A repeated write must get its first result.
+that of its revision (`chaos.simulation.model`). A repeated write must get its first result. An ID must be
+above all IDs that were returned before its request.
 """
 
 from __future__ import annotations
@@ -46,6 +47,7 @@ class Operation:
     revision: int | None = None
     result: dict[str, Any] = field(default_factory=dict)
     level: str = "linearizable"
+    highest_id_before: int = 0
 
 
 def _check(step: Callable[..., None], *arguments: Any) -> None:
@@ -97,6 +99,7 @@ class Checker:
         self.repeated = 0
         self.reads = 0
         self._moment = 0
+        self._highest_id = 0
         self._leaders: dict[int, str] = {}
         self._lost: list[Operation] = []  # acknowledged in an older epoch, and missing in this one
         self._floor: list[tuple[int, int]] = [(0, 0)]  # (moment, highest revision returned up to then), both increasing
@@ -171,7 +174,7 @@ class Checker:
 
     def ask(self, client: str, kind: str, now_s: float, **details: Any) -> Operation:
         self._moment += 1
-        operation = Operation(client, kind, self._moment, now_s, details)
+        operation = Operation(client, kind, self._moment, now_s, details, highest_id_before=self._highest_id)
         self.operations.append(operation)
         return operation
 
@@ -186,10 +189,24 @@ class Checker:
         before = self._floor_at(operation.asked)
         if revision < before or (operation.kind == "create" and revision == before):
             raise Violation(f"{operation.client}: {operation.kind} got revision {revision} after {before} was returned")
+        self._check_id_order(operation)
         self.acknowledged += 1
         self._raise_floor(revision)
         if not self._written or revision > self._written[-1][1]:
             self._written.append((now_s, revision))
+
+    def _check_id_order(self, operation: Operation) -> None:
+        if operation.kind == "allocate":
+            first, last = operation.result["first"], operation.result["last"]
+            if last - first + 1 != operation.details["count"]:
+                raise Violation(f"{operation.client} got the IDs {first} to {last} for {operation.details['count']}")
+        elif operation.kind == "create":
+            first = last = operation.result["number"]
+        else:
+            return
+        if first <= operation.highest_id_before:
+            raise Violation(f"{operation.client} got ID {first} after {operation.highest_id_before} was returned")
+        self._highest_id = max(self._highest_id, last)
 
     def _check_repeated(self, operation: Operation, result: dict[str, Any]) -> None:
         self.repeated += 1

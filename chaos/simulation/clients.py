@@ -105,6 +105,7 @@ class ApiClient(Caller):
             self._read_bounded,
             self._read_stale,
             self._allocate,
+            self._allocate_without_keys,
             self._delete,
             self._repeat,
         ]
@@ -187,6 +188,15 @@ class ApiClient(Caller):
     async def _allocate(self) -> None:
         count = self.world.random.randint(1, 5)
         await self._write("allocate", [{"op": "allocate_ids", "count": count}], [{"count": count}])
+
+    async def _allocate_without_keys(self) -> None:
+        """Send several allocations at once, so that the leader may merge them. A retry only leaves a gap."""
+        await asyncio.gather(*(self._allocate_without_key() for _ in range(self.world.random.randint(1, 4))))
+
+    async def _allocate_without_key(self) -> None:
+        count = self.world.random.randint(1, 5)
+        operation = self.world.checker.ask(self.name, "allocate", self.world.now, count=count, request=None)
+        await self._propose([{"op": "allocate_ids", "count": count, "actor": self._actor}], [operation])
 
     # -- reads ----------------------------------------------------------------------------------------------------
 

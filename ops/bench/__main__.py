@@ -1,6 +1,6 @@
 """`make bench`: measure against an earlier release, etcd and Glance, and hold the figures against targets.
 
-    make bench                     everything, in 45 minutes; QUICK=1: in seven minutes, with one short turn each
+    make bench                     everything, in 65 minutes; QUICK=1: in 15 minutes, with one short turn each
     make bench ARGS="registry --no-rivals --work create"
     make bench ARGS="registry gateway --no-rivals --baseline d10d4f1"
     make bench ARGS=calls          the Python calls for each kind of request, beside the last release
@@ -14,6 +14,8 @@
     make bench ARGS=wan            drain, first copy and prefetch on four slow links, beside plain TCP; needs root
     make bench ARGS="wan --link dsl --work drain"
     make bench ARGS=faults         the longest pause of writes under nine faults, beside etcd; needs root
+    make bench ARGS=overload       useful throughput and p99 for 8 to 2,048 clients, beside etcd; 20 minutes
+    make bench ARGS="overload --only-ours --work id"
 
 The earlier release runs with its own dependencies on the same Python. The last line ends with PASS, MISSED (a target;
 expect that on two cores), INCOMPLETE (a target was not measured) or FAIL (an error or a wrong answer). Only FAIL
@@ -34,7 +36,7 @@ from functools import partial
 
 from chaos.checkout import commit
 from chaos.cluster.wan.profiles import PROFILES
-from ops.bench import baseline, data, etcd, glance, parts, report, targets, wan
+from ops.bench import baseline, data, etcd, glance, overload, parts, report, targets, wan
 from ops.bench.dedup import run as dedup
 from ops.bench.faults import run as faults
 from ops.bench.load import Missing
@@ -66,7 +68,7 @@ def _parser() -> argparse.ArgumentParser:
         prog="python -m ops.bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     works = [*dict.fromkeys(work.key for work, _ in (*targets.REGISTRY, *targets.GATEWAY)), *dedup.WORKS]
-    works += [*wan.WORKS, *faults.WORKS]
+    works += [*wan.WORKS, *faults.WORKS, overload.LIGHT]
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)}; default: all")
     parser.add_argument("--quick", action="store_true", help="fewer and shorter measurements")
     parser.add_argument("--only-ours", action="store_true", help="run no other system or release")
@@ -107,7 +109,13 @@ def main(arguments: Sequence[str]) -> int:
         return 0
     if options.write:
         try:
-            for mark in (report.BEGIN, report.BEGIN_BACKUPS, report.BEGIN_WAN, report.BEGIN_FAULTS):
+            for mark in (
+                report.BEGIN,
+                report.BEGIN_BACKUPS,
+                report.BEGIN_WAN,
+                report.BEGIN_FAULTS,
+                report.BEGIN_OVERLOAD,
+            ):
                 report.around_generated(report.RESULTS, mark)
         except (OSError, ValueError) as error:
             parser.error(str(error))

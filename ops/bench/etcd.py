@@ -161,7 +161,7 @@ async def running() -> AsyncIterator[System[Grpc]]:
         connection.close()
         works = {
             load.CREATE: requests.put, load.CREATE_BATCH: requests.put_batch, load.ID: requests.allocate,
-            load.READ: requests.read, load.SHARED_IDS: requests.allocate,
+            load.KEYED_ID: requests.allocate, load.READ: requests.read, load.SHARED_IDS: requests.allocate,
         }  # fmt: skip
         yield System(NAME, version(program), members, requests.connect, works)
 

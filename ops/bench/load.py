@@ -47,6 +47,7 @@ class Work:
 
 CREATE, CREATE_BATCH = Work("create", "create"), Work("batch", f"create in batches of {BATCH}", BATCH)
 ID, READ = Work("id", "ID"), Work("read", "linearizable read")
+KEYED_ID = Work("keyed-id", "ID with an idempotency key")
 SHARED_IDS = Work("shared-id", "ID, tasks that share one client")
 GET, LIST, POST = Work("get", "GET"), Work("list", f"list of {LISTED}"), Work("post", "POST")
 GET_UNCACHED, LIST_UNCACHED = Work("get-uncached", "uncached GET"), Work("list-uncached", f"uncached list of {LISTED}")

@@ -31,6 +31,8 @@ from ops.bench import (
     images_api,
     live_image,
     load,
+    overload,
+    overload_figures,
     registry,
     shortcuts,
     targets,
@@ -48,6 +50,9 @@ from ops.soak.runs import kills, many_zones
 Running = Callable[[], AbstractAsyncContextManager[System[Any]]]
 
 _PROFILES = RUN_DIR / "bench" / "calls"
+_OVERLOAD_PLOT = RUN_DIR / "bench" / "overload.svg"
+# The part `overload` measures each load for so many turns: in a full run, for a client's whole cycle of wait and pause.
+_OVERLOAD_TURNS = 8
 _WRITERS = 16
 # The part `slow-disk` lasts as long as so many turns: in a full run, for twenty commits.
 _SLOW_DISK_TURNS = 6
@@ -60,7 +65,7 @@ _STEADY_TURN_S = 10.0
 
 @dataclass(frozen=True)
 class Plan:
-    """The size of a run. `works` restricts the turns, and the parts `dedup`, `wan` and `faults`, by name.
+    """The size of a run. `works` restricts the turns, and the parts `dedup`, `wan`, `faults` and `overload`.
 
     Without `compares`, all other systems are left out; without `has_rivals`, etcd and Glance in the parts for metadata.
     """
@@ -313,6 +318,15 @@ async def failover(plan: Plan, figures: Figures) -> None:
     figures.targets.append(Target(targets.FAILOVER, statistics.median(pauses), targets.FAILOVER_S_MAX, False, note))
 
 
+async def past_saturation(plan: Plan, figures: Figures) -> None:
+    period_s = _OVERLOAD_TURNS * plan.turn_s
+    await overload.measure(figures, plan.works, period_s, compares=plan.compares, has_rivals=plan.has_rivals)
+    if figures.overload:
+        _OVERLOAD_PLOT.parent.mkdir(parents=True, exist_ok=True)
+        _OVERLOAD_PLOT.write_text(overload_figures.plot(figures.overload), encoding="utf-8")
+        print(f"  the plot is in {_OVERLOAD_PLOT}", flush=True)
+
+
 async def pauses_under_faults(plan: Plan, figures: Figures) -> None:
     await faults.measure(figures, plan.works, trials=plan.turns, with_etcd=plan.compares and plan.has_rivals)
 
@@ -333,4 +347,5 @@ PARTS: dict[str, Callable[[Plan, Figures], Awaitable[None]]] = {
     "backups": backups,
     "failover": failover,
     "faults": pauses_under_faults,
+    "overload": past_saturation,
 }

@@ -57,7 +57,8 @@ def _decoded(answer: bytes, kind: type[T]) -> T:
 
 _CREATE = _request("POST", "/images", IMAGE)
 _BATCH = _request("POST", "/batch", {"operations": [{"op": "create_image", **IMAGE}] * BATCH}).split(_BLANK)
-_ID = _request("POST", "/ids", {"count": 1}, **{wire.HEADER_KEY: BLANK_UUID})
+_ID = _request("POST", "/ids", {"count": 1})
+_KEYED_ID = _request("POST", "/ids", {"count": 1}, **{wire.HEADER_KEY: BLANK_UUID})
 _READ = _request("GET", f"/images/{BLANK_UUID}")
 
 
@@ -84,7 +85,10 @@ class _Requests:
             self._numbers.add(result.ok.number)
 
     async def allocate(self, connection: Http) -> None:
-        self._numbers.add(_decoded(await connection.ask(_ID.replace(_BLANK, new_uuid())), _Ids).first)
+        self._numbers.add(_decoded(await connection.ask(_ID), _Ids).first)
+
+    async def allocate_with_key(self, connection: Http) -> None:
+        self._numbers.add(_decoded(await connection.ask(_KEYED_ID.replace(_BLANK, new_uuid())), _Ids).first)
 
     @contextlib.asynccontextmanager
     async def sharing(self) -> AsyncIterator[load.Client]:
@@ -111,7 +115,7 @@ async def system(cluster: Cluster) -> System[Http]:
     connection.close()
     works = {
         load.CREATE: requests.create, load.CREATE_BATCH: requests.create_batch, load.ID: requests.allocate,
-        load.READ: requests.read,
+        load.KEYED_ID: requests.allocate_with_key, load.READ: requests.read,
     }  # fmt: skip
     processes = [cluster.processes[peer] for peer in cluster.peers]
     return System(NAME, commit(), processes, requests.connect, works, shared={load.SHARED_IDS: requests.sharing})

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import math
 import statistics
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from statistics import median_high
 
+from chaos.flood.control import RECOVERY_MAX_S
 from ops.bench.load import (
     CREATE,
     CREATE_BATCH,
     GET,
     GET_UNCACHED,
     ID,
+    KEYED_ID,
     LIST,
     LIST_UNCACHED,
     POST,
@@ -23,17 +26,18 @@ from ops.bench.load import (
     Turn,
     Work,
 )
+from ops.bench.overload_figures import BusyFailover, Curve
 
 # By default that is the second release 0.1.0. Against any other commit, each target is to be no slower.
 BASELINE, BASELINE_COMMIT = "earlier release", "922449c"
 # (work, clients) -> the least ratio of our operations per second to those of that release; None without a target.
 REGISTRY: dict[tuple[Work, int], float | None] = {
-    (READ, 1): None, (READ, 64): 1.5, (ID, 64): 1.5, (CREATE, 1): None, (CREATE, 64): 1.5, (CREATE_BATCH, 16): None,
-    (SHARED_IDS, 64): None,
+    (READ, 1): None, (READ, 64): 1.5, (ID, 64): 1.5, (KEYED_ID, 64): 1.5, (CREATE, 1): None, (CREATE, 64): 1.5,
+    (CREATE_BATCH, 16): None, (SHARED_IDS, 64): None,
 }  # fmt: skip
 TO_ETCD = {
-    (READ, 1): 0.8, (READ, 64): 1.1, (ID, 64): 0.8, (CREATE, 1): 0.4, (CREATE, 64): 0.75, (CREATE_BATCH, 16): 0.35,
-    (SHARED_IDS, 64): 3.0,
+    (READ, 1): 0.8, (READ, 64): 1.1, (ID, 64): 0.9, (KEYED_ID, 64): 0.8, (CREATE, 1): 0.4, (CREATE, 64): 0.75,
+    (CREATE_BATCH, 16): 0.35, (SHARED_IDS, 64): 3.0,
 }  # fmt: skip
 # Reads come first, while all systems have the same number of images.
 GATEWAY: dict[tuple[Work, int], float | None] = {
@@ -51,6 +55,9 @@ GET_BESIDE_SLOW_SYNC_MS_MAX = 200.0
 LEADER_CORES_MAX = 0.2
 FAILOVER = "SIGKILL of the leader to the next write, s"
 FAILOVER_S_MAX = 0.3
+OVERLOADED_TO_PEAK_MIN = 0.7
+# The Python client's default deadline.
+BUSY_FAILOVER_S_MAX = 10.0
 WITHOUT_ELECTION_S_MIN = 3600.0
 WAN_AFTER_BASELINE_S_MAX = 10.0
 WAN_BYTES_TO_UNCOMPRESSED_MAX = 0.4
@@ -60,6 +67,10 @@ WAN_PREFETCH_TO_BASELINE_MIN = 0.8
 def rounded(value: float) -> str:
     """Three significant digits, and all digits before the point."""
     return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"
+
+
+def _or_never(seconds: float | None) -> float:
+    return math.inf if seconds is None else seconds
 
 
 def median(turns: Sequence[Turn]) -> Turn:
@@ -225,6 +236,8 @@ class Figures:
     costs: list[Cost] = field(default_factory=list)
     wan: list[WanTransfer] = field(default_factory=list)
     pauses: list[FaultPauses] = field(default_factory=list)
+    overload: list[Curve] = field(default_factory=list)
+    busy_failover: BusyFailover | None = None
     # Python calls for one operation: by work and role of the server, then by release, ours first.
     calls: dict[tuple[Work, str], dict[str, float]] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
@@ -260,12 +273,24 @@ class Figures:
         costs = [Target(one.what, one.ratio, one.limit, one.is_minimum) for one in self.costs if one.limit is not None]
         wan = [target for transfer in self.wan for target in transfer.targets]
         pauses = [fault.target for fault in self.pauses]
+        measured = [*self.targets, *costs, *wan, *pauses, *self._overload_targets()]
         if not self.load_s:
-            return [*self.targets, *costs, *wan, *pauses]
+            return measured
         is_decided = self.elections or self.load_s >= WITHOUT_ELECTION_S_MIN
         note = f"{self.elections} in {self.load_s:.0f} s of load"
         elections = Target("unplanned elections in an hour", self.elections if is_decided else None, 0, False, note)
-        return [*self.targets, *costs, *wan, *pauses, elections]
+        return [*measured, elections]
+
+    def _overload_targets(self) -> Iterator[Target]:
+        """The first curve of each work is ours. Throughput that never recovers misses its target."""
+        for curve in self.overload:
+            if curve.system == self.overload[0].system:
+                what = f"{curve.work} under overload"
+                yield Target(f"{what}: lowest throughput ÷ peak", curve.lowest_ratio, OVERLOADED_TO_PEAK_MIN, True)
+                yield Target(f"{what}: recovery, s", _or_never(curve.recovery_s), RECOVERY_MAX_S, False)
+        if (failover := self.busy_failover) is not None:
+            what = f"{failover.clients} light clients on busy cores: recovery after a leader's death, s"
+            yield Target(what, _or_never(failover.recovery_s), BUSY_FAILOVER_S_MAX, False)
 
     def verdict(self) -> str:
         """One line. It ends with PASS only if there was no error, and every target was measured and reached."""

@@ -76,7 +76,8 @@ class RegistryAdmission(Admission):
             self._running.release(owner)
             context.running -= 1
             context.release_body_memory(request)
-            context.waiting.leave_bulk(request)
+            if route.name in BULK_ROUTES:
+                context.waiting.leave_bulk(request)
 
     def respond_over_budget(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
         reason = "this client has too many unread responses (limits.answers_max_bytes)"

@@ -61,6 +61,8 @@ _ORIGIN_HEADERS: tuple[tuple[Literal["zone", "gateway"], str], ...] = (
     ("gateway", wire.HEADER_GATEWAY),
 )
 _ACTOR_BYTES_MAX = 255
+# A body of this size takes less memory than the rest of its request, so it needs no reservation.
+_TINY_BODY_BYTES = 1024
 LEADER_DEADLINE: ContextVar[float | None] = ContextVar("patience", default=None)
 """The deadline until which the current request may wait for a leader, over all its attempts; None for the default."""
 _PAGE_STEP_ROWS = 50
@@ -345,10 +347,15 @@ class Context:
             return b""
         max_bytes = self.limits.body_bytes_max
         is_compressed = compressed.is_compressed(request)
+        caller = self.caller(request)
+        is_bulk = caller.route in BULK_ROUTES
+        is_tiny = has_small_body_arrived(request) and request.content.total_bytes <= _TINY_BODY_BYTES
+        if is_tiny and not (is_compressed or is_bulk):
+            data = request[_BODY] = request.content.read_nowait()
+            return data
         self._reserve_body_memory(request, min(request.content_length or max_bytes, max_bytes))
         data = await self._receive(request)
-        caller = self.caller(request)
-        if caller.route in BULK_ROUTES and not self.follows:
+        if is_bulk and not self.follows:
             await self.waiting.enter_bulk(request, caller.subject.key)
         if is_compressed:
             self._reserve_body_memory(request, max_bytes)
@@ -441,7 +448,7 @@ class Context:
         subject = caller.subject
         if caller.route in BULK_ROUTES:
             await self._wait_for_capacity(request)
-        self.refuse_revoked(request)  # the body may have taken long to arrive
+        self._refuse_revoked(subject, caller.issued_us)  # the body may have taken long to arrive
         if restricted := self.restricted_zone(request):
             rights.check_restricted_route(restricted, caller.route)
         try:
@@ -582,8 +589,8 @@ def _note_results(request: web.Request, results: Sequence[Any]) -> None:
     refusals = [result["error"] for result in inner if "error" in result]
     if len(results) > 1:
         note(request, operations=len(results), refused=len(refusals) or None)
-    elif not refusals:
-        note(request, image=inner[0]["ok"].get("uuid"))
+    elif not refusals and "uuid" in inner[0]["ok"]:
+        note(request, image=inner[0]["ok"]["uuid"])
     if refusals:
         outcome = "refused" if len(refusals) == len(results) else "changed"
         note(request, outcome=outcome, code=refusals[0]["code"], reason=refusals[0]["message"])

@@ -9,6 +9,7 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api import rights
+from raftreg.api.allocation_log import AllocationLog
 from raftreg.api.batch_order import BatchOrder
 from raftreg.api.bodies import Binary, Body
 from raftreg.api.context import Caller, Context, Unchecked
@@ -87,6 +88,7 @@ class Zones:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._order = BatchOrder()
+        self._allocation_log = AllocationLog()
 
     def routes(self) -> list[web.RouteDef]:
         prefix = wire.PREFIX
@@ -160,7 +162,10 @@ class Zones:
         count = (await context.body(request, IdsBody)).count
         if not 0 < count <= context.limits.id_count_max:
             raise errors.BadRequest(f"count must be 1 to {context.limits.id_count_max}, not {count}")
-        return await context.write(request, {"op": "allocate_ids", "count": count}, 201)
+        allocated = await context.propose(request, {"op": "allocate_ids", "count": count})
+        if wire.HEADER_KEY not in request.headers:
+            self._allocation_log.record(request, context.caller(request).subject.key)
+        return context.respond(request, allocated, 201)
 
     async def blocks(self, request: web.Request) -> web.Response:
         """Respond with a page of ID blocks, ordered by number: {"blocks", "next"}. For operators and voters.

@@ -42,8 +42,11 @@ _unused_ids: list[str] = []
 
 def notes_of(request: web.BaseRequest) -> dict[str, Any]:
     """Return the mutable dictionary of fields for the request's log line."""
-    notes: dict[str, Any] = request.setdefault(_NOTES, {})
-    return notes
+    try:
+        return request[_NOTES]
+    except KeyError:
+        request[_NOTES] = {}
+        return request[_NOTES]
 
 
 def note(request: web.BaseRequest, **fields: object) -> None:
@@ -51,6 +54,11 @@ def note(request: web.BaseRequest, **fields: object) -> None:
     status.
     """
     notes_of(request).update(fields)
+
+
+def skip_line(request: web.BaseRequest) -> None:
+    """Leave a request out of the log if it succeeds."""
+    notes_of(request)["skipped"] = True
 
 
 def note_incomplete(request: web.BaseRequest, reason: str) -> None:
@@ -100,7 +108,11 @@ class RequestLog:
         self._reads = reads
 
     def log_response(self, request: web.Request, response: web.StreamResponse, began: float) -> None:
-        is_plain_read = request.method in _READS and response.status < 400 and "broken" not in notes_of(request)
+        notes = notes_of(request)
+        has_succeeded = response.status < 400 and "broken" not in notes
+        if notes.pop("skipped", False) and has_succeeded:
+            return
+        is_plain_read = request.method in _READS and has_succeeded
         if not is_plain_read or logs.REQUESTS.isEnabledFor(logging.DEBUG):
             self._write(request, response, began)
 

@@ -25,6 +25,7 @@ class LevelProposer:
     def __init__(self, peer: Peer) -> None:
         self._peer = peer
         self._initial = min(peer.store.identity.initial_level, tables.FEATURE_LEVEL)
+        self._is_settled = False  # whether the level is past the need for adaptation; it never falls
 
     async def run(self) -> None:
         """Raise a new cluster to its initial feature level if this peer leads. Return once that level is in force."""
@@ -52,14 +53,16 @@ class LevelProposer:
         """Replicate commands as `Proposer.propose` does. First raise a new cluster to its initial feature level, or
         convert the commands to the first release's format where that is needed.
         """
-        head = self._head()
         propose = self._peer.proposer.propose
-        if head.level < self._initial:
-            levels = range(head.level + 1, self._initial + 1)
-            raises: list[Command] = [{"op": "raise_level", "actor": {}, "level": level} for level in levels]
-            await propose(raises, deadline_s=deadline_s, patience=patience)
-        elif head.is_first_release or (head.format == 1 and self._has_voter_of_first_release()):
-            commands = list(map(first_release.without_later_fields, commands))
+        if not self._is_settled:
+            head = self._head()
+            self._is_settled = head.level >= max(self._initial, 2)
+            if head.level < self._initial:
+                levels = range(head.level + 1, self._initial + 1)
+                raises: list[Command] = [{"op": "raise_level", "actor": {}, "level": level} for level in levels]
+                await propose(raises, deadline_s=deadline_s, patience=patience)
+            elif head.is_first_release or (head.format == 1 and self._has_voter_of_first_release()):
+                commands = list(map(first_release.without_later_fields, commands))
         if not commands:
             return []
         return await propose(commands, deadline_s=deadline_s, patience=patience, is_abandoned=is_abandoned)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import cast
@@ -92,7 +92,7 @@ def in_fair_order(waiting: Sequence[Submission]) -> list[Submission]:
     The callers of single commands take turns. So a lease or a light caller waits neither for the backlogs of all zones
     nor for a flood of another caller, and the backlogs still advance.
     """
-    earlier: Counter[str] = Counter()
+    earlier: defaultdict[str, int] = defaultdict(int)
 
     def rank(submission: Submission) -> tuple[bool, int]:
         if submission.is_bulk:

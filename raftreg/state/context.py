@@ -1,8 +1,8 @@
 """The context through which commands read and write the state while a log entry is applied. It keeps the state's digest
 up to date.
 
-The head, sessions, projects and compact listing indexes are written once per entry, however many commands it has. All
-other rows are written when they change.
+The head, sessions, projects, accounts of idempotency keys and compact listing indexes are written once per entry,
+however many commands it has. All other rows are written when they change.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from raftreg.state.encoding.tables import (
     RowWatch,
     View,
     change_key,
+    key_account_key,
     new_project,
     pack,
     prefix_end,
@@ -97,6 +98,7 @@ class Context:
         "_delete",
         "_epoch",
         "_jumped",
+        "_key_accounts",
         "_projects",
         "_put",
         "_reindexed",
@@ -127,6 +129,7 @@ class Context:
         self._changed_sessions: set[str] = set()
         self._projects: dict[str, Project] = {}
         self._changed_projects: set[str] = set()
+        self._key_accounts: dict[str, int] = {}
         self._reindexed: dict[int, tuple[Image | None, Image | None]] = {}
 
     def _use(self, view: View) -> None:
@@ -169,13 +172,18 @@ class Context:
         self.head.time_us = now_us
 
     def close(self, index: int) -> None:
-        """Finish the entry at `index`: write the changed sessions, projects and listing indexes, and the head row."""
+        """Finish the entry at `index`: write the rows that are written once per entry."""
         for session in sorted(self._changed_sessions):
             row = self._sessions[session]
             assert row is not None
             self.put(session_key(session), pack(row))
         for project in sorted(self._changed_projects):
             self._write_project(self._projects[project])
+        for account, keys in self._key_accounts.items():
+            if keys:
+                self.put(key_account_key(account), pack((account, keys)))
+            else:
+                self.delete(key_account_key(account))
         if self._reindexed:
             self._write_listings()
         self.head.applied = index
@@ -355,6 +363,19 @@ class Context:
             self.insert(key, packed)
         else:
             self.replace(key, old, packed)
+
+    # -- accounts of idempotency keys (`raftreg.state.key_shares`) -------------------------------------------------
+
+    def keys_of(self, account: str) -> int:
+        """Return the number of stored idempotency keys that are charged to an account."""
+        if account in self._key_accounts:
+            return self._key_accounts[account]
+        row = self.row(key_account_key(account))
+        return 0 if row is None else int(row[1])
+
+    def charge_keys(self, account: str, keys: int) -> None:
+        """Add `keys` to an account, or subtract them if negative. An account without keys has no row."""
+        self._key_accounts[account] = self.keys_of(account) + keys
 
     # -- counters -------------------------------------------------------------------------------------------------
 

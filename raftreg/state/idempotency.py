@@ -170,7 +170,7 @@ def _remember(ctx: Context, name: bytes, row: IdempotencyRow) -> None:
     ctx.put_derived(KEYS_BY_AGE + u64(row.time) + name)
     ctx.head.keys += 1
     if row.account is not None:
-        key_shares.charge(ctx, row.account, 1)
+        ctx.charge_keys(row.account, 1)
 
 
 def _forget(ctx: Context, name: bytes, row: IdempotencyRow) -> None:
@@ -178,4 +178,4 @@ def _forget(ctx: Context, name: bytes, row: IdempotencyRow) -> None:
     ctx.delete_derived(KEYS_BY_AGE + u64(row.time) + name)
     ctx.head.keys -= 1
     if row.account is not None:
-        key_shares.charge(ctx, row.account, -1)
+        ctx.charge_keys(row.account, -1)

@@ -18,10 +18,8 @@ from raftreg.state.context import Context, Refused
 from raftreg.state.encoding.tables import (
     KEY_ACCOUNTS,
     View,
-    pack,
     prefix_end,
     read_shared_head,
-    scope_value,
     unpack_row,
 )
 from raftreg.state.schema import Actor, Command
@@ -47,26 +45,18 @@ def choose_account(ctx: Context, command: Command) -> str:
     """Return the account that has capacity for the command's new idempotency key. Raises Refused if there is none."""
     actor: Actor = command.get("actor") or {}
     certificate = actor.get("certificate") or ""
-    held = _held(ctx, certificate)
+    held = ctx.keys_of(certificate)
     if held < limits.IDEMPOTENCY_ROWS_MAX - ctx.head.keys:
         return certificate
     if actor.get("admin") or command["op"] in _BLOCK_OPS:
         reserve = f"{certificate} ({command['op']})"
-        if _held(ctx, reserve) < limits.IDEMPOTENCY_ROWS_MAX // limits.IDEMPOTENCY_RESERVE_DIVISOR:
+        if ctx.keys_of(reserve) < limits.IDEMPOTENCY_ROWS_MAX // limits.IDEMPOTENCY_RESERVE_DIVISOR:
             return reserve
     raise Refused(
         "too_many_keys",
         f"{certificate} has used up its share of the idempotency keys: it holds {held}, and each is kept for "
         f"{limits.IDEMPOTENCY_RETENTION_US // _HOUR_US} hours. {REMEDY}",
     )
-
-
-def charge(ctx: Context, account: str, keys: int) -> None:
-    """Add `keys` to an account, or subtract them if negative. An account without keys has no row."""
-    if held := _held(ctx, account) + keys:
-        ctx.put(_row_key(account), pack((account, held)))
-    else:
-        ctx.delete(_row_key(account))
 
 
 def accounts(view: View) -> list[Account]:
@@ -83,12 +73,3 @@ def share_of(view: View, account: Account) -> int:
     """Return how many idempotency keys a certificate can hold if the keys of all other callers stay as they are."""
     others = read_shared_head(view).keys - account.keys
     return max(0, limits.IDEMPOTENCY_ROWS_MAX - others + 1) // 2
-
-
-def _held(ctx: Context, account: str) -> int:
-    row = ctx.row(_row_key(account))
-    return 0 if row is None else Account(*row).keys
-
-
-def _row_key(account: str) -> bytes:
-    return KEY_ACCOUNTS + scope_value(account)

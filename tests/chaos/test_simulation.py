@@ -27,6 +27,7 @@ MISSED_BY = {
     "reads-return-the-state": (0, 3),
     "keys-are-remembered": (0, 3),
     "keys-belong-to-callers": (0, 3),
+    "merged-allocations-are-divided": (0, 3),
     "dates-are-of-the-majority": (40, 3),
     "sessions-apply-once": (45, 3),
     "keys-outlive-clock-jumps": (40, 3),

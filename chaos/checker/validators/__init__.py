@@ -12,6 +12,7 @@ peers       all peers hold the same state
 groups      each gateway of a zone serves all images, and files have enough copies
 servers     P12: a server that was reported safe can be restored
 catch_up    P13: a connected zone catches up in time
+overload    P14: useful throughput holds during and after overload
 availability  healthy parts keep serving during a gray fault
 night       under heavy load, no request fails unless its gateway is killed
 dedup       each zone serves replicated backups from its own data store

@@ -214,6 +214,10 @@ def project_key(project: str) -> bytes:
     return PROJECTS + scope_value(project)
 
 
+def key_account_key(account: str) -> bytes:
+    return KEY_ACCOUNTS + scope_value(account)
+
+
 def metadef_key(namespace: str) -> bytes:
     return METADEFS + namespace.encode()
 

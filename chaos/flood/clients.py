@@ -15,13 +15,12 @@ import random
 import resource
 import sys
 import time
-import uuid
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import uvloop
 
-from raftreg.client import Client, client_ssl_context
+from raftreg.client import Client, client_ssl_context, new_key
 from raftreg.errors import RegistryError
 
 BATCH_IMAGES = 100
@@ -99,7 +98,7 @@ class _Clients:
     async def _call(self, client: Client) -> int:
         if self._job.work == "id":
             return (await client.allocate_ids())[0]
-        key = uuid.uuid4().hex
+        key = new_key()
         operations: Any = [
             {"op": "create_image", "key": f"{key}-{position}", "attributes": _ATTRIBUTES}
             for position in range(BATCH_IMAGES)

@@ -69,7 +69,7 @@ def _continue_numbers(epoch: int, _id_floor: int | None, now_us: int, _age_us: i
 def _all_begin_at_first(merged: MergedAllocations, ok: Any) -> None:
     for member, count in zip(merged.members, merged._counts, strict=True):
         if not member.future.done():
-            member.future.set_result([{"ok": {**ok, "last": ok["first"] + count - 1}}])
+            member.future.set_result([{"ok": ok | {"last": ok["first"] + count - 1}}])
 
 
 def _invented(view: Any, ref: Any) -> Any:

@@ -52,6 +52,7 @@ class _BareFlood(Flood):
         super().__init__(())
         self._system = system
         self._work = work
+        self.refusal = "none"
         self._tasks: list[asyncio.Task[None]] = []
 
     async def resize(self, count: int) -> None:
@@ -69,7 +70,8 @@ class _BareFlood(Flood):
                 try:
                     await self._system.requests[self._work](connection)
                     error = None if time.monotonic() - began <= _DEADLINE_S else "overloaded"
-                except WrongAnswer:
+                except WrongAnswer as refusal:
+                    self.refusal = str(refusal)
                     error = "overloaded"
                 self.calls.append(Call(began, time.monotonic(), error, 0, client))
 
@@ -108,6 +110,7 @@ async def _measure_etcd(figures: Figures, work: Work, period_s: float) -> None:
         flood = _BareFlood(system, work)
         try:
             figures.overload.append(await _curve(flood, work, system.name, period_s))
+            print(f"  {work.name}, {system}: last refusal: {flood.refusal}", flush=True)
         finally:
             await flood.resize(0)
 
@@ -135,6 +138,7 @@ async def _curve(flood: Flood, work: Work, system: str, period_s: float) -> Curv
     await flood.resize(max(levels[:-1], key=lambda level: level.per_s).clients)
     await asyncio.sleep(period_s)
     after = await _level(flood, work, flood.clients, period_s)
+    print(f"  {work.name}, {system}: after the fall, {after}", flush=True)
     recovery_s = _recovery_s(flood.calls, fell_at, after.per_s / work.operations, window_s=1.0)
     return Curve(work.name, system, levels, after, recovery_s)
 

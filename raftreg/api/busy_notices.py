@@ -27,7 +27,7 @@ FIRST_NOTICE_S = 0.3
 The client of release 0.5.0 needs every notice at this interval.
 """
 # After a notice, later clients accept a longer silence.
-_NEXT_NOTICE_S = BUSY_SILENCE_S / 2
+_NEXT_NOTICE_S = 0.75 * BUSY_SILENCE_S
 _CHECK_EVERY_S = 0.05
 _NOTICE = b"HTTP/1.1 102 Processing\r\n\r\n"
 # Requests wait even before they are parsed, so the headers are searched in the first bytes of the input.

@@ -188,18 +188,21 @@ def is_body_sender(task: asyncio.Task[Any]) -> bool:
 class _NoticingProtocol(ResponseHandler):
     """A client protocol that reports the interim response `102 Processing`, which aiohttp skips silently."""
 
-    on_processing: Callable[[], None] | None = None
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__(loop)
+        self.listeners: list[Callable[[], None]] = []
 
     def feed_data(self, data: tuple[RawResponseMessage, aiohttp.StreamReader], size: int = 0) -> None:
-        if data[0].code == HTTPStatus.PROCESSING and self.on_processing is not None:
-            self.on_processing()
+        if data[0].code == HTTPStatus.PROCESSING:
+            for listener in self.listeners:
+                listener()
         super().feed_data(data, size)
 
 
 def on_processing(protocol: ClientProtocol, listener: Callable[[], None]) -> None:
     """Call `listener` for each response `102 Processing` on a connection of an `ExtensibleConnector`."""
     assert isinstance(protocol, _NoticingProtocol)
-    protocol.on_processing = listener
+    protocol.listeners.append(listener)
 
 
 class ExtensibleConnector(aiohttp.TCPConnector):
@@ -208,7 +211,7 @@ class ExtensibleConnector(aiohttp.TCPConnector):
     def __init__(self, tls: ssl.SSLContext | None, **options: Any) -> None:
         super().__init__(ssl=True, **options)
         self._tls = tls
-        self._factory = partial(_NoticingProtocol, loop=self._loop)
+        self._factory = partial[ResponseHandler](_NoticingProtocol, loop=self._loop)
 
     async def dial(
         self, request: aiohttp.ClientRequest, timeout: aiohttp.ClientTimeout, open_connection: OpenConnection

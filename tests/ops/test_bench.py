@@ -31,6 +31,7 @@ from ops.bench import (
     wrk,
 )
 from ops.bench.load import Missing, Numbers, Turn
+from ops.bench.overload_figures import RELEASED_CLIENT, Curve, Level
 from ops.bench.targets import BASELINE, Comparison, Figures, Target
 from ops.measure.connections import C, Grpc, Http, WrongAnswer
 from ops.soak import peers
@@ -280,3 +281,33 @@ async def test_a_create_stays_within_its_python_calls_and_every_request_is_count
     assert [target.result for target in figures.targets] == ["reached"]
     assert len(figures.calls) == 13
     assert all(calls["ours"] > 10 for calls in figures.calls.values())
+
+
+def curve(system, rates, after, recovery_s=1.0):
+    levels = [Level(8 * 4**step, per_s, 10.0 * step, 0, 1, 50) for step, per_s in enumerate(rates)]
+    return Curve("ID", system, levels, dataclasses.replace(levels[1], per_s=after), recovery_s)
+
+
+@pytest.mark.parametrize(
+    ("ours", "verdict"),
+    [
+        (curve("ours", [100, 1000, 800], 900), "PASS"),
+        (curve("ours", [100, 1000, 600], 900), "MISSED"),
+        (curve("ours", [100, 1000, 800], 600), "MISSED"),
+        (curve("ours", [100, 1000, 800], 900, recovery_s=None), "MISSED"),
+        (curve("ours", [0, 0, 0], 0), "MISSED"),
+    ],
+    ids=["level", "collapse", "low after the fall", "no recovery", "nothing served"],
+)
+def test_only_our_own_curve_past_its_peak_decides_the_targets_of_overload(ours, verdict):
+    assert Figures(overload=[ours, curve("etcd", [5000, 10, 10], 10)]).verdict().endswith(verdict)
+
+
+def test_the_curves_of_overload_are_written_without_the_last_release(tmp_path):
+    page = tmp_path / "performance.md"
+    page.write_text(f"{report.BEGIN_OVERLOAD}{report.END}")
+    curves = [curve(system, [100, 1000, 800], 900) for system in ("ours", RELEASED_CLIENT, "etcd")]
+    report.write(Figures(overload=curves), "this run", page)
+    assert "| ID | ours | 1,000 | 32 | 0.80 | 1.0 | 1 | 50 |" in page.read_text()
+    assert RELEASED_CLIENT not in page.read_text()
+    assert len(ElementTree.parse(tmp_path / "overload.svg").findall(".//{*}polyline")) == 4

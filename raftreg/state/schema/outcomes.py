@@ -192,6 +192,7 @@ class KeysExpired(_Revised):
     keys: int
 
 
+@final
 class RulesApplied(_Revised):
     """The result of one step of applying the replication rules.
 

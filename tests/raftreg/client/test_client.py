@@ -68,8 +68,24 @@ async def test_a_write_with_a_key_is_repeated_after_a_lost_answer_and_applied_on
         for expected in range(before + 1, before + 6):
             first_asks(client, lossy)
             client.endpoints.preferred.unhealthy_until = 0.0
-            assert await client.allocate_ids(1) == (expected, expected)
+            assert await client.allocate_ids(1, key=new_key()) == (expected, expected)
         assert swallow.passed == 5
+
+
+async def test_an_allocation_without_a_key_is_repeated_after_a_lost_answer_and_leaves_a_gap(plain: Registry) -> None:
+    async with server(Swallower(plain.url("a"))) as lossy, Client([lossy, plain.url("a")]) as client:
+        first_asks(client, lossy)
+        assert await client.allocate_ids(10) == (11, 20)
+
+
+async def test_a_program_can_repeat_a_failed_allocation_with_the_key_in_its_error(plain: Registry) -> None:
+    async with server(Swallower(plain.url("a"))) as lossy, Client([lossy], deadline_s=0.3) as client:
+        with pytest.raises(errors.OutcomeUnknown, match="only leaves a gap") as unknown:
+            await client.allocate_ids()
+    async with Client([plain.url("a")]) as client:
+        highest = (await client.allocate_ids())[1]
+        repeated = [await client.allocate_ids(key=unknown.value.details["key"]) for _ in range(2)]
+    assert repeated == [(highest + 1, highest + 1)] * 2
 
 
 async def test_a_write_without_a_key_is_sent_once_and_may_raise_outcome_unknown(plain: Registry) -> None:

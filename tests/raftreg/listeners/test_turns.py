@@ -25,6 +25,25 @@ async def test_a_caller_begins_before_a_flood_of_another_is_over() -> None:
     assert begun.count("flood") == 100
 
 
+@pytest.mark.parametrize(("callers", "tasks_each"), [(200, 1), (50, 8), (3, 100)])
+async def test_all_callers_together_are_limited_in_each_iteration_and_take_turns(callers, tasks_each):
+    turns = Turns(4, overall_max=10)
+    begun = []
+
+    async def work(caller):
+        await turns.begin(caller)
+        begun.append(caller)
+
+    tasks = [asyncio.create_task(work(f"{caller}")) for caller in range(callers) for _ in range(tasks_each)]
+    per_iteration = []
+    while not all(task.done() for task in tasks):
+        before = len(begun)
+        await asyncio.sleep(0)
+        per_iteration.append(len(begun) - before)
+    assert max(per_iteration) < 10 + 4
+    assert len(set(begun[: 4 * callers + 10])) == callers
+
+
 async def test_work_whose_client_has_gone_takes_no_turn() -> None:
     turns = Turns(1)
     tasks = [asyncio.create_task(turns.begin("a")) for _ in range(4)]

@@ -64,7 +64,7 @@ def populated(view: View, *, validate: bool = False) -> Life:
     life.do(update(11, set_members={"p2": {"status": "accepted"}}))
     life.do({"op": "set_quota", "project": "demo", "images_max": 100})
     life.do(*RAISES)
-    life.do({"op": "set_rule", "name": "twice", "rule": {"copies": 2}})
+    life.do({"op": "set_rule", "name": "twice", "rule": {"copies": 2}, "key": "with an account"})
     life.do({"op": "revoke_certificates", "role": "client", "name": "app", "issued_until": 1, "signature": b"s"})
     life.do({"op": "set_metadef", "namespace": "OS::Compute::Hypervisor", "definition": {}})
     life.do(imported("from Glance", properties={"image_type": "backup", "instance_uuid": "web"}))

@@ -46,6 +46,19 @@ def test_work_times_out_after_its_progress_ends_or_at_its_deadline(progress_s, t
         assert expires_s <= loop.now <= 1.06 * expires_s
 
 
+def test_time_in_which_the_own_event_loop_was_blocked_is_no_silence_of_the_other_end():
+    async def work():
+        async with IdleTimeout(lambda: 2):
+            loop.now += 5
+            await asyncio.sleep(1000)
+
+    with asyncio.Runner(loop_factory=SkippingLoop) as runner:
+        loop = runner.get_loop()
+        with pytest.raises(TimeoutError):
+            runner.run(work())
+        assert 6 < loop.now <= 7
+
+
 @pytest.mark.parametrize(("round_trip_s", "deadline_s"), [(0.02, 5), (1.5, 27), (100, 3 * STALL_MAX_S)])
 def test_only_a_long_round_trip_extends_a_deadline(round_trip_s, deadline_s):
     paths = Paths()

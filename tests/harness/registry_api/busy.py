@@ -1,0 +1,14 @@
+"""Makes a real leader busy: it accepts writes and keeps its leadership, but they stay in its queue."""
+
+import contextlib
+
+
+@contextlib.contextmanager
+def stalled_log(peer):
+    may_date = peer.proposer._may_date
+    peer.proposer._may_date = lambda: False
+    try:
+        yield
+    finally:
+        peer.proposer._may_date = may_date
+        peer.proposer._wake()

@@ -1,0 +1,154 @@
+"""P14 at a peer: waits are bounded, refusals are early and definite, and light callers are still served."""
+
+import asyncio
+import contextlib
+from dataclasses import replace
+
+import pytest
+
+from raftreg.api import busy_notices, waiting
+from raftreg.config import Limits
+from raftreg.credentials.certificates import api_client_context
+from raftreg.listeners.intake import Intake
+from raftreg.protocol import wire
+from raftreg.state import commands, queries
+from tests.harness.gateway import until
+from tests.harness.registry import registry
+from tests.harness.registry_api.busy import stalled_log
+
+pytestmark = pytest.mark.slow
+
+# Two of these batches fill a log entry.
+SMALL_ENTRIES = replace(Limits(), entry_commands_max=16, batch_operations_max=8, session_operations_max=8)
+BATCH = {"operations": [{"op": "create_image"}] * 8}
+PATIENT = {wire.HEADER_WAIT_MS: "10000"}
+NOTICE = b"HTTP/1.1 102 Processing\r\n"
+
+
+def counts(peer):
+    return queries.counts(peer.store.view())
+
+
+@contextlib.asynccontextmanager
+async def allocating(cluster, headers, at="a", unsent=0):
+    """Send an allocation on a connection of its own, without the last `unsent` bytes."""
+    host, port = cluster.url(at).removeprefix("https://").split(":")
+    reader, writer = await asyncio.open_connection(host, port, ssl=api_client_context(cluster.tls("app")))
+    body = b'{"count": 1}'
+    lines = [f"POST {wire.PREFIX}/ids HTTP/1.1", "Host: peer", f"Content-Length: {len(body)}"]
+    head = "\r\n".join([*lines, *(f"{name}: {value}" for name, value in headers.items()), "", ""])
+    writer.write(head.encode() + body[: len(body) - unsent])
+    try:
+        yield reader
+    finally:
+        writer.transport.abort()
+
+
+async def first_line(reader, timeout_s):
+    with contextlib.suppress(TimeoutError):
+        return await asyncio.wait_for(reader.readline(), timeout_s)
+
+
+async def test_batches_that_wait_too_long_are_refused_undecoded_while_other_callers_are_served(tmp_path, monkeypatch):
+    monkeypatch.setattr(waiting, "QUEUE_WAIT_S", 0.3)
+    async with registry(tmp_path, limits=SMALL_ENTRIES) as cluster, cluster.http("app") as app, cluster.http() as other:
+        peer = cluster.peers["a"]
+        validated, validate = [], commands.validate
+        monkeypatch.setattr(commands, "validate", lambda command: validated.append(command) or validate(command))
+        with stalled_log(peer):
+            flood = [asyncio.create_task(app("POST", "batch", BATCH)) for _ in range(30)]
+            await until(lambda: sum(task.done() for task in flood) == 24, "the refusals")
+            assert len(validated) == 16
+            light = asyncio.gather(other("POST", "batch", BATCH), app("POST", "ids", {"count": 1}))
+            await until(lambda: peer.proposer.pending == 17, "the allocation")
+        assert [answer.status for answer in await light] == [200, 201]
+        refused = [answer for answer in await asyncio.gather(*flood) if answer.status != 200]
+        assert len(refused) == 24
+        assert {(one.status, one.error["code"], one.error["definite"]) for one in refused} == {
+            (503, "overloaded", True)
+        }
+        assert {one.headers["Retry-After"] for one in refused} == {"1"}
+        assert counts(peer)["images"] == 8 * (30 - 24 + 1)
+
+
+async def test_a_request_that_has_waited_to_be_parsed_is_refused_unless_it_is_administrative(http, monkeypatch):
+    receive = Intake.data_received
+
+    def long_ago(intake, data):
+        receive(intake, data)
+        intake.input_at -= 3
+
+    monkeypatch.setattr(Intake, "data_received", long_ago)
+    hurried = {wire.HEADER_DEADLINE_MS: "5000"}
+    late = await http("POST", "ids", {"count": 1}, headers=hurried)
+    assert (late.status, late.error["code"], late.headers["Retry-After"]) == (503, "overloaded", "2")
+    assert (await http("POST", "ids", {"count": 1})).body["first"] == 1
+    assert (await http("PUT", "projects/demo", {"images_max": 1}, headers=hurried)).status == 200
+    assert (await http("GET", "status", headers=hurried)).status == 200
+
+
+async def test_work_that_no_client_waits_for_is_skipped(cluster, http):
+    peer = cluster.peers["a"]
+    with stalled_log(peer):
+        late = await http("POST", "ids", {"count": 1}, headers={wire.HEADER_DEADLINE_MS: "100"})
+        assert (late.status, late.error["definite"]) == (503, True)
+        connections = peer.connections.open
+        async with allocating(cluster, {}):
+            await until(lambda: peer.proposer.pending == 1, "the queued allocation")
+        await until(lambda: peer.connections.open == connections, "the end of its connection")
+    assert (await http("POST", "ids", {"count": 1})).body["first"] == 1
+
+
+@pytest.mark.parametrize(
+    ("headers", "expected"),
+    [
+        (PATIENT, NOTICE),
+        ({name.lower(): value for name, value in PATIENT.items()}, NOTICE),
+        ({wire.HEADER_COMPRESSION: "zstd", wire.HEADER_DEADLINE_MS: "100"}, NOTICE),
+        ({}, None),
+    ],
+    ids=["patient", "in lower case", "release 0.5.0", "any other client"],
+)
+async def test_a_busy_leader_says_so_only_to_clients_that_understand_it(cluster, headers, expected):
+    async with contextlib.AsyncExitStack() as stack:
+        with stalled_log(cluster.peers["a"]):
+            reader = await stack.enter_async_context(allocating(cluster, headers))
+            assert await first_line(reader, 30 if expected else 3 * busy_notices.FIRST_NOTICE_S) == expected
+        assert (await reader.readuntil(b'"revision"')).count(b"HTTP/1.1 201") == 1
+        await reader.readuntil(b"}")
+        assert (await first_line(reader, 2 * busy_notices.FIRST_NOTICE_S)) is None, "no notice follows the response"
+
+
+async def test_neither_a_stalled_upload_nor_a_follower_without_responses_looks_like_progress(tmp_path):
+    async with registry(tmp_path, "abc") as cluster:
+        leader = await cluster.leader()
+        follower = next(name for name in "abc" if name != leader)
+        with stalled_log(cluster.peers[leader]):
+            async with (
+                allocating(cluster, PATIENT, leader, unsent=1) as uploading,
+                allocating(cluster, PATIENT, follower) as forwarded,
+            ):
+                lines = (first_line(reader, 3 * busy_notices.FIRST_NOTICE_S) for reader in (uploading, forwarded))
+                assert await asyncio.gather(*lines) == [None, None]
+
+
+async def test_a_follower_shares_its_connections_to_the_leader_and_bounds_the_wait_for_them(tmp_path, monkeypatch):
+    monkeypatch.setattr(waiting, "QUEUE_WAIT_S", 0.3)
+    async with registry(tmp_path, "abc", limits=replace(Limits(), forward_connections_max=4)) as cluster:
+        leader = cluster.peers[await cluster.leader()]
+        follower = next(name for name, peer in cluster.peers.items() if peer is not leader)
+        async with cluster.http("app", at=follower) as app, cluster.http("fra-1", at=follower) as other:
+            with stalled_log(leader):
+                flood = [asyncio.create_task(app("POST", "ids", {"count": 1})) for _ in range(10)]
+                await until(lambda: sum(task.done() for task in flood) == 8, "the refusals")
+                light = asyncio.create_task(other("POST", "ids", {"count": 1}))
+                await until(lambda: leader.proposer.pending == 3, "the other caller's allocation")
+            assert sorted(answer.status for answer in await asyncio.gather(*flood)) == [201] * 2 + [503] * 8
+            assert (await light).headers[wire.HEADER_LEADER_URL] == cluster.url(leader.config.name)
+
+
+async def test_an_applied_write_whose_response_is_too_large_is_not_reported_as_refused(tmp_path):
+    async with registry(tmp_path, limits=replace(Limits(), answers_max_bytes=1000)) as cluster, cluster.http() as http:
+        answer = await http("POST", "batch", {"operations": [{"op": "create_image"}] * 300})
+        assert (answer.error["code"], answer.error["definite"]) == ("outcome_unknown", False)
+        assert counts(cluster.peers["a"])["images"] == 300

@@ -1,0 +1,165 @@
+"""P14 in the client: it tells a busy leader from a dead one, keeps its connection, and backs off."""
+
+import asyncio
+import subprocess
+import sys
+import time
+from itertools import pairwise
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer as Server
+
+from chaos.checkout import ROOT
+from raftreg import errors
+from raftreg.client import Client, requests
+from raftreg.client.transport import ATTEMPT_S
+from raftreg.protocol import wire
+from tests.harness.gateway import until
+from tests.harness.registry import registry
+from tests.harness.registry_api.busy import stalled_log
+from tests.harness.registry_api.endpoints import attempts_of, first_asks, server, silent
+
+pytestmark = pytest.mark.slow
+
+RELEASED_PROGRAM = """
+import sys
+sys.path.insert(0, sys.argv[1])
+from raftreg.client import SyncClient, ids
+assert ids.__file__.startswith(sys.argv[1])
+with SyncClient.from_config(endpoints=[sys.argv[2]], tls=sys.argv[3]) as registry:
+    print(*registry.allocate_ids())
+"""
+
+
+@pytest.fixture
+def connections(cluster, monkeypatch):
+    """A list that gets an item for each connection that the peer accepts."""
+    accepted, own = [], cluster.peers["a"].connections
+    register = own.register_socket
+    monkeypatch.setattr(own, "register_socket", lambda *arguments: accepted.append(1) or register(*arguments))
+    return accepted
+
+
+async def test_a_busy_leader_gets_one_attempt_and_its_connection_is_used_again(cluster, client, connections):
+    attempts = attempts_of(client)
+    with stalled_log(cluster.peers["a"]):
+        call = asyncio.create_task(client.allocate_ids())
+        await asyncio.sleep(5 * ATTEMPT_S)
+    assert await call == (1, 1)
+    await client.allocate_ids()
+    assert (len(attempts), len(connections)) == (2, 1)
+
+
+async def test_a_quick_response_restores_the_short_timeout(cluster, client):
+    with stalled_log(cluster.peers["a"]):
+        call = asyncio.create_task(client.allocate_ids())
+        await until(lambda: any(path.busy_silence_s for path in client.paths.values()), "the notice")
+    await call
+    for _ in range(10):
+        await client.allocate_ids()
+    assert not any(path.busy_silence_s for path in client.paths.values())
+
+
+@pytest.mark.needs("git")
+async def test_the_client_of_the_last_release_keeps_its_connection_to_a_busy_leader(cluster, connections, tmp_path):
+    await asyncio.to_thread(
+        subprocess.run, ["git", "archive", "-o", tmp_path / "old.zip", "d10d4f11", "raftreg"], cwd=ROOT, check=True
+    )
+    peer = cluster.peers["a"]
+    arguments = (tmp_path / "old.zip", cluster.url("a"), cluster.tls("app").ca.parent)
+    with stalled_log(peer):
+        program = await asyncio.create_subprocess_exec(
+            sys.executable, "-c", RELEASED_PROGRAM, *arguments, stdout=subprocess.PIPE
+        )
+        await until(lambda: peer.proposer.pending == 1, "the allocation")
+        await asyncio.sleep(3 * ATTEMPT_S)
+    assert (await program.communicate())[0] == b"1 1\n"
+    assert len(connections) == 1
+
+
+async def test_more_calls_than_connections_do_not_make_a_busy_leader_look_dead(cluster):
+    async with cluster.client(connections_max=2) as client:
+        attempts = attempts_of(client)
+        with stalled_log(cluster.peers["a"]):
+            calls = asyncio.gather(*(client.create_image() for _ in range(6)))
+            with pytest.raises(errors.Unreachable, match="was not sent") as unsent:
+                await asyncio.create_task(client.request("POST", "images", body={}, deadline_s=2 * ATTEMPT_S))
+            assert unsent.value.definite
+        assert len(await calls) == len(attempts) == 6
+
+
+async def test_a_peer_that_delays_its_handshake_is_dialled_only_once(cluster):
+    accepted = []
+
+    async def queueing(reader, writer):
+        accepted.append(writer)
+        await silent(reader, writer)
+
+    async with server(queueing) as url:
+        tls = cluster.client()._ssl
+        async with Client([url.replace("http:", "https:")], ssl=tls, deadline_s=3) as client:
+            attempts = attempts_of(client)
+            with pytest.raises(errors.Unreachable):
+                await client.allocate_ids()
+    assert len(attempts) > len(accepted) == 1
+
+
+@pytest.mark.parametrize("silent_peers", [1, 2], ids=["one is frozen", "two are busy"])
+async def test_the_second_peer_that_delays_its_handshake_is_waited_for(cluster, silent_peers):
+    async with server(silent) as first, server(silent) as second:
+        urls = [url.replace("http:", "https:") for url in (first, second)][:silent_peers]
+        async with Client([*urls, cluster.url("a")], ssl=cluster.client()._ssl, deadline_s=3) as client:
+            order = iter(client.endpoints)
+            client.endpoints.leading = lambda _asked: next(order)
+            attempts = attempts_of(client)
+            (outcome,) = await asyncio.gather(client.allocate_ids(), return_exceptions=True)
+    assert len(attempts) == 2
+    assert isinstance(outcome, errors.Unreachable) == (silent_peers == 2)
+
+
+async def test_a_forwarded_write_shows_the_leader_without_connections_to_all_peers(tmp_path):
+    async with registry(tmp_path, "abc") as cluster, cluster.client("app") as client:
+        leader = await cluster.leader()
+        follower = next(name for name in "abc" if name != leader)
+        first_asks(client, cluster.url(follower))
+        attempts = attempts_of(client)
+        await client.allocate_ids()
+        await client.allocate_ids()
+        assert [url for url, _ in attempts] == [cluster.url(follower), cluster.url(leader)]
+
+
+async def refusing(refusals, call):
+    """Make a call at a server that refuses so often, beside a silent one. Returns its outcome and its requests."""
+    seen = []
+
+    async def handle(request):
+        seen.append((time.monotonic(), request.transport))
+        if len(seen) > refusals:
+            return web.json_response({"results": []})
+        return web.json_response(errors.Overloaded("busy").to_wire(), status=503, headers={"Retry-After": "1"})
+
+    app = web.Application()
+    app.router.add_post(f"{wire.PREFIX}/batch", handle)
+    async with Server(app) as leader, server(silent) as other:
+        url = str(leader.make_url(""))
+        async with Client([url, other], deadline_s=60) as client:
+            first_asks(client, url)
+            (outcome,) = await asyncio.gather(call(client), return_exceptions=True)
+    return outcome, [*seen, (time.monotonic(), seen[0][1])]
+
+
+@pytest.mark.parametrize("refusals", [1, 100])
+async def test_an_overloaded_leader_is_asked_again_after_its_pause_but_only_a_few_times(refusals, monkeypatch):
+    monkeypatch.setattr(requests, "_OVERLOAD_PAUSE_MIN_S", 0.01)
+    outcome, seen = await refusing(refusals, lambda client: client.batch([{"op": "create_image"}]))
+    pauses = [later - earlier for (earlier, _), (later, _) in pairwise(seen)]
+    assert len({transport for _, transport in seen}) == 1
+    if refusals == 1:
+        assert outcome == []
+        assert pauses[0] >= 1
+    else:
+        assert isinstance(outcome, errors.Overloaded)
+        assert outcome.definite
+        assert len(pauses) == 1 + requests.OVERLOAD_RETRIES_MAX
+        assert min(pauses) >= 1, "the last pause comes before the error"

@@ -51,7 +51,7 @@ from raftreg.peer.compaction import ChangeCompactor
 from raftreg.peer.failed_commands import FailedCommands
 from raftreg.peer.host import Runtime
 from raftreg.peer.id_forecast import IdForecast
-from raftreg.peer.key_expiry import KeyExpiry, key_errors, key_status
+from raftreg.peer.key_expiry import KeyExpiry, key_report
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.peer.level_proposer import LevelProposer
 from raftreg.peer.levels import Levels, admit
@@ -314,8 +314,8 @@ def _status(
         status["errors"] += backups.errors()
     if unfinished := levels.trouble():
         status["errors"].append(unfinished)
-    keys = key_status(peer.reads.view())
-    status["errors"] += key_errors(keys)
+    keys, key_warnings = key_report(peer.reads.view())
+    status["errors"] += key_warnings
     backup = None if backups is None else backups.status()
     return {**status, "ids": ids.status(), "idempotency_keys": keys, "backup": backup}
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from hashlib import blake2b
+from operator import itemgetter
 from typing import Any
 
 from chaos.simulation.model import Defect, Model
@@ -47,7 +48,6 @@ class Operation:
     revision: int | None = None
     result: dict[str, Any] = field(default_factory=dict)
     level: str = "linearizable"
-    highest_id_before: int = 0
 
 
 def _check(step: Callable[..., None], *arguments: Any) -> None:
@@ -99,7 +99,6 @@ class Checker:
         self.repeated = 0
         self.reads = 0
         self._moment = 0
-        self._highest_id = 0
         self._leaders: dict[int, str] = {}
         self._lost: list[Operation] = []  # acknowledged in an older epoch, and missing in this one
         self._floor: list[tuple[int, int]] = [(0, 0)]  # (moment, highest revision returned up to then), both increasing
@@ -174,7 +173,7 @@ class Checker:
 
     def ask(self, client: str, kind: str, now_s: float, **details: Any) -> Operation:
         self._moment += 1
-        operation = Operation(client, kind, self._moment, now_s, details, highest_id_before=self._highest_id)
+        operation = Operation(client, kind, self._moment, now_s, details)
         self.operations.append(operation)
         return operation
 
@@ -189,24 +188,10 @@ class Checker:
         before = self._floor_at(operation.asked)
         if revision < before or (operation.kind == "create" and revision == before):
             raise Violation(f"{operation.client}: {operation.kind} got revision {revision} after {before} was returned")
-        self._check_id_order(operation)
         self.acknowledged += 1
         self._raise_floor(revision)
         if not self._written or revision > self._written[-1][1]:
             self._written.append((now_s, revision))
-
-    def _check_id_order(self, operation: Operation) -> None:
-        if operation.kind == "allocate":
-            first, last = operation.result["first"], operation.result["last"]
-            if last - first + 1 != operation.details["count"]:
-                raise Violation(f"{operation.client} got the IDs {first} to {last} for {operation.details['count']}")
-        elif operation.kind == "create":
-            first = last = operation.result["number"]
-        else:
-            return
-        if first <= operation.highest_id_before:
-            raise Violation(f"{operation.client} got ID {first} after {operation.highest_id_before} was returned")
-        self._highest_id = max(self._highest_id, last)
 
     def _check_repeated(self, operation: Operation, result: dict[str, Any]) -> None:
         self.repeated += 1
@@ -317,7 +302,21 @@ class Checker:
         numbers = [number for _, number in created]
         if numbers != sorted(numbers):
             raise Violation("numbers that the registry issued do not rise in the order of commits")
+        self._check_id_order()
         return owners
+
+    def _check_id_order(self) -> None:
+        """Check that no allocation or create had returned before one with lower IDs began, also across epochs."""
+        issued = [
+            (operation.result["first" if operation.kind == "allocate" else "number"], operation.answered, operation)
+            for operation in (*self._lost, *self.operations)
+            if operation.answered is not None and operation.kind in ("allocate", "create")
+        ]
+        latest_asked = 0  # of the operations with lower IDs
+        for number, answered, operation in sorted(issued, key=itemgetter(0)):
+            if answered < latest_asked:
+                raise Violation(f"ID {number} was returned to {operation.client} before a request that got a lower ID")
+            latest_asked = max(latest_asked, operation.asked)
 
     @staticmethod
     def _claim_range(owners: dict[int, str], operation: Operation) -> None:

@@ -52,7 +52,7 @@ class RegistryAdmission(Admission):
         is_read = request.method in _NO_FORWARD
         if is_read:
             await connections.wait_for_turn(protocol)
-        if is_read or route.name in STREAMS or wire.HEADER_HOP in request.headers:
+        if is_read or route.name in STREAMS:
             context.notices.stop(request)
         context.served += 1
         owner = connections.owner(protocol)

@@ -4,8 +4,8 @@ A client that hears nothing must assume that the peer has failed. It then closes
 which costs the registry more than the request did. A frozen or partitioned peer sends no notices, so they don't delay a
 failover.
 
-Not every HTTP library accepts interim responses. So only clients that send `wire.HEADER_WAIT_MS` get them, and the
-Python client of release 0.5.0, which is recognised by `wire.HEADER_COMPRESSION`.
+Some HTTP libraries and proxies take an interim response for the final one, and then pair each later request with the
+previous response. So notices go only to the Python client, and only if no proxy is known to be in between.
 """
 
 from __future__ import annotations
@@ -32,8 +32,22 @@ _CHECK_EVERY_S = 0.05
 _NOTICE = b"HTTP/1.1 102 Processing\r\n\r\n"
 # Requests wait even before they are parsed, so the headers are searched in the first bytes of the input.
 _HEAD_BYTES = 2048
-_WAIT_HEADER = f"\r\n{wire.HEADER_WAIT_MS}:".lower().encode()
-_COMPRESSION_HEADER = f"\r\n{wire.HEADER_COMPRESSION}:".lower().encode()
+_WAIT_HEADER = f"\r\n{wire.HEADER_WAIT_MS}:".encode()
+_COMPRESSION_HEADER = f"\r\n{wire.HEADER_COMPRESSION}:".encode()
+_LIBRARY = " aiohttp/"  # in the header User-Agent
+_LIBRARY_BYTES = _LIBRARY.encode()
+
+
+def is_python_client(request: web.Request) -> bool:
+    """Return whether a request comes from the Python client of release 0.5.0 or later."""
+    return wire.HEADER_COMPRESSION in request.headers and _LIBRARY in request.headers.get("User-Agent", "")
+
+
+def _accepts_notices(head: bytes) -> bool:
+    """Return whether unparsed input begins a request for which `is_python_client` holds, and that passed no proxy."""
+    if _COMPRESSION_HEADER not in head or _LIBRARY_BYTES not in head:
+        return False
+    return b" HTTP/1.1\r\n" in head and b"\r\nx-forwarded-" not in head.lower()
 
 
 @dataclass(slots=True)
@@ -56,10 +70,9 @@ class BusyNotices:
 
     def watch(self, intake: Intake, data: bytes) -> None:
         """Start the notices for a connection if its new input begins a request that accepts them."""
-        head = data[:_HEAD_BYTES].lower()
-        is_patient = _WAIT_HEADER in head
-        if (is_patient or _COMPRESSION_HEADER in head) and not intake.has_request:
-            every_s = _NEXT_NOTICE_S if is_patient else FIRST_NOTICE_S
+        head = data[:_HEAD_BYTES]
+        if _accepts_notices(head) and not intake.has_request:
+            every_s = _NEXT_NOTICE_S if _WAIT_HEADER in head else FIRST_NOTICE_S
             self._waiting[intake] = _Waiting(intake.input_at + FIRST_NOTICE_S, every_s)
             self._schedule()
 

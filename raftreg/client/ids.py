@@ -10,7 +10,7 @@ from raftreg.client.prefetched import RESERVE, PrefetchedIds
 from raftreg.client.requests import Requests, new_key
 from raftreg.client.shared_allocations import SharedAllocations
 
-_CALL_AGAIN = "allocate again, which only leaves a gap in the IDs"
+_CALL_AGAIN = "a retry gets other IDs, which only leaves a gap"
 
 
 class IdRequests(Requests):

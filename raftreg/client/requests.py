@@ -340,6 +340,8 @@ class Requests(Transport):
                 f"an earlier attempt may have been applied; the last one failed: {last.message}",
                 key=attempt.headers.get(wire.HEADER_KEY),
             )
+        if wire.HEADER_KEY in attempt.headers:
+            last.details.setdefault("key", attempt.headers[wire.HEADER_KEY])
         return last
 
     def _fail_over(self, endpoint: Endpoint, error: errors.RegistryError, near: bool) -> bool:

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import heapq
 import logging
+import math
+from operator import attrgetter
 from typing import Any
 
 from raftreg import errors
@@ -16,6 +19,8 @@ logger = logging.getLogger(__name__)
 
 WARNING_RATIO = 0.75
 """The used part of a share at which the status has an error. The alert `RegistryLimitNear` has the same threshold."""
+_CALLERS_NAMED_MAX = 5
+_ADVICE = "see the runbook RegistryLimitNear"
 _CHECK_PERIOD_S = 10.0
 # Clients' writes go first. With this pause, keys still expire faster than any client can store them.
 _STEP_PAUSE_S = 0.05
@@ -64,31 +69,34 @@ class KeyExpiry:
         return _has_shares(view) and head.keys > 0 and self._peer.time.now_us() - head.time_us >= _IDLE_MAX_US
 
 
-def key_status(view: View) -> dict[str, Any]:
-    """Return the status of the idempotency keys: their `count` and `max`, and the `caller` that holds the most.
+def key_report(view: View) -> tuple[dict[str, Any], list[str]]:
+    """Return the status of the idempotency keys, and a warning for each caller whose writes will soon be refused.
 
-    `used_ratio` is the used part of that caller's share. Without such a caller it is the used part of `max`.
+    The status has the `count` and `max` of keys, the `caller` that holds the most, and the `used_ratio` of its share.
+    Without such a caller, the ratio is that of `max`.
     """
     count = read_shared_head(view).keys
-    status = {"count": count, "max": limits.IDEMPOTENCY_ROWS_MAX, "caller": None, "caller_count": 0}
-    largest = key_shares.largest_account(view)
-    if largest is None:
-        return status | {"used_ratio": min(1.0, count / limits.IDEMPOTENCY_ROWS_MAX)}
-    used_ratio = min(1.0, largest.keys / max(1, key_shares.share_of(view, largest)))
-    return status | {"caller": largest.name, "caller_count": largest.keys, "used_ratio": used_ratio}
+    status: dict[str, Any] = {"count": count, "max": limits.IDEMPOTENCY_ROWS_MAX, "caller": None, "caller_count": 0}
+    largest = heapq.nlargest(_CALLERS_NAMED_MAX, key_shares.accounts(view), key=attrgetter("keys"))
+    ratios = {account: key_shares.used_ratio(view, account) for account in largest}
+    warnings = [_warn_of_share(account, ratio) for account, ratio in ratios.items() if ratio >= WARNING_RATIO]
+    if largest:
+        fullest = largest[0]
+        return status | {"caller": fullest.name, "caller_count": fullest.keys, "used_ratio": ratios[fullest]}, warnings
+    status["used_ratio"] = min(1.0, count / limits.IDEMPOTENCY_ROWS_MAX)
+    if status["used_ratio"] >= WARNING_RATIO:
+        warnings.append(
+            f"{count:,} of {status['max']:,} idempotency keys are in use; at the limit, writes with a key are refused; "
+            f"{_ADVICE}"
+        )
+    return status, warnings
 
 
-def key_errors(status: dict[str, Any]) -> list[str]:
-    """Return a warning if a result of `key_status` shows that writes with a key will soon be refused."""
-    if status["used_ratio"] < WARNING_RATIO:
-        return []
-    if status["caller"] is None:
-        used = f"{status['count']:,} of {status['max']:,} idempotency keys are in use; at the limit, writes with a key"
-        return [f"{used} are refused. At feature level 8, each caller has its own share. {key_shares.REMEDY}"]
-    used = (
-        f"{status['caller']} holds {status['caller_count']:,} idempotency keys, {status['used_ratio']:.0%} of its share"
-    )
-    return [f"{used}; at 100%, its writes with a key are refused. {key_shares.REMEDY}"]
+def _warn_of_share(account: key_shares.Account, ratio: float) -> str:
+    held = f"the certificate '{account.name}' holds {account.keys:,} idempotency keys"
+    if ratio < 1:
+        return f"{held}, {math.floor(100 * ratio)}% of its share; {_ADVICE}"
+    return f"{held}, its whole share, so its writes with a key are refused; {_ADVICE}"
 
 
 def _has_shares(view: View) -> bool:

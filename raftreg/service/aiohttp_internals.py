@@ -190,11 +190,14 @@ class _NoticingProtocol(ResponseHandler):
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(loop)
-        self.listeners: list[Callable[[], None]] = []
+        self._listeners: list[Callable[[], None]] = []
+
+    def on_processing(self, listener: Callable[[], None]) -> None:
+        self._listeners.append(listener)
 
     def feed_data(self, data: tuple[RawResponseMessage, aiohttp.StreamReader], size: int = 0) -> None:
         if data[0].code == HTTPStatus.PROCESSING:
-            for listener in self.listeners:
+            for listener in self._listeners:
                 listener()
         super().feed_data(data, size)
 
@@ -202,7 +205,7 @@ class _NoticingProtocol(ResponseHandler):
 def on_processing(protocol: ClientProtocol, listener: Callable[[], None]) -> None:
     """Call `listener` for each response `102 Processing` on a connection of an `ExtensibleConnector`."""
     assert isinstance(protocol, _NoticingProtocol)
-    protocol.listeners.append(listener)
+    protocol.on_processing(listener)
 
 
 class ExtensibleConnector(aiohttp.TCPConnector):
@@ -211,7 +214,7 @@ class ExtensibleConnector(aiohttp.TCPConnector):
     def __init__(self, tls: ssl.SSLContext | None, **options: Any) -> None:
         super().__init__(ssl=True, **options)
         self._tls = tls
-        self._factory = partial[ResponseHandler](_NoticingProtocol, loop=self._loop)
+        self._factory = partial(_NoticingProtocol, loop=self._loop)  # type: ignore[assignment]  # a subclass
 
     async def dial(
         self, request: aiohttp.ClientRequest, timeout: aiohttp.ClientTimeout, open_connection: OpenConnection

@@ -10,7 +10,6 @@ commands has a reserve in an account of its own.
 
 from __future__ import annotations
 
-from operator import attrgetter
 from typing import NamedTuple
 
 from raftreg.state import limits
@@ -27,11 +26,10 @@ from raftreg.state.schema import Actor, Command
 _BLOCK_OPS = frozenset(("grant_block", "seal_blocks"))
 _HOUR_US = 3600 * 1_000_000
 
-REMEDY = (
-    "Allocate IDs without a key, as the Python client does from release 0.6.0 on; put several writes into one atomic "
-    "batch; or send fewer writes"
-)
-"""What a caller can do to store fewer idempotency keys."""
+# Keys expire at the rate at which they were stored a day ago, so an immediate retry is futile.
+_RETRY_AFTER_S = 60
+_FOR_IDS = "Allocate IDs without a key, as the Python client does from release 0.6.0 on"
+_FOR_OTHER_WRITES = "Put several writes into one atomic batch, which needs one key, or send fewer writes"
 
 
 class Account(NamedTuple):
@@ -52,10 +50,12 @@ def choose_account(ctx: Context, command: Command) -> str:
         reserve = f"{certificate} ({command['op']})"
         if ctx.keys_of(reserve) < limits.IDEMPOTENCY_ROWS_MAX // limits.IDEMPOTENCY_RESERVE_DIVISOR:
             return reserve
+    remedy = _FOR_IDS if command["op"] == "allocate_ids" else _FOR_OTHER_WRITES
     raise Refused(
         "too_many_keys",
-        f"{certificate} has used up its share of the idempotency keys: it holds {held}, and each is kept for "
-        f"{limits.IDEMPOTENCY_RETENTION_US // _HOUR_US} hours. {REMEDY}",
+        f"the certificate '{certificate}' has used up its share of the idempotency keys: it holds {held}, and each is "
+        f"kept for {limits.IDEMPOTENCY_RETENTION_US // _HOUR_US} hours. {remedy}",
+        retry_after_s=_RETRY_AFTER_S,
     )
 
 
@@ -64,12 +64,8 @@ def accounts(view: View) -> list[Account]:
     return [Account(*unpack_row(value)) for _, value in view.scan(KEY_ACCOUNTS, prefix_end(KEY_ACCOUNTS))]
 
 
-def largest_account(view: View) -> Account | None:
-    """Return the account with the most idempotency keys, which is the first to reach its share; None without any."""
-    return max(accounts(view), key=attrgetter("keys"), default=None)
-
-
-def share_of(view: View, account: Account) -> int:
-    """Return how many idempotency keys a certificate can hold if the keys of all other callers stay as they are."""
+def used_ratio(view: View, account: Account) -> float:
+    """Return the used part of a certificate's share, which is what it can hold if all other keys stay as they are."""
     others = read_shared_head(view).keys - account.keys
-    return max(0, limits.IDEMPOTENCY_ROWS_MAX - others + 1) // 2
+    share = (limits.IDEMPOTENCY_ROWS_MAX - others + 1) // 2
+    return min(1.0, account.keys / max(1, share))

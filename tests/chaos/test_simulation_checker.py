@@ -314,6 +314,18 @@ def test_numbers_that_do_not_rise_with_the_commits_are_found(checker: Checker, l
         checker.check_nothing_lost(life.view)
 
 
+@pytest.mark.parametrize("is_concurrent", [False, True])
+def test_a_lower_id_is_found_unless_its_request_began_before_the_higher_was_returned(checker, life, is_concurrent):
+    early = checker.ask("other", "allocate", 0.0, count=1) if is_concurrent else None
+    acknowledged(checker, "allocate", 0, {"first": 7, "last": 7}, count=1)
+    checker.answer(early or checker.ask("other", "allocate", 0.0, count=1), 0, 0.0, {"first": 5, "last": 5})
+    if is_concurrent:
+        assert checker.check_nothing_lost(life.view).keys() == {5, 7}
+    else:
+        with pytest.raises(Violation, match="ID 7 was returned to client before"):
+            checker.check_nothing_lost(life.view)
+
+
 # -- the final state of a gateway ---------------------------------------------------------------------------------
 
 

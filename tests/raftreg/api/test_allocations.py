@@ -120,7 +120,7 @@ async def test_status_and_metric_warn_before_a_caller_is_refused(cluster, client
         await app.allocate_ids(key="5")
         ratio, (error,) = await warnings(client, http)
         assert ratio == 0.75
-        assert "client app holds 6 idempotency keys, 75% of its share" in error
+        assert "'client app' holds 6 idempotency keys, 75% of its share" in error
         await app.allocate_ids(key="6")
         await app.allocate_ids(key="7")
         began = time.monotonic()
@@ -129,7 +129,12 @@ async def test_status_and_metric_warn_before_a_caller_is_refused(cluster, client
         assert refused.value.code == "too_many_keys"
         assert time.monotonic() - began < errors.RETRY_AFTER_S, "the client doesn't pause for a retry"
         assert await app.allocate_ids() == (9, 9)
-    assert (await warnings(client, http))[0] == 1
+    for number in range(3):
+        await client.allocate_ids(key=f"{number}")
+    ratio, (full, nearly_full) = await warnings(client, http)
+    assert ratio == 1
+    assert "'client app' holds 8 idempotency keys, its whole share, so its writes with a key are refused" in full
+    assert "'operator operator' holds 3 idempotency keys, 75%" in nearly_full
 
 
 @pytest.mark.parametrize("initial_level", [7])

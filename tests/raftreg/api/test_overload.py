@@ -5,6 +5,7 @@ import contextlib
 from dataclasses import replace
 
 import pytest
+from aiohttp.http import SERVER_SOFTWARE
 
 from raftreg.api import busy_notices, waiting
 from raftreg.config import Limits
@@ -21,7 +22,8 @@ pytestmark = pytest.mark.slow
 # Two of these batches fill a log entry.
 SMALL_ENTRIES = replace(Limits(), entry_commands_max=16, batch_operations_max=8, session_operations_max=8)
 BATCH = {"operations": [{"op": "create_image"}] * 8}
-PATIENT = {wire.HEADER_WAIT_MS: "10000"}
+PYTHON_CLIENT = {wire.HEADER_COMPRESSION: "zstd", "User-Agent": SERVER_SOFTWARE}
+PATIENT = PYTHON_CLIENT | {wire.HEADER_WAIT_MS: "10000"}
 NOTICE = b"HTTP/1.1 102 Processing\r\n"
 
 
@@ -103,11 +105,12 @@ async def test_work_that_no_client_waits_for_is_skipped(cluster, http):
     ("headers", "expected"),
     [
         (PATIENT, NOTICE),
-        ({name.lower(): value for name, value in PATIENT.items()}, NOTICE),
-        ({wire.HEADER_COMPRESSION: "zstd", wire.HEADER_DEADLINE_MS: "100"}, NOTICE),
-        ({}, None),
+        (PYTHON_CLIENT | {wire.HEADER_DEADLINE_MS: "100"}, NOTICE),
+        (PATIENT | {"User-Agent": "python-requests/2.32.3"}, None),
+        (PATIENT | {"X-Forwarded-For": "10.0.0.1"}, None),
+        ({"User-Agent": SERVER_SOFTWARE}, None),
     ],
-    ids=["patient", "in lower case", "release 0.5.0", "any other client"],
+    ids=["Python client", "release 0.5.0", "another library", "through a proxy", "another program"],
 )
 async def test_a_busy_leader_says_so_only_to_clients_that_understand_it(cluster, headers, expected):
     async with contextlib.AsyncExitStack() as stack:

@@ -88,6 +88,24 @@ async def test_a_program_can_repeat_a_failed_allocation_with_the_key_in_its_erro
     assert repeated == [(highest + 1, highest + 1)] * 2
 
 
+async def test_the_error_of_a_write_that_was_sent_has_its_key_even_if_the_client_was_closed() -> None:
+    arrived = asyncio.Event()
+
+    async def receives(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.read(1)
+        arrived.set()
+        await silent(reader, writer)
+
+    async with server(receives) as url:
+        client = Client([url])
+        call = asyncio.create_task(client.create_image(key="mine"))
+        await arrived.wait()
+        await client.close()
+        with pytest.raises(errors.Indefinite) as unknown:
+            await call
+    assert (unknown.value.definite, unknown.value.details["key"]) == (False, "mine")
+
+
 async def test_a_write_without_a_key_is_sent_once_and_may_raise_outcome_unknown(plain: Registry) -> None:
     swallow = Swallower(plain.url("a"))
     async with server(swallow) as lossy, Client([lossy]) as client, Client([plain.url("a")]) as sure:

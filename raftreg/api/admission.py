@@ -66,7 +66,7 @@ class RegistryAdmission(Admission):
             wire.check_expected(request.headers.get(wire.HEADER_EXPECT), context.cluster_id, context.epoch)
             if route.name in LOAD_ROUTES:
                 context.waiting.refuse_if_late(request)
-            response = await (handler(request) if is_read else self._handle_or_forward(request, handler, route))
+            response = await (handler(request) if is_read else self._handle_or_forward(request, handler))
             return self._finish(request, response)
         except ConnectionError:
             raise  # the client has disconnected
@@ -96,7 +96,7 @@ class RegistryAdmission(Admission):
             compress_response(response)
         return response
 
-    async def _handle_or_forward(self, request: web.Request, handler: Handler, route: Route) -> web.StreamResponse:
+    async def _handle_or_forward(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Handle a write at this peer, or forward it to the leader.
 
         A write that finds no leader was surely not applied. It is retried with the next leader, until a deadline that
@@ -110,7 +110,7 @@ class RegistryAdmission(Admission):
         LEADER_DEADLINE.set(deadline)
         while True:
             version = leadership.version
-            if route.name in BULK_ROUTES and self._context.follows:
+            if self._context.follows and self._context.caller(request).route in BULK_ROUTES:
                 await self._context.read_body(request)  # only the leader needs to decode it
                 refusal = errors.NotLeader(leadership.leader)
             else:

@@ -285,7 +285,9 @@ class Transport:
             self._loop = asyncio.get_running_loop()
             has_tls = all(url.startswith("https:") for url in self._configured)
             self._session = aiohttp.ClientSession(
-                connector=Connector(self.paths, self._ssl, limit=self._connections_max, keepalive_timeout=KEEPALIVE_S),
+                connector=Connector(
+                    self.paths, self._ssl, one_service=True, limit=self._connections_max, keepalive_timeout=KEEPALIVE_S
+                ),
                 cookie_jar=aiohttp.DummyCookieJar(),
                 middlewares=(_only_tls, send_once) if has_tls else (send_once,),
                 auto_decompress=False,

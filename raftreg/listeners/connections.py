@@ -308,8 +308,7 @@ class Connections:
                     turns = self._repeated_handshakes if connection.owner in self._failing else self._handshakes
                     await turns.begin(connection.owner)
                 if tcp.is_closed_by_peer(connection.socket):
-                    connection.socket.close()
-                    return
+                    raise ConnectionResetError("the client has given up before the handshake")
             connection.opening = None
             connection.transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
                 make_protocol, connection.socket, ssl=tls, ssl_handshake_timeout=limit_s

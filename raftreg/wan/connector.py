@@ -127,13 +127,18 @@ class Connector(HttpConnector):
 
     One abandoned connection attempt for each host goes on as a *spare*. If the timeout was only too short for the link,
     the spare measures the round trip and serves the next request. So timeouts need no backoff, which would slow down
-    the failover from a dead host. While a spare is queued at a busy host, the next request waits for it, since a new
-    attempt would only join the end of that queue.
+    the failover from a dead host.
+
+    With `one_service`, all hosts are peers of one service, which a wave of new clients may keep busy. While a spare is
+    queued at such a host, the next request waits for it, since a new attempt would only join the end of that queue.
     """
 
-    def __init__(self, paths: Paths, tls: ssl.SSLContext | None = None, **options: Any) -> None:
+    def __init__(
+        self, paths: Paths, tls: ssl.SSLContext | None = None, *, one_service: bool = False, **options: Any
+    ) -> None:
         super().__init__(tls, socket_factory=_Dial.create_socket, **options)
         self._paths = paths
+        self._is_one_service = one_service
         self._spares: dict[object, _Dial] = {}
         self._used_at: WeakKeyDictionary[ClientProtocol, float] = WeakKeyDictionary()
 
@@ -160,7 +165,7 @@ class Connector(HttpConnector):
         if (protocol := self._take_spare(key)) is not None:
             return protocol
         path = self._paths[request.url.raw_host, request.url.port]
-        if key in self._spares and self._spares[key].is_queued:
+        if self._is_one_service and key in self._spares and self._spares[key].is_queued:
             dial = self._spares.pop(key)
             poll_max_s = math.inf  # its round trip is known
         else:
@@ -190,6 +195,8 @@ class Connector(HttpConnector):
         That holds if it has reported being busy, or if another host has delayed a handshake too: two rarely freeze
         together, but a wave of new clients reaches them all. Trying each host would only prolong that wave.
         """
+        if not self._is_one_service:
+            return False
         others = (spare for other, spare in self._spares.items() if other != key)
         return bool(path.busy_silence_s) or any(spare.is_queued or spare.is_connected for spare in others)
 

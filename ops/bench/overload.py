@@ -110,7 +110,7 @@ async def _measure_etcd(figures: Figures, work: Work, period_s: float) -> None:
         flood = _BareFlood(system, work)
         try:
             figures.overload.append(await _curve(flood, work, system.name, period_s))
-            print(f"  {work.name}, {system}: last refusal: {flood.refusal}", flush=True)
+            print(f"  {work.name}, {system.name}: last refusal: {flood.refusal}", flush=True)
         finally:
             await flood.resize(0)
 

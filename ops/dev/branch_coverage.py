@@ -36,6 +36,8 @@ CORE = {
     "IDs": (
         "raftreg/state/ids/",
         "raftreg/state/idempotency.py",
+        "raftreg/state/key_shares.py",
+        "raftreg/peer/submissions.py",
         "raftreg/client/ids.py",
         "raftreg/client/known_cluster.py",
         "raftreg/client/prefetched.py",

@@ -41,6 +41,8 @@ Waiting costs the registry almost nothing, but a refusal and its retry cost as m
 # The wait grows with the queue, from QUEUE_WAIT_S to the maximum, so that about this many requests are refused per
 # second. That takes a tenth of a core.
 _REFUSALS_PER_S = 250
+# A shorter wait is no sign of overload, and not worth reading the headers for.
+_LATE_MIN_S = 0.05
 # Bulk requests that are decoded ahead of the log. One caller gets half, which keeps the next log entry full.
 _BULK_SLOTS = 8
 _BULK_CALLER = web.RequestKey("bulk_caller", str)
@@ -68,8 +70,9 @@ class Waiting:
 
     def refuse_if_late(self, request: web.Request) -> None:
         """Raise Overloaded if the request has used up the time that it may spend in queues."""
-        if self._queue_left_s(request, QUEUE_WAIT_MAX_S) <= 0:
-            raise overloaded(_waited_s(request))
+        waited_s = _waited_s(request)
+        if waited_s > _LATE_MIN_S and self._queue_left_s(request, QUEUE_WAIT_MAX_S) <= 0:
+            raise overloaded(waited_s)
 
     async def take_slot(self, slots: FairSlots, caller: str, request: web.Request) -> None:
         """Take one of `slots` for a request, within the time that it may spend in queues.

@@ -86,12 +86,14 @@ def merge_allocations(batch: Sequence[Submission]) -> list[Submission | MergedAl
     return parts
 
 
-def in_fair_order(waiting: Sequence[Submission]) -> list[Submission]:
+def in_fair_order(waiting: Sequence[Submission]) -> Sequence[Submission]:
     """Order requests for the next log entry: the oldest, then single commands, then bulk requests.
 
     The callers of single commands take turns. So a lease or a light caller waits neither for the backlogs of all zones
     nor for a flood of another caller, and the backlogs still advance.
     """
+    if len({(submission.caller, submission.is_bulk) for submission in waiting}) == 1:
+        return waiting
     earlier: defaultdict[str, int] = defaultdict(int)
 
     def rank(submission: Submission) -> tuple[bool, int]:

@@ -52,8 +52,7 @@ def run_once(ctx: Context, command: Command, action: Callable[[Context, Any], Ok
     except Refused as refused:
         return refused.result()
     result = run_handler(action, ctx, command)
-    row = IdempotencyRow(ctx.age_us, arguments, without_images(ctx, result), account)
-    _remember(ctx, name, row)
+    _remember(ctx, name, arguments, without_images(ctx, result), account)
     return result
 
 
@@ -165,12 +164,14 @@ def _prune(ctx: Context, rows_max: int) -> int:
     return len(expired)
 
 
-def _remember(ctx: Context, name: bytes, row: IdempotencyRow) -> None:
-    ctx.insert(KEYS + name, pack(row[:-1] if row.account is None else row))
-    ctx.put_derived(KEYS_BY_AGE + u64(row.time) + name)
+def _remember(ctx: Context, name: bytes, arguments: bytes, result: Result, account: str | None) -> None:
+    age_us = ctx.age_us
+    row = (age_us, arguments, result)  # an IdempotencyRow
+    ctx.insert(KEYS + name, pack(row if account is None else (*row, account)))
+    ctx.put_derived(KEYS_BY_AGE + u64(age_us) + name)
     ctx.head.keys += 1
-    if row.account is not None:
-        ctx.charge_keys(row.account, 1)
+    if account is not None:
+        ctx.charge_keys(account, 1)
 
 
 def _forget(ctx: Context, name: bytes, row: IdempotencyRow) -> None:

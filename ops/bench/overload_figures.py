@@ -89,9 +89,9 @@ def plot(curves: Sequence[Curve]) -> str:
         left = _LEFT_PX + 150 * place
         shapes.append(f'<path d="M{left} 14h18" stroke="{colour}" stroke-width="3"/>')
         shapes.append(f'<text x="{left + 24}" y="18">{escape(system)}</text>')
-    rows: dict[str, Callable[[Level], float]] = {
-        "useful operations per second": lambda level: level.per_s,
-        "p99 in ms": lambda level: level.p99_ms,
+    rows: dict[str, Callable[[Level], float | None]] = {
+        "useful per second": lambda level: level.per_s,
+        "p99 in ms": lambda level: level.p99_ms if level.per_s else None,
     }
     for column, work in enumerate(works):
         of_work = [curve for curve in curves if curve.work == work]
@@ -104,10 +104,12 @@ def plot(curves: Sequence[Curve]) -> str:
     return "\n".join([opening, f'<rect {size} fill="white"/>', *shapes, "</svg>\n"])
 
 
-def _panel(title: str, curves: Sequence[Curve], value: Callable[[Level], float], colours: dict[str, str]) -> list[str]:
+def _panel(
+    title: str, curves: Sequence[Curve], value: Callable[[Level], float | None], colours: dict[str, str]
+) -> list[str]:
     """Return the shapes of one chart, with a linear axis from zero for the value and a step for each level."""
     levels = curves[0].levels
-    step = _round_step(max(value(level) for curve in curves for level in curve.levels) / _GRID_STEPS)
+    step = _round_step(max(value(level) or 0 for curve in curves for level in curve.levels) / _GRID_STEPS)
     right = _PANEL_WIDTH_PX - _RIGHT_PX
     bottom = _PANEL_HEIGHT_PX - _BOTTOM_PX
     xs = [_LEFT_PX + (right - _LEFT_PX) * place // max(1, len(levels) - 1) for place in range(len(levels))]
@@ -123,7 +125,8 @@ def _panel(title: str, curves: Sequence[Curve], value: Callable[[Level], float],
         shapes.append(f'<text x="{x}" y="{bottom + 16}" text-anchor="middle">{level.clients:,}</text>')
     shapes.append(f'<text x="{(_LEFT_PX + right) // 2}" y="{bottom + 32}" text-anchor="middle">clients</text>')
     for curve in curves:
-        points = " ".join(f"{x},{y_of(value(level))}" for x, level in zip(xs, curve.levels, strict=True))
+        heights = zip(xs, map(value, curve.levels), strict=True)
+        points = " ".join(f"{x},{y_of(known)}" for x, known in heights if known is not None)
         shapes.append(f'<polyline points="{points}" fill="none" stroke="{colours[curve.system]}" stroke-width="2"/>')
     return shapes
 

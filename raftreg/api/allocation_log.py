@@ -13,7 +13,7 @@ from raftreg.service.logs import FAILURES_OF_CALLER_MAX, FLOOD_S
 
 
 class AllocationLog:
-    """Lets each caller log as many keyless allocations as failures, and counts the others in its next line."""
+    """Limits the log lines of each caller's keyless allocations. The caller's next line counts those left out."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock

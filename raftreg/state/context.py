@@ -172,7 +172,7 @@ class Context:
         self.head.time_us = now_us
 
     def close(self, index: int) -> None:
-        """Finish the entry at `index`: write the rows that are written once per entry."""
+        """Finish the entry at `index`: write its sessions, projects, key accounts, listing indexes and the head."""
         for session in sorted(self._changed_sessions):
             row = self._sessions[session]
             assert row is not None

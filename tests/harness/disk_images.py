@@ -106,3 +106,15 @@ SAFE = {
     "iso": (iso(), 2_048_000),
     "raw": (partitioned(), 8704),
 }
+
+
+def partitioned(*partitions: tuple[int, bytes, int, int]) -> bytes:
+    """A raw disk of 1 MiB. Each partition of its MBR is a boot flag, a first sector in CHS form, a type and an LBA."""
+    entries = (struct.pack("<B3sB3sII", boot, chs, kind, b"\xff" * 3, lba, 2047) for boot, chs, kind, lba in partitions)
+    return (bytes(446) + b"".join(entries).ljust(64, b"\0") + b"\x55\xaa").ljust(1 << 20, b"\0")
+
+
+PROTECTIVE_PARTITION = (0, b"\0\2\0", 0xEE, 1)
+FAT_PARTITION = (0x80, b"\0\2\0", 0x0C, 4096)
+STANDARD_GPT = partitioned(PROTECTIVE_PARTITION)
+HYBRID_MBR = partitioned(FAT_PARTITION, PROTECTIVE_PARTITION)

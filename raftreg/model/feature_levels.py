@@ -40,3 +40,7 @@ RESTRICTIONS = 7
 """The level from which an operator can restrict a zone to a list of projects."""
 KEY_SHARES = 8
 """The level from which each certificate has its own share of the idempotency keys."""
+NOVA_REFUSALS = 8
+"""The level from which gateways mark a backup that Nova would refuse to download, and its server is not safe."""
+UNLISTED_FAILURES = 8
+"""The level from which a restricted zone can report the failed backup of its server whose project is not listed."""

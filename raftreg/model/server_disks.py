@@ -55,6 +55,12 @@ SHARES_MAX = 16
 """The most other servers that a backup may name as holding its shared volumes (property SHARES). With more, its server
 is not reported as safe.
 """
+NOVA_REFUSAL = "os_glance_nova_refusal"
+"""The property of a local root disk's raw backup that says why Nova would refuse to download it, as a phrase such as
+"it has a hybrid MBR".
+
+The gateway sets it when the image gets its data. Clients can't set or remove it, so no later image inherits it.
+"""
 DEFAULTS = {DISK: "1/1", POINT: "", DISK_ID: "", DISK_BYTES: "", QUIESCED: "", SHARES: ""}
 TEMPORARY = {"image_type": "temporary"}
 """The metadata for Nova's `createImage` that mark the resulting empty image as temporary.

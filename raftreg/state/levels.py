@@ -67,7 +67,7 @@ def raise_level(ctx: Context, command: RaiseLevel) -> LevelRaised:
         head.rules = tables.Rules.LATER
     if wanted == backups.LEVEL and replication.rules_of(ctx.view):
         replication.begin_pass(ctx)
-    if wanted in (recovery_points.LEVEL, feature_levels.LINEAGE):
+    if wanted in (recovery_points.LEVEL, feature_levels.LINEAGE, feature_levels.NOVA_REFUSALS):
         changes.reevaluate_all(ctx)
     revision = ctx.next_revision()
     ctx.record("level", command, {"level": wanted})

@@ -90,7 +90,7 @@ async def test_servers_that_a_run_could_not_protect_are_at_risk_with_the_reason_
         await back_up(cloud.client, server, "ams", "fra", age_h=25)
     for found, verdict, advice in (
         (finding("win-1", "backed_up", lacks=["vtpm"]), "no backup holds the vTPM", "recovery key"),
-        (finding("db-1", reason="its host is down"), "the last run made no backup", "--state backup_failed"),
+        (finding("db-1", reason="its host is down"), "the last run made no usable backup", "--state backup_failed"),
         (finding("new-1", name=HOSTILE[0], reason=HOSTILE[0]), "there is no backup", "zonegw-no-backup"),
     ):
         await cloud.client.report_servers("ams", [found], hours_ago(3))

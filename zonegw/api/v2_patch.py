@@ -4,6 +4,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
+from raftreg.model.server_disks import NOVA_REFUSAL
 from zonegw.api.schema import IMPORT_STATE, READ_ONLY, RESERVED_PREFIX, USUAL_PROPERTIES
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, Forbidden, UnsupportedMediaType
@@ -32,6 +33,7 @@ def parse_create(body: Any, limits: Limits) -> tuple[str | None, dict[str, Any],
     if len(body) > limits.properties_max + len(DEFAULTS) + len(("id", "tags")):  # checked before any work per field
         raise BodyTooLarge(f"an image can have at most {limits.properties_max} properties")
     body = dict(body)
+    body.pop(NOVA_REFUSAL, None)  # older releases of Nova hand it on to the snapshots of a restored server
     uuid = _uuid(body.pop("id", None))
     tags = _tags(body.pop("tags", []))
     attributes: dict[str, Any] = {}
@@ -147,6 +149,8 @@ class _Editor:
 
     def apply(self, verb: str, name: str, value: Any) -> None:
         if name in _CHANGED_BY_COPIES:
+            return
+        if (verb, name) == ("add", NOVA_REFUSAL):  # as in `parse_create`
             return
         _refuse_read_only(name)
         if name == "tags":

@@ -58,6 +58,8 @@ class Grant(msgspec.Struct):
     is_volume: bool = False
     # The signature that the data must match.
     signature: Signature | None = None
+    # Whether to find out if Nova would refuse the data, because they are the raw backup of a local root disk.
+    is_raw_root_disk: bool = False
 
 
 class RunningTransfers:

@@ -1,6 +1,6 @@
 """Adoption: an object that is already in a data store of this zone becomes the data of a queued image.
 
-The object is read first only if the image is signed. Its hashes are computed later (`late_hashes`). No data are
+The whole object is read first only if the image is signed. Its hashes are computed later (`late_hashes`). No data are
 written, so one step at the leader suffices.
 """
 
@@ -9,7 +9,7 @@ from typing import ClassVar
 from zonegw.blobs import keys
 from zonegw.blobs.ingest import check_size, data_attributes
 from zonegw.blobs.steps import Step
-from zonegw.data import completeness
+from zonegw.data import completeness, root_disks
 from zonegw.errors import BadRequest, Conflict
 from zonegw.images.images import Images
 from zonegw.images.writes import Changes, Request
@@ -20,7 +20,8 @@ class Adopt(Step[Signature | None]):
     """The step that activates a queued image with an object that is already in a data store.
 
     With `verifies_signature`, a signed image is activated only if its signature equals the field `verified`. Otherwise
-    the result is the signature: the caller verifies it, and repeats the step.
+    the result is the signature: the caller verifies it, and repeats the step. `nova_refusal` is why Nova would refuse
+    to download the object.
     """
 
     changes_image: ClassVar[bool] = True
@@ -30,6 +31,7 @@ class Adopt(Step[Signature | None]):
     placed: Location
     verifies_signature: bool = False
     verified: Signature | None = None
+    nova_refusal: str | None = None
 
 
 async def adopt_at_leader(images: Images, step: Adopt) -> Signature | None:
@@ -55,7 +57,10 @@ async def adopt_at_leader(images: Images, step: Adopt) -> Signature | None:
             signature = signature_in(image["properties"]) if step.verifies_signature else None
             if signature not in (None, step.verified):
                 return signature
-            changes = Changes(data_attributes(placed, placed["size"], ("raw", image["container_format"])))
+            attributes = data_attributes(placed, placed["size"], ("raw", image["container_format"]))
+            if root_disks.needs_check(txn, image["disk_format"], image["properties"]):
+                attributes |= root_disks.refusal_attributes(step.nova_refusal)
+            changes = Changes(attributes)
             position = images.append_update(txn, request, image, changes, add_locations=[placed], conditional=False)
     if position:
         await images.settle_again(image, position, existing_keys, request)

@@ -16,7 +16,7 @@ from zonegw.blobs.ledger.attempts import Attempt
 from zonegw.blobs.steps import Handlers
 from zonegw.blobs.subsystem import Blobs
 from zonegw.config.inspection import InspectionRules
-from zonegw.data import adoption, completeness
+from zonegw.data import adoption, completeness, root_disks
 from zonegw.data.inspection import Inspection
 from zonegw.data.store_names import StoreNames, store_name
 from zonegw.data.upload_steps import BeginUpload, FinishUpload, NoteAttempt, Upload
@@ -79,6 +79,8 @@ class ImageData:
                     body = await completeness.record_head(body, key, partial(self._note, upload))
                 inspection = None if upload.is_staged else self.inspection(image, is_volume=grant.is_volume)
                 body = inspection.inspect_stream(body) if inspection else body
+                root_check = root_disks.UploadCheck()
+                body = root_check.watch(body) if grant.is_raw_root_disk else body
                 body = verifier.hash_stream(body) if verifier else body
                 try:
                     placed = await arrival.write(body, f"project {image['owner']}", upload.size, upload.md5)
@@ -94,7 +96,7 @@ class ImageData:
             if earlier is not None and not earlier.head:
                 completeness.check_not_shorter(earlier, placed["size"])
             virtual_size = inspection.virtual_size(placed["size"]) if inspection else None
-            finish = FinishUpload(arrival.ticket, upload, image, placed, virtual_size)
+            finish = FinishUpload(arrival.ticket, upload, image, placed, virtual_size, root_check.refusal)
             return cast("Image | None", await arrival.finish(finish))
 
     async def _verifier(self, uuid: str, signature: Signature, tokens: ClientTokens | None) -> Verifier:
@@ -134,14 +136,16 @@ class ImageData:
         location = Location(
             zone=self._own.zone, store=store, key=key, size=size, md5=None, sha512=sha512, status="active"
         )
-        step = adoption.Adopt(request, uuid, location, self.certificates.is_enabled)
+        stored = Data.in_store(chosen, name, size)
+        refusal = await root_disks.read_refusal(stored)
+        step = adoption.Adopt(request, uuid, location, self.certificates.is_enabled, nova_refusal=refusal)
         signature = await (adoption.adopt_at_leader(self._images, step) if within_write else self._ingest.ask(step))
         if signature is None:
             return
         if within_write:  # reading a whole disk would block a leadership transfer
             raise BadRequest("a PATCH can't add a location to a signed image: use POST /v2/images/ID/locations")
         verifier = await self._verifier(uuid, signature, tokens)
-        async with aclosing(Data.in_store(chosen, name, size).whole(self._images.limits.data_chunk_bytes)) as data:
+        async with aclosing(stored.whole(self._images.limits.data_chunk_bytes)) as data:
             await verifier.verify_all(data)
         step.verified = signature
         if await self._ingest.ask(step) is not None:

@@ -17,7 +17,7 @@ from zonegw.blobs.ledger.attempts import Attempt
 from zonegw.blobs.steps import FINISH_TIMEOUT_S, Handlers, Step
 from zonegw.config.inspection import InspectionRules
 from zonegw.config.quotas import SIZE, STAGE
-from zonegw.data import completeness
+from zonegw.data import completeness, root_disks
 from zonegw.data.completeness import MaybeARest
 from zonegw.data.inspection import ANY_DATA
 from zonegw.data.refused_sizes import RefusedSize, RefusedSizes
@@ -116,6 +116,7 @@ class FinishUpload(Step[dict[str, Any] | None]):
     before: dict[str, Any]
     placed: Location
     virtual_size: int | None
+    nova_refusal: str | None = None
 
 
 class UploadSteps:
@@ -160,6 +161,8 @@ class UploadSteps:
             store = None if upload.is_staged else self._choose_store(image, upload)
             target = self._stores.staging if store is None else self._stores.target(store)
             allowance = self._allowance(txn, upload, image["owner"])
+            properties = _properties_after(image, upload)
+            is_raw_root_disk = not upload.is_staged and root_disks.needs_check(txn, image["disk_format"], properties)
             signature = _signature(image, upload) if step.verifies_signature else None
             earlier = _note_begin(txn, step) if upload.may_be_truncated else None
             if signature is not None:
@@ -171,7 +174,8 @@ class UploadSteps:
             if events := self._images.events:
                 events.data_arrive(txn, upload.uuid, store)
         is_volume = server_disks.size_in(image.get("properties", {})) is not None
-        return Grant(target, {name: image.get(name) for name in _REMEMBERED}, allowance, earlier, is_volume, signature)
+        remembered = {name: image.get(name) for name in _REMEMBERED}
+        return Grant(target, remembered, allowance, earlier, is_volume, signature, is_raw_root_disk)
 
     def _choose_store(self, image: Image, upload: Upload) -> str:
         if upload.store:
@@ -299,7 +303,8 @@ class UploadSteps:
         if (image["disk_format"], image["container_format"]) != formats:
             raise Conflict("the image's formats were changed during the upload; nothing was kept of the data")
         self._quotas.check_size(txn, image["owner"], step.placed["size"] or 0)
-        changes = Changes(data_attributes(step.placed, step.virtual_size, formats))
+        attributes = data_attributes(step.placed, step.virtual_size, formats)
+        changes = Changes(attributes | root_disks.refusal_attributes(step.nova_refusal))
         position = self._images.append_update(
             txn, step.upload.request, image, changes, add_locations=[step.placed], conditional=False
         )

@@ -58,7 +58,7 @@ const ADVICE = {
     EXCLUDE,
   ],
   backup_failed: [
-    "The last run made no backup of a server",
+    "The last run made no usable backup of a server",
     "runbooks.md#serversatrisk",
     "`raftreg server list --state backup_failed` lists these servers, each with the reason.",
     "Fix the cause, and repeat the run in its zone. Until then, a restore uses an older copy, if there is one.",

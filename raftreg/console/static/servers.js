@@ -14,7 +14,7 @@ const STATES = {
   drill_failed: ["bad", "at risk: the last drill failed"],
   zone_retired: ["bad", "of a retired zone"],
   no_backup: ["warn", "at risk: there is no backup"],
-  backup_failed: ["warn", "at risk: the last run made no backup"],
+  backup_failed: ["warn", "at risk: the last run made no usable backup"],
   no_rule: ["warn", "at risk: no rule covers the newest backup"],
   owner_unknown: ["warn", "at risk: the owner can't log in where the copy is"],
   volumes: ["warn", "at risk: the data are in volumes that no backup holds"],

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from itertools import islice, takewhile
 
 from raftreg.model import feature_levels, recovery_points
+from raftreg.model.findings import Finding
 from raftreg.model.recovery_points import disk_of, holders, order, server_of, zone_of
 from raftreg.model.server_description import is_partial
 from raftreg.state import queries, zone_rights
@@ -48,6 +49,7 @@ _LAST_MAX = 256
 _DEPENDENTS_MAX = 16
 _STEP_SERVERS = 256
 _STEP_BYTES_MAX = 512 * 1024
+_UNLISTED = "its project is not on the list of its restricted zone; add it with `raftreg zone restrict`"
 _RETIRED = b"z"  # in place of a scope: the retained copies of a retired zone are to be removed
 
 
@@ -376,6 +378,8 @@ def report_servers(ctx: Context, command: ReportServers) -> DoubtsSet:
     sender = zone_rights.restricted_sender(ctx, command)
     for reported in command["findings"]:
         if sender and reported["project"] not in sender.projects:
+            if ctx.head.level >= feature_levels.UNLISTED_FAILURES:
+                _record_unlisted_failure(ctx, sender.name, reported)
             continue  # a refusal would also hold up the findings of the zone's own projects
         row = rows.read(ctx.view, rows.key_of((reported["server"], reported["project"])))
         finding: ZoneFinding = {**reported, "zone": zone}
@@ -390,6 +394,38 @@ def report_servers(ctx: Context, command: ReportServers) -> DoubtsSet:
     if "last_run" in command:
         ctx.put(rows.RUNS + zone.encode(), pack(min(command["last_run"], ctx.time_us)))
     return {"changed": changed, "revision": ctx.head.revision}
+
+
+def _record_unlisted_failure(ctx: Context, zone: str, reported: Finding) -> None:
+    """Record that a restricted zone has made no backup of its server whose project is outside its list.
+
+    The zone may be stolen, so its finding must only ever put a known server of that zone at risk. Only the time is
+    taken from it, and the command's result doesn't reveal whether the server exists.
+    """
+    if reported["result"] not in ("failed", "skipped"):
+        return
+    row = rows.read(ctx.view, rows.key_of((reported["server"], reported["project"])))
+    if not row.has_data:
+        return
+    verdict = verdicts.evaluate(ctx.view, ctx.head.level, row)
+    if verdict.group.zone != zone or verdict.group.state == "deleted":
+        return
+    previous = verdict.finding
+    finding: ZoneFinding = {
+        "server": reported["server"],
+        "project": reported["project"],
+        "name": previous["name"] if previous else "",
+        "result": "failed",
+        "reason": _UNLISTED,
+        "lacks": previous["lacks"] if previous else [],
+        "time": min(reported["time"], ctx.time_us),
+        "zone": zone,
+    }
+    # A failure from before the newest backup would replace a later failure, and make the server safe again.
+    if verdict._replace(finding=finding).was_missed:
+        row.finding = finding
+        ctx.put(rows.FINDINGS + row.key, pack(finding))
+        _save(ctx, row)
 
 
 def record_drill(ctx: Context, command: RecordDrill) -> DrillRecorded:

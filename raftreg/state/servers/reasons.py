@@ -61,6 +61,8 @@ def reason(view: View, row: Row, verdict: Verdict) -> str:
                 "--volumes`, and remove this line with `raftreg server forget`"
             )
         return _explain_lack(verdict, group.state)
+    if _has_only_refusal(verdict):
+        return _explain_refusal(verdict)
     if finding and group.state in ("no_backup", "backup_failed", *EXEMPT):
         return _result(finding)
     assert newest is not None, "a server without a backup has a finding"
@@ -87,6 +89,18 @@ def _explain_lack(verdict: Verdict, lack: str) -> str:
     if lack == "volumes" and verdict.newest and is_partial(verdict.newest["properties"]):
         return "its newest backup lacks a disk that could not be saved, so a restore may go back to an older backup"
     return _LACKS[lack]
+
+
+def _has_only_refusal(verdict: Verdict) -> bool:
+    """Return whether the server is `backup_failed` only because Nova would refuse its root disk."""
+    return verdict.group.state == "backup_failed" and not verdict.was_missed
+
+
+def _explain_refusal(verdict: Verdict) -> str:
+    return (
+        f"Nova would refuse to download the backup of its root disk, because {verdict.nova_refusal!s:.80}: correct "
+        "that in the guest, and back it up again"
+    )
 
 
 def _result(finding: ZoneFinding) -> str:
@@ -121,6 +135,8 @@ def notes(view: View, verdict: Verdict) -> Iterator[str]:
         return
     if verdict.finding and verdict.was_missed and state not in ("no_backup", "backup_failed"):
         yield _result(verdict.finding)
+    if verdict.nova_refusal and not _has_only_refusal(verdict):
+        yield _explain_refusal(verdict)
     yield from (_explain_lack(verdict, lack) for lack in sorted(verdict.lacks - {state}))
     if not verdict.point:
         return

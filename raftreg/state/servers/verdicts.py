@@ -12,7 +12,7 @@ from functools import partial
 from itertools import chain, groupby, islice
 from typing import NamedTuple, get_args
 
-from raftreg.model import recovery_points, server_description, server_disks
+from raftreg.model import feature_levels, recovery_points, server_description, server_disks
 from raftreg.model.recovery_points import Backup, Server, backup_in, disk_of, holders, order, zone_of
 from raftreg.state.copies import places
 from raftreg.state.encoding.tables import View, hash16, pack
@@ -48,6 +48,7 @@ class Verdict(NamedTuple):
     - `latest` has `newest` and the other disks of its recovery point, as far as they exist.
     - `taken_us` is the time from which the recovery point's age counts.
     - `awaited` is another server whose backups should hold a shared volume, but don't.
+    - `nova_refusal` is why Nova would refuse to download the recovery point's root disk.
     """
 
     server: Server
@@ -58,6 +59,7 @@ class Verdict(NamedTuple):
     latest: list[Image]
     taken_us: int
     awaited: str | None = None
+    nova_refusal: str | None = None
 
     @property
     def shares(self) -> dict[bytes, tuple[str, str]]:
@@ -144,7 +146,7 @@ def evaluate(view: View, level: int, row: Row, can_read: Callable[[str], bool] =
 
 def _is_restorable(verdict: Verdict, source: str | None, target: str) -> bool:
     group = verdict.group
-    is_restored = group.state not in ("deleted", "drill_failed", "owner_unknown")
+    is_restored = group.state not in ("deleted", "drill_failed", "owner_unknown") and not verdict.nova_refusal
     return is_restored and group.zone == source and target in group.holders
 
 
@@ -168,11 +170,17 @@ def _evaluate_alone(view: View, level: int, row: Row, can_read: Callable[[str], 
     finding = finding if finding and finding["zone"] == zone else None
     latest = with_siblings(newest, chain(row.recent(view), last)) if newest else []
     taken_us = min(backup.taken_us for backup in chosen.backups) if chosen else 0
-    verdict = Verdict(server, group, newest, point, finding, latest, taken_us)
+    verdict = Verdict(server, group, newest, point, finding, latest, taken_us, nova_refusal=_refusal(level, point))
     state = _state(level, row, verdict, bool(usable))
     if level >= recovery_points.LEVEL and not usable and state != "owner_unknown":  # it would count as restorable
         return verdict._replace(group=Group(zone, state, []), point=[])
     return verdict._replace(group=group._replace(state=state))
+
+
+def _refusal(level: int, point: list[Image]) -> str | None:
+    if level < feature_levels.NOVA_REFUSALS or not point:
+        return None
+    return point[0]["properties"].get(server_disks.NOVA_REFUSAL)
 
 
 def with_siblings(image: Image, others: Iterable[Image]) -> list[Image]:
@@ -218,7 +226,7 @@ def _state(level: int, row: Row, verdict: Verdict, can_log_in: bool) -> ServerSt
         return "owner_unknown"
     if row.drill and row.drill.failure:
         return "drill_failed"
-    if verdict.was_missed:
+    if verdict.was_missed or verdict.nova_refusal:
         return "backup_failed"
     if lacks & {"volumes", "vtpm"}:  # these states are permanent, so they must not hide a new failure
         return "volumes" if "volumes" in lacks else "vtpm"

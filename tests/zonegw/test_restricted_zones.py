@@ -13,8 +13,10 @@ import pytest
 from raftreg.state.zone_rights import restricted_zone
 from tests.harness.gateway import FORMATS, OCTETS, until
 from tests.harness.recovery_site import recovery_site
+from tests.harness.registry import until as until_registry
 from tests.harness.request_lines import RequestLines
 from tests.harness.restoring import command
+from tests.harness.server_backups import finding
 from zonegw.api.interzone import RESTRICTED_ROUTES
 from zonegw.blobs.remote.protocol import DATA_PATH, IMAGE_HEADER
 from zonegw.database import metadefs, restrictions
@@ -335,12 +337,28 @@ async def test_a_copy_of_a_removed_project_leaves_the_zone_once_its_sender_remov
 async def test_a_zone_shows_an_error_while_its_list_keeps_a_server_from_backups(tmp_path):
     async with recovery_site(tmp_path) as site:
         await restrict(site, site.fra, "demo")
-        finding = {"server": "web", "name": "web", "reason": "", "lacks": [], "time": 1, "selection": ""}
         for project, result, is_shown in (
             ("demo", "failed", False),
             ("other", "failed", True),
             ("other", "excluded", False),
         ):
-            body = {"findings": [finding | {"project": project, "result": result}]}
+            body = {"findings": [finding("web", result, project=project, selection="")]}
             assert await site.fra.clients.status("POST", "/zonegw/v1/findings", json=body, user="root") == 200
             assert ("unlisted servers" in (await site.fra.status())["errors"]) == is_shown
+
+
+async def test_a_server_with_earlier_backups_is_not_safe_once_the_list_leaves_it_out(tmp_path):
+    async def has_state(state):
+        return [server["state"] for server in (await operator.servers())["servers"]] == [state]
+
+    async with recovery_site(tmp_path) as site, site.registry.cluster.client() as operator:
+        clients = site.fra.clients
+        await operator.set_rule("backups", {"properties": {"image_type": "backup"}, "to_zones": ["ams"]})
+        await add_secret(site.fra)
+        await until_registry(lambda: has_state("safe"), 30)
+        assert (await clients.get("/zonegw/v1/findings", user="root"))["restricted_to"] is None
+        await restrict(site, site.fra, "demo")
+        assert (await clients.get("/zonegw/v1/findings", user="root"))["restricted_to"] == ["demo"]
+        body = {"findings": [finding("web", project="other", selection="")]}
+        assert await clients.status("POST", "/zonegw/v1/findings", json=body, user="root") == 200
+        await until_registry(lambda: has_state("backup_failed"), 30)

@@ -12,7 +12,7 @@ from raftreg.model.findings import FINDINGS_MAX
 from zonegw.api.context import identity, json_body, json_response
 from zonegw.config.gateway import Config
 from zonegw.copies.findings import Findings, Row, RunEvent, ServerId
-from zonegw.database import level
+from zonegw.database import level, restrictions
 from zonegw.database.store import Store
 from zonegw.errors import BadRequest
 
@@ -45,7 +45,9 @@ class FindingsApi:
             raise BadRequest(f"the query parameter after must be the ID of a server, not {after!r:.60}") from None
         for row in rows:
             row.project = self.config.projects.outward(row.project)
-        return json_response({"findings": msgspec.to_builtins(rows), "next": following})
+        listed = restrictions.get(self.store.committed(), self.config.zone)["projects"]
+        projects = None if listed is None else [self.config.projects.outward(project) for project in listed]
+        return json_response({"findings": msgspec.to_builtins(rows), "next": following, "restricted_to": projects})
 
     async def record(self, request: web.Request) -> web.Response:
         self.config.policy.require("operate_zone", identity(request))

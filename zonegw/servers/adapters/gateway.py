@@ -92,6 +92,7 @@ class _Overview(msgspec.Struct):
 class _Page(msgspec.Struct):
     next: str | int | None = None
     elsewhere: list[OtherServer] = []
+    restricted_to: list[str] | None = None
 
 
 class Gateway:
@@ -196,6 +197,10 @@ class Gateway:
 
     def list_findings(self) -> list[Finding]:
         return [finding for page in self._pages("findings") for finding in page.read(list[Finding], "findings")]
+
+    def read_restriction(self) -> list[str] | None:
+        """Return the projects to which the zone is restricted, or None. A gateway of release 0.5.0 reports none."""
+        return next(self._pages("findings")).read(_Page).restricted_to
 
     def _pages(self, collection: str, **filters: str) -> Iterator[Response]:
         after = None

@@ -36,6 +36,7 @@ _SEEN_AFTER_S = 36 * 3600
 # The wait at the end of a run for volumes that were busy, as with a tenant's own Cinder backup.
 _BUSY_VOLUMES_MAX_S = 1800
 _SERVICE_PROJECT = re.compile("services?|(octavia|trove|manila).*", re.IGNORECASE)
+_UNLISTED = "its project is not on the list of this restricted zone: add it with `raftreg zone restrict`"
 _TEMPORARY_SPACE = (
     "during its backup, a volume can't be deleted or migrated, or on thick LVM resized. Backends without thin clones "
     "need up to twice its size free, and with Ceph, Cinder before 2024.2 needs its size in `image_conversion_dir`"
@@ -62,6 +63,7 @@ class BackupRun:
         self.problems: set[str] = set()
         # Nova's list is read last, so that a new server is never taken for a deleted one.
         self.findings = Findings(cloud.gateway, self._selection, is_dry=options.is_dry)
+        self._restricted_to = self._read_restriction() if options.is_dry else None
         self._series = self._read_series()
         self._backups = ServerBackups(cloud, options, self._deadline_s, self._series.values())
         self._unattached: dict[str, str] = {}
@@ -264,6 +266,11 @@ class BackupRun:
             if project not in self._cloud.keystone.projects:
                 yield f"--exclude-project {project} names no project in Keystone"
 
+    def _read_restriction(self) -> list[str] | None:
+        with suppress(Refused):  # `Findings` reports a failure of that route
+            return self._cloud.gateway.read_restriction()
+        return None
+
     def _read_series(self) -> dict[tuple[str, str], Series]:
         """Return the series that have an undeleted backup with data, by project and server."""
         try:
@@ -304,6 +311,8 @@ class BackupRun:
         self.outcomes.append(outcome)
         if exclusion := self._selection.why_excluded(server):
             outcome.end(EXCLUDED, exclusion)
+        elif self._restricted_to is not None and server.project not in self._restricted_to:
+            self.jobs.append(Job(outcome, partial(outcome.end, FAILED, _UNLISTED)))
         else:
             self.jobs.append(Job(outcome, partial(self._backups.back_up, outcome), server.host))
 

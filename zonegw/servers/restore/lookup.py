@@ -52,8 +52,9 @@ def find_history(cloud: Cloud, options: RestoreOptions, existing: Server | None)
         history = Lineage(existing.project, all_series, {existing.id: existing.ancestors}).history(existing.id)
         if not history.backups:
             raise ConfigError(
-                f"server {existing.id} has no backup from {options.zone}; for an earlier server of that name, give its "
-                "ID from `raftreg server list`"
+                f"server {existing.id} has no backup from {options.zone} that {cloud.zone} may list. A restricted zone "
+                "lists only its own projects (`zonegw status`). For an earlier server of that name, give its ID from "
+                "`raftreg server list`"
             )
     else:
         servers = (series for series in all_series if options.has_project(series.project) and not series.is_volume)

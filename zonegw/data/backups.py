@@ -10,6 +10,7 @@ import msgspec
 from raftreg.model import recovery_points
 from raftreg.model.recovery_points import Places
 from raftreg.model.server_description import DELETED, ancestors_in
+from raftreg.model.server_disks import NOVA_REFUSAL
 from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
 from zonegw.blobs import places
@@ -45,6 +46,8 @@ def row_of(image: Image, readable: Mapping[str, str], shared: Mapping[str, Place
     }
     if (note := recovery_points.deletion_note(image)) or DELETED in properties:
         properties[DELETED] = note
+    if refusal := image["properties"].get(NOVA_REFUSAL):
+        properties[NOVA_REFUSAL] = refusal
     return msgspec.structs.asdict(recovery_points.backup_in(image)) | {
         "shared": recovery_points.sharing_storage(image, lambda zone: shared.get(zone, {})),
         "virtual_size": image["virtual_size"] or 0,

@@ -30,7 +30,7 @@ from zonegw.servers.restore.point_selection import (
 )
 from zonegw.servers.restore.project_points import ProjectPoints
 from zonegw.servers.restore.quota import ProjectQuota, reserve
-from zonegw.servers.restore.server_plan import EXISTS, READY, ServerPlan, loss_notes
+from zonegw.servers.restore.server_plan import EXISTS, READY, ServerPlan, loss_notes, refusal_notes
 from zonegw.servers.restore.unattached_volumes import UnattachedPlan, name_remaining, plan_remaining
 from zonegw.servers.restore.volume_plan import VolumeOffer, VolumePlacement
 
@@ -292,7 +292,7 @@ class Plan:
         match = plan.match
         losses = loss_notes(plan.description, plan.details) if plan.description else ()
         omissions = [note for volume in plan.volumes for note in volume.old.omission_notes()]
-        outcome.notes += dict.fromkeys([*losses, *omissions, *match.notes])
+        outcome.notes += dict.fromkeys([*refusal_notes(plan.backup), *losses, *omissions, *match.notes])
         outcome.flavor = match.flavor.name if match.flavor else None
         outcome.networks = match.labels
         if options.is_drill and match.flavor:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from raftreg.model.server_description import ANCESTORS_MAX
+from raftreg.model.server_disks import NOVA_REFUSAL
 from raftreg.service.human_values import listed
 from zonegw.servers.jobs import Outcome
 from zonegw.servers.model.backups import Backup, Series, is_nova_id
@@ -128,6 +129,15 @@ class ServerPlan:
             self.match = matcher.match_details(
                 self.backup, self.description.flavor, self.details, server_id, floating=options.floating_ips
             )
+
+
+def refusal_notes(root: Backup) -> Iterator[str]:
+    """Yield a note if Nova would refuse to download the backup of the root disk."""
+    if refusal := root.properties.get(NOVA_REFUSAL):
+        yield (
+            f"Nova will refuse to download its backup {root.id}, because {refusal}: unless Nova clones it inside Ceph, "
+            "choose an earlier backup with --at, or convert this one to qcow2 and boot that image"
+        )
 
 
 def loss_notes(description: Description, details: Details | None) -> Iterator[str]:

@@ -15,7 +15,7 @@ from bisect import insort
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any, Generic, Literal, TypeVar
+from typing import Any, Generic, Literal, TypeVar, cast
 
 import msgspec
 
@@ -240,6 +240,16 @@ class Backup(msgspec.Struct, kw_only=True):
 
 B = TypeVar("B", bound=Backup)
 Stored = TypeVar("Stored", bound=Image)
+
+
+def as_claimed(image: Stored) -> Stored:
+    """Return the image with `backup_of` derived from its properties, for a backup that the registry has yet to accept.
+
+    Without that, the backup of one of several disks would look like a backup of the whole server.
+    """
+    project, server = series(image)
+    claimed = {"server": server, "project": project, **claimed_position(image["properties"], image["created_at"])}
+    return cast(Stored, {**image, "backup_of": image.get("backup_of") or claimed})
 
 
 def backup_in(image: Image) -> Backup:

@@ -17,7 +17,7 @@ REFUSED_SIZE_PATH = "/zonegw/v1/backups/{image}/refused-size"
 @dataclass(slots=True)
 class BackupsApi:
     """Handlers with which `zonegw server` lists backups, gets temporary access to them, reads the sizes of
-    refused uploads, and checks whether a zone is alive.
+    refused uploads and the clones of backups, and checks whether a zone is alive.
     """
 
     backups: Backups
@@ -28,6 +28,8 @@ class BackupsApi:
         return [
             web.get("/zonegw/v1/backups", self.page, allow_head=False),
             web.post("/zonegw/v1/backups/{image}/lend", self.lend),
+            web.get("/zonegw/v1/backups/{image}/clones", self.clones, allow_head=False),
+            web.get("/zonegw/v1/deleted-points", self.deleted_points, allow_head=False),
             web.get(REFUSED_SIZE_PATH, self.refused_size, allow_head=False),
             web.get("/zonegw/v1/zones/{zone}", self.zone, allow_head=False),
         ]
@@ -35,8 +37,18 @@ class BackupsApi:
     async def page(self, request: web.Request) -> web.Response:
         query = request.query
         elsewhere = query.get("elsewhere") == "true"
-        page = self.backups.page(identity(request), query.get("zone"), query.get("after"), elsewhere=elsewhere)
+        only_held = query.get("held") == "true"
+        who = identity(request)
+        page = self.backups.page(who, query.get("zone"), query.get("after"), elsewhere=elsewhere, only_held=only_held)
         return json_response(page)
+
+    async def clones(self, request: web.Request) -> web.Response:
+        return json_response(await self.backups.describe_clones(identity(request), request.match_info["image"]))
+
+    async def deleted_points(self, request: web.Request) -> web.Response:
+        query = request.query
+        points = self.backups.list_deleted(identity(request), query.get("project", ""), query.get("server", ""))
+        return json_response({"points": msgspec.to_builtins(points)})
 
     async def lend(self, request: web.Request) -> web.Response:
         await self.backups.grant_temporary_access(identity(request), request.match_info["image"])

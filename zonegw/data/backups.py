@@ -3,24 +3,27 @@
 import heapq
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from itertools import groupby, islice
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 
-from raftreg.model import recovery_points
+from raftreg.model import holds, recovery_points
 from raftreg.model.recovery_points import Places
 from raftreg.model.server_description import DELETED, ancestors_in
 from raftreg.model.server_disks import NOVA_REFUSAL
 from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
-from zonegw.blobs import places
+from zonegw.blobs import keys, places
 from zonegw.blobs.ledger import owners, trash
+from zonegw.blobs.stores import OwnStores
+from zonegw.database import deleted_points
 from zonegw.database.catalogue import key_of
 from zonegw.database.store import Txn, uuid_text
 from zonegw.errors import BadRequest, NotFound
 from zonegw.images.images import Images
 from zonegw.images.reads import is_uuid
-from zonegw.records import BackupOf, Image, TrashRow
+from zonegw.records import Image, TrashRow
+from zonegw.stores.interface import Cloning
 
 _RULE = "operate_zone"
 # Images that are read for a page. No other request runs meanwhile.
@@ -37,12 +40,17 @@ def is_made_in(image: Image, zone: str) -> bool:
     return is_backup and recovery_points.zone_of(image) == zone
 
 
+def _is_held(image: Image, trashed: TrashRow | None) -> bool:
+    is_backup = trashed is None and recovery_points.server_of(image) is not None
+    return is_backup and bool(holds.holds_in(image["properties"]))
+
+
 def row_of(image: Image, readable: Mapping[str, str], shared: Mapping[str, Places]) -> dict[str, Any]:
     """Build a backup's entry in the list of backups. `readable` holds the properties that the caller may see."""
     properties = {
         name: value
         for name, value in readable.items()
-        if name.startswith("server_") or name in ("instance_uuid", "backup_type", "hw_disk_bus")
+        if name.startswith(("server_", holds.PREFIX)) or name in ("instance_uuid", "backup_type", "hw_disk_bus")
     }
     if (note := recovery_points.deletion_note(image)) or DELETED in properties:
         properties[DELETED] = note
@@ -57,33 +65,28 @@ def row_of(image: Image, readable: Mapping[str, str], shared: Mapping[str, Place
     }
 
 
-def _as_claimed(image: Image) -> Image:
-    """Return the image with `backup_of` derived from its properties, for a backup that the registry has yet to accept.
-
-    Without that, the backup of one of several disks would look like a backup of the whole server.
-    """
-    project, server = recovery_points.series(image)
-    position = recovery_points.claimed_position(image["properties"], image["created_at"])
-    claimed = cast("BackupOf", {"server": server, "project": project, **position})
-    return image | {"backup_of": image.get("backup_of") or claimed}
-
-
 class Backups:
     """The use cases with which administrators list servers' backups and make retained copies bootable.
 
     `reaches(zone)` returns whether a gateway of that zone responds now.
     """
 
-    def __init__(self, images: Images, kept: trash.Trash, reaches: Callable[[str], Awaitable[bool]]) -> None:
+    def __init__(
+        self, images: Images, kept: trash.Trash, reaches: Callable[[str], Awaitable[bool]], own: OwnStores
+    ) -> None:
+        self._own = own
         self._images = images
         self._trash = kept
         self._reaches = reaches
 
-    def page(self, who: Identity, zone: str | None, after: str | None, *, elsewhere: bool = False) -> dict[str, Any]:
+    def page(
+        self, who: Identity, zone: str | None, after: str | None, *, elsewhere: bool = False, only_held: bool = False
+    ) -> dict[str, Any]:
         """Return one page of the backups that were made in `zone`, by default this zone.
 
         A page covers a fixed number of images after the UUID `after`, so it can be empty even if more pages follow.
         With `elsewhere`, it also names the servers of other zones' backups, so that a client can find relatives.
+        With `only_held`, it has the held backups of all zones instead.
         """
         images = self._images
         read = self._images.store.committed()
@@ -93,13 +96,13 @@ class Backups:
         images.require_catalogue(read)
         start = b"" if after is None else key_of(after) + b"\0"
         tables = ("catalogue", "overlay", "graves")
-        keys = heapq.merge(*((key for key, _ in read.scan(table, start)) for table in tables))
-        uuids = [uuid_text(key) for key, _ in islice(groupby(keys), _PAGE_IMAGES)]
+        merged = heapq.merge(*((key for key, _ in read.scan(table, start)) for table in tables))
+        uuids = [uuid_text(key) for key, _ in islice(groupby(merged), _PAGE_IMAGES)]
         shared = places.shared(read)
         backups = []
         other_servers = []
         for image, trashed in self._read(read, uuids):
-            if is_made_in(image, zone or images.zone):
+            if _is_held(image, trashed) if only_held else is_made_in(image, zone or images.zone):
                 if images.may_list(who, image):
                     backups.append(self._row(read, who, image, trashed, shared))
             elif elsewhere and (server := self._server_of(who, image)):
@@ -133,7 +136,7 @@ class Backups:
         if trashed is None:
             registered = self._images.catalogue.registered(read, image["uuid"])
             if not registered or not registered["size"]:
-                image = _as_claimed(image)
+                image = recovery_points.as_claimed(image)
         intact = [location for location in image["locations"] if not owners.is_damaged(read, location["key"])]
         intact = [
             location
@@ -147,6 +150,29 @@ class Backups:
         if trashed is not None:
             kept = "last" if trash.is_last(trashed) else "delay"
         return row | {"project": outward(row["project"]), "owner": outward(row["owner"]), "kept": kept}
+
+    def list_deleted(self, who: Identity, project: str, server: str) -> list[deleted_points.DeletedPoint]:
+        """Return the deleted recovery points of a server in this zone, as far as they are remembered, newest first."""
+        images = self._images
+        images.policy.require(_RULE, who)
+        return deleted_points.of_server(images.store.committed(), images.projects.inward(project), server)
+
+    async def describe_clones(self, who: Identity, uuid: str) -> dict[str, Any]:
+        """Return the IDs of a backup's clones in this zone's Ceph, and whether Nova has made the backup inside Ceph.
+
+        `clones` is None unless this zone has a copy that Nova can clone. Raises NotFound and DataUnavailable.
+        """
+        images = self._images
+        if not images.policy.allows(_RULE, who):  # like every route of an invisible image
+            raise NotFound("only the zone's operators can see the clones of a backup")
+        image = images.find(images.store.committed(), who, uuid)
+        for location in image["locations"]:
+            is_here = location["zone"] == images.zone and self._own.has(location["store"])
+            store: object = self._own.get(location["store"]) if is_here else None
+            if isinstance(store, Cloning) and image["disk_format"] == "raw" and keys.is_valid(location["key"]):
+                clones = await store.list_clones(keys.name_of(location["key"]))
+                return {"clones": clones, "made_in_place": keys.is_adopted(location["key"])}
+        return {"clones": None, "made_in_place": False}
 
     async def is_alive(self, who: Identity, zone: str) -> bool:
         self._images.policy.require(_RULE, who)

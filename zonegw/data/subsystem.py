@@ -2,6 +2,7 @@
 
 from zonegw.blobs.subsystem import Blobs
 from zonegw.data.backups import Backups
+from zonegw.data.holds import Holds
 from zonegw.data.image_data import ImageData
 from zonegw.data.late_hashes import LateHashes
 from zonegw.data.store_names import StoreNames
@@ -37,7 +38,8 @@ class DataUseCases(Subsystem):
         )
         self.image_data = ImageData(images, blobs, self.stores, config.inspection, certificates)
         self.undelete = Undelete(images, ledger.trash, blobs.deletions, own, ledger.garbage)
-        self.backups = Backups(images, ledger.trash, blobs.machine.link.client.reaches)
+        self.backups = Backups(images, ledger.trash, blobs.machine.link.client.reaches, own)
+        self.holds = Holds(images)
         self.late_hashes = LateHashes(images, own, blobs.machine.findings, adopted)
         uploads = UploadSteps(images, ledger, blobs.leases, self.stores, config.inspection)
         self.refused_sizes = uploads.refused_sizes

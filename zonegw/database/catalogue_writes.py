@@ -3,7 +3,7 @@
 import time
 from collections.abc import Callable
 
-from zonegw.database import folding, former_names, listing, markers, overlay, prefetched, repair, usage
+from zonegw.database import deleted_points, folding, former_names, listing, markers, overlay, prefetched, repair, usage
 from zonegw.database.catalogue_reads import CatalogueReads, key_of
 from zonegw.database.store import Txn, u64
 from zonegw.records import Access, CreatePatch, Image, OverlayRow, Patch
@@ -217,6 +217,7 @@ class CatalogueWrites(CatalogueReads):
             former_names.track_change(txn, before, after, self.get, self._zone)
         if before is not None and after is None:
             markers.remember(txn, before)
+            deleted_points.remember(txn, before, self._zone)
         if before is not None and (after is None or after["owner"] != before["owner"]):
             repair.note_owner_change(txn, before, key_of(before["uuid"]))
         self._index_number(txn, before, after)

@@ -20,6 +20,7 @@ from zonegw.api.console import ParkedApi
 from zonegw.api.data_transfer import Downloads
 from zonegw.api.drills import Drills
 from zonegw.api.findings import FindingsApi
+from zonegw.api.holds import HoldsApi
 from zonegw.api.interzone import InterzoneHandlers, build_interzone_app
 from zonegw.api.learning import CatalogueWaits
 from zonegw.api.monitoring import Monitoring
@@ -104,6 +105,7 @@ class Listeners:
         routes += Drills(role.uplink, self._config.policy, self._config.limits).routes()
         routes += RestoreLeases(self._config.policy, self._config.limits).routes()
         routes += BackupsApi(role.data.backups, role.data.refused_sizes, self._config.policy).routes()
+        routes += HoldsApi(role.data.holds, self._config.limits).routes()
         routes += FindingsApi(role.copies.findings, role.store, self._config).routes()
         # In a group, the leader's setting decides what the catalogue holds.
         if self._config.learn_tenants or self._config.group or learnt_projects.is_partial(role.store.committed()):

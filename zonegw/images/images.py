@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, cast
 from uuid import uuid4
 
-from raftreg.model import recovery_points, server_disks
+from raftreg.model import holds, recovery_points, server_disks
 from zonegw.access.identity import Identity
 from zonegw.blobs.predecessors import Predecessors
 from zonegw.database import level, replicas, rotation, withdrawals
@@ -84,6 +84,8 @@ class Images(ImageWrites):
         """Apply validated changes if the client may perform `action`, and return the image as it was written."""
         with self.store.transaction(grows=True) as txn:
             image = self.writable(txn, request.who, uuid, action)
+            if not request.who.is_admin:
+                _check_not_held(image)
             position = self.append_update(txn, request, image, changes)
             written = self.written(txn, image)
         await self.settle(image, position, request)
@@ -134,6 +136,7 @@ class Images(ImageWrites):
             self.check_restriction(txn, image, None)
             if image["protected"]:
                 raise Forbidden(f"Image {uuid} is protected and cannot be deleted.")
+            _check_not_held(image)
             is_rotated = rotation.record_deleted(txn, self.catalogue, image)
             has_servers = level.in_force(txn) >= replicas.SERVERS_LEVEL
             # The registry must learn that a server's last backup was deleted on purpose, or its last copy would stay.
@@ -257,6 +260,11 @@ class Images(ImageWrites):
                 check_within(self._narrow_limits, attributes, properties, tags, before, self._formats, hides=hides)
             except BodyTooLarge as error:
                 raise BodyTooLarge(f"{error.message}: remove some, {RAISE_LEVEL_HINT}") from None
+
+
+def _check_not_held(image: Image) -> None:
+    if refusal := holds.refusal(image):
+        raise Forbidden(refusal)
 
 
 def _check_formats_kept(image: Image, after: Image) -> None:

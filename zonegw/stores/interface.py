@@ -100,6 +100,15 @@ class Addressed(Protocol):
 
 
 @runtime_checkable
+class Cloning(Protocol):
+    """A store whose objects other services can clone."""
+
+    async def list_clones(self, name: str) -> list[str] | None:
+        """Return the sorted IDs of the object's clones, or None if the object can't be cloned."""
+        ...
+
+
+@runtime_checkable
 class Identified(Protocol):
     """A data store whose backend reports a unique identity, such as Ceph's cluster ID and pool.
 

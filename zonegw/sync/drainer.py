@@ -14,7 +14,7 @@ from contextlib import nullcontext, suppress
 from itertools import takewhile, zip_longest
 from typing import NoReturn, Protocol, cast
 
-from raftreg.model import feature_levels
+from raftreg.model import feature_levels, holds
 from raftreg.service.backoff import Backoff
 from raftreg.service.logs import log_request
 from raftreg.wan.paths import Paths
@@ -523,8 +523,13 @@ class Drainer:
         parked: list[PendingWrite] = []
         if error["code"] == PREDECESSOR_REFUSED:
             _, *parked = self._sessions.parking.refuse(txn, session, write, reason)
-        # No client needs these writes to be parked. Hashes are computed again if they are still missing.
-        elif write.command.get("late_hashes") or self._is_retained_copy(txn, write, error):
+        # No client needs these writes to be parked. Hashes are computed again if they are still missing, and a
+        # hold is placed or released again by the next run.
+        elif (
+            write.command.get("late_hashes")
+            or holds.changes_only_holds(write.command)
+            or self._is_retained_copy(txn, write, error)
+        ):
             self._queue.refuse(txn, session, write)
             self._catalogue.remove_patches(txn, write.uuid, [write.position])
         # Drop the write only if its client still waits: after a timeout, the client was promised that it would be

@@ -28,6 +28,7 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 | `Q` | see `raftreg.state.copies.replication` | replication rules, their sums, the images without their copies |
 | `Qh` | zone | the base images that it has and lacks (`raftreg.state.copies.holdings`) |
 | `Y` | see `raftreg.state.servers` | servers, their sums, the copies that zones keep of deleted images |
+| `Yq` | hash of project (16 bytes), number | bytes of a backup that is exempt from its project's quota |
 | `H` | number | an image's history events that have left the changefeed, unless the image's row has them |
 | `X` | revision of the delete | history of a deleted image: time of its compaction, image number, events |
 | `F`, `N`, `W` | see `raftreg.state.history.archived` | archive files; numbers and UUIDs of archived images |
@@ -89,6 +90,7 @@ HISTORIES = b"H"
 ENDED_HISTORIES = b"X"
 REPLICATION = b"Q"
 SERVERS = b"Y"
+QUOTA_EXEMPTIONS = SERVERS + b"q"
 HOLDINGS = REPLICATION + b"h"
 ARCHIVE_FILES = b"F"
 ARCHIVED_NUMBERS = b"N"

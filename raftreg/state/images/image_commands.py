@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, cast
 
+from raftreg.model import feature_levels, holds
 from raftreg.state import zone_rights
 from raftreg.state.context import Context, Refused
 from raftreg.state.copies import replication
@@ -148,7 +149,7 @@ def check_home_zone(ctx: Context, command: UpdateImage | DeleteImage, image: Ima
     """Refuse a write from another zone while the image's home zone is unreachable, since it may have conflicting
     writes.
 
-    Exempt are an administrator's forced write, and the registration of a replica that a rule requires.
+    Exempt are an administrator's forced write, the registration of a replica that a rule requires, and holds.
     """
     home = image["home_zone"]
     actor = command.get("actor") or {}
@@ -157,6 +158,8 @@ def check_home_zone(ctx: Context, command: UpdateImage | DeleteImage, image: Ima
     if command.get("force") and actor.get("admin"):
         return
     if command["op"] == "update_image" and replication.adds_replica(command, image):
+        return
+    if ctx.head.level >= feature_levels.HOLDS and holds.changes_only_holds(command):
         return
     zone = zone_row(ctx, home)
     if zone is None or not zone["live"]:
@@ -400,6 +403,8 @@ def delete_image(ctx: Context, command: DeleteImage, session: Session | None = N
     check_home_zone(ctx, command, image)
     if image["protected"]:
         raise Refused("protected", f"image {image['number']} is protected; unprotect it first", number=image["number"])
+    if ctx.head.level >= feature_levels.HOLDS and (refusal := holds.refusal(image)):
+        raise Refused("protected", refusal, number=image["number"])
     number = image["number"]
     remove(ctx, image)
     is_rotated = False

@@ -14,7 +14,7 @@ from raftreg.state.encoding.indexes import PLAIN
 from raftreg.state.encoding.tables import image_key, pack, u64, uuid_key
 from raftreg.state.history import kept_acts
 from raftreg.state.ids.allocator import check_claim
-from raftreg.state.images.projects import updated_usage
+from raftreg.state.images.projects import update_exemption, updated_usage
 from raftreg.state.limits import ATTRIBUTE_VERSIONS_MAX
 from raftreg.state.schema import IMPORT_OPS, Audience, Command, CreateImage, Image, ImportImage, OfferCopy, Session
 from raftreg.state.servers import backups
@@ -109,6 +109,7 @@ def save_changed(
         ctx.replace(image_key(image["number"]), packed, new)
     for project in charged:
         ctx.save_project(project)
+    update_exemption(ctx, before, image)
     if "replication" in image or "replication" in before:
         replication.update_sums(ctx, before, image)
     if ctx.head.format >= backups.LEVEL:
@@ -124,6 +125,7 @@ def remove(ctx: Context, image: Image) -> None:
     """Remove an image's row, its rows in the listing indexes, and its share of the totals of projects and rules."""
     for project in updated_usage(ctx, image, None):
         ctx.save_project(project)
+    update_exemption(ctx, image, None)
     replication.update_sums(ctx, image, None)
     row = ctx.get(image_key(image["number"]))
     assert row is not None

@@ -1,16 +1,23 @@
 """Usage and quotas of projects: the number and total size of the images that each project owns.
 
 The sums are updated with every change of an image. `charged_copies` decides how many of its copies count.
+The backups that a rollback has saved or restored are in the sums, but raise the quota by their own share.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from itertools import islice
 from typing import Literal
 
+from raftreg.model import feature_levels
+from raftreg.model.holds import QUOTA_EXEMPT
 from raftreg.state.context import Context, Refused
-from raftreg.state.encoding.tables import pack
+from raftreg.state.encoding.tables import QUOTA_EXEMPTIONS, View, hash16, pack, prefix_end, u64, unpack_row
 from raftreg.state.schema import Image, Project, QuotaSet, SetQuota
 
+# The most exempt images of one project that count. It bounds the work of a refused write, and what a gateway can forge.
+_EXEMPT_IMAGES_MAX = 1000
 SUM_MAX = 2**63 - 1
 """The upper limit of a project's image count and bytes, so that both fit a signed 64-bit integer in rows and JSON."""
 
@@ -34,9 +41,9 @@ def updated_usage(ctx: Context, before: Image | None, after: Image | None, *, by
         if project is not None:
             row = ctx.project(project).copy()
             if images:
-                _add(row, "images", images, row["images_max"] if by_quota else None)
+                _add(ctx.view, row, "images", images, row["images_max"] if by_quota else None)
             if size:
-                _add(row, "bytes", size, row["bytes_max"] if by_quota else None)
+                _add(ctx.view, row, "bytes", size, row["bytes_max"] if by_quota else None)
             rows.append(row)
     return rows
 
@@ -62,7 +69,43 @@ def charged_copies(image: Image) -> int:
     return max(1, len(zones) - len(by_rule))
 
 
-def _add(row: Project, unit: Literal["images", "bytes"], delta: int, quota: int | None) -> None:
+def _exemptions_of(project: str) -> bytes:
+    return QUOTA_EXEMPTIONS + hash16(project.encode())
+
+
+def _exemption_key(image: Image | None) -> bytes | None:
+    if image is None or image["owner"] is None or QUOTA_EXEMPT not in image["properties"]:
+        return None
+    return _exemptions_of(image["owner"]) + u64(image["number"])
+
+
+def update_exemption(ctx: Context, before: Image | None, after: Image | None) -> None:
+    """Record the bytes of an image that is exempt from its owner's quota, or remove that record."""
+    if ctx.head.level < feature_levels.HOLDS:
+        return
+    if key := _exemption_key(before):
+        ctx.delete(key)
+    if key := _exemption_key(after):
+        ctx.put(key, pack(_owned(after)[1]))
+
+
+def check_exemptions(view: View, images: Iterable[Image]) -> None:
+    """Assert that each record of an exemption matches its image. An image from a lower level may have none."""
+    expected = {_exemption_key(image): _owned(image)[1] for image in images}
+    for key, row in view.scan(QUOTA_EXEMPTIONS, prefix_end(QUOTA_EXEMPTIONS)):
+        assert expected.get(key) == unpack_row(row), "an exemption from a quota does not match its image"
+
+
+def _exempt(view: View, project: str, unit: Literal["images", "bytes"]) -> int:
+    """Return how much of the project's usage is exempt from its quota."""
+    prefix = _exemptions_of(project)
+    sizes = [unpack_row(row) for _, row in islice(view.scan(prefix, prefix_end(prefix)), _EXEMPT_IMAGES_MAX)]
+    return len(sizes) if unit == "images" else sum(sizes)
+
+
+def _add(view: View, row: Project, unit: Literal["images", "bytes"], delta: int, quota: int | None) -> None:
+    if quota is not None and delta > 0 and row[unit] + delta > quota:
+        quota += _exempt(view, row["project"], unit)
     quota = SUM_MAX if quota is None else min(quota, SUM_MAX)
     if delta > 0 and row[unit] + delta > quota:
         raise Refused(

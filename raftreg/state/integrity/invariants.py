@@ -54,7 +54,7 @@ from raftreg.state.encoding.tables import (
     zone_key,
 )
 from raftreg.state.history import archived, image_history, kept_acts
-from raftreg.state.images.projects import charged_copies
+from raftreg.state.images.projects import charged_copies, check_exemptions
 from raftreg.state.limits import BLOCKS_PER_SESSION_MAX, SESSIONS_PER_GATEWAY_MAX
 from raftreg.state.schema import ActKind, IdempotencyRow, Image, Session, Tombstone
 from raftreg.state.servers import changes as servers
@@ -91,6 +91,7 @@ def validate_state(view: View, *, data_keys: bool = True) -> None:
     images, tombstones = _check_images(view, data_keys and not head.is_first_release)
     _check_counters(view, head, images, tombstones)
     _check_projects(view, images)
+    check_exemptions(view, images)
     _check_imports(view, images, tombstones)
     _check_changes(view, head)
     _check_histories(view, head, images, tombstones)

@@ -382,6 +382,15 @@ async def exercise_drills(described_api: DescribedApi) -> None:
     await described_api("DELETE", lease, 403)
     await described_api("DELETE", lease, 204, user="root")
     await described_api("GET", "/zonegw/v1/backups", 200, user="root")
+    for action, status in (("place", 200), ("release", 204)):
+        hold = f"/zonegw/v1/holds/restore-fra/{action}"
+        await described_api("POST", hold, 403, json={"images": []})
+        await described_api("POST", hold, 400, json={"images": "all"}, user="root")
+        await described_api("POST", hold, status, json={"images": [backup["id"]]}, user="root")
+        await described_api("GET", "/zonegw/v1/backups?held=true", 200, user="root")
+    await described_api("GET", f"/zonegw/v1/backups/{backup['id']}/clones", 404)
+    await described_api("GET", f"/zonegw/v1/backups/{backup['id']}/clones", 200, user="root")
+    await described_api("GET", "/zonegw/v1/deleted-points?project=demo&server=web", 200, user="root")
     await described_api("GET", "/zonegw/v1/backups?after=x", 400, user="root")
     for result, status in (("failed", 200), ("good", 400)):
         body = {"findings": [finding("web", result, selection="")], "run": "ended"}

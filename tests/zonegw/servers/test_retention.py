@@ -14,8 +14,10 @@ from hypothesis import strategies as st
 from raftreg.model.recovery_points import DISK, ORDER
 from raftreg.model.server_description import DESCRIBED, described
 from tests.harness.servers.examples import DAY_S, ID, MONDAY_S, own_backups
+from zonegw.servers.backup.options import BackupOptions, Selection
 from zonegw.servers.backup.rotation import to_delete
-from zonegw.servers.model.retention import Policy, decide
+from zonegw.servers.model.description import Description, Flavor, properties_of
+from zonegw.servers.model.retention import KEPT, Policy, decide
 
 STATES = st.fixed_dictionaries({
     "status": st.sampled_from(["active", "active", "queued", "deactivated"]), "size": st.sampled_from([0, 1, 1]),
@@ -118,3 +120,62 @@ def test_two_years_of_irregular_backups_are_kept_as_by_restic_forget(tmp_path):
 def test_a_tenants_backup_stays_although_a_rebuild_has_given_it_a_current_description(name, deleted):
     rebuilt = image(0, name=name, server_image="base", base_image_ref="backup")
     assert to_delete(rotated([image(1), rebuilt], Policy(last=1))) == deleted
+
+
+class Nights:
+    """The backups of one server, as runs with and without keep options make and rotate them."""
+
+    def __init__(self):
+        self.images = []
+
+    def add(self, day, keep):
+        description = Description(Flavor("tiny", 1, 64, 1), keep=keep)
+        self.images.append(image(day, **properties_of(ID, "web", description, MONDAY_S + int(day * DAY_S))))
+
+    def run(self, day, policy=None, servers=()):
+        """Return the IDs of the backups that the run deletes."""
+        options = BackupOptions(Selection("scheduled", servers), policy, 0, 1, 1, None, is_dry=False)
+        self.add(day, own_backups(self.images).policy_to_record(options))
+        policy = own_backups(self.images).policy_of_run(options, MONDAY_S + day * DAY_S)
+        deleted = to_delete(rotated(self.images, policy))
+        self.images = [row for row in self.images if row["id"] not in deleted]
+        return deleted
+
+
+POLICIES = st.builds(Policy, st.integers(1, 20), *[st.sampled_from([0, 0, 3, 10])] * 3)
+
+
+@given(policy=POLICIES, count=st.integers(8, 25), is_recorded=st.booleans(), servers=st.sampled_from([(), ("web",)]))
+def test_runs_without_a_keep_option_delete_nothing_that_the_timer_keeps(policy, count, is_recorded, servers):
+    manual, timer = Nights(), Nights()
+    for nights in (manual, timer):
+        for day in range(count):
+            nights.run(day, policy)
+    if not is_recorded and policy == Policy(policy.last) and policy.last > KEPT:  # as release 0.5.0 leaves them
+        days = [int(row["id"]) for row in manual.images]
+        manual.images.clear()
+        for day in days:
+            manual.add(day, None)
+    for day in (count - 0.6, count - 0.5, count - 0.4):
+        timer.run(day, policy)
+        assert not {*manual.run(day, servers=servers)} & {row["id"] for row in timer.images}
+
+
+@pytest.mark.parametrize(("servers", "most"), [((), KEPT), (("web",), KEPT + 2)])
+def test_a_timer_without_a_keep_option_still_keeps_seven_backups_after_the_upgrade(servers, most):
+    nights = Nights()
+    for day in range(KEPT):
+        nights.add(day, None)
+    counts = []
+    for day in range(KEPT, 3 * KEPT):
+        nights.run(day, servers=servers)
+        counts.append(len(nights.images))
+    assert (max(counts), counts[-1]) == (most, KEPT)
+
+
+def test_a_held_point_and_the_servers_image_stay_with_their_reasons():
+    own = own_backups([image(3), image(2, **{"os_glance_hold_restore-ams": "now"}), image(1), image(0)])
+    own.hold_base_image("1")
+    decisions = own.plan_rotation(Policy(last=1), own.points[0])
+    assert [row.reasons for row in decisions[1:3]] == [["held by restore-ams"], ["it is the server's image"]]
+    assert to_delete(decisions) == ["0"]

@@ -11,7 +11,7 @@ from zonegw.servers.rollback.progress import SHELVED, TAGS_MAX, Progress, Situat
 
 
 def test_the_progress_fits_into_tags_that_no_restored_server_inherits():
-    progress = Progress("SHUTOFF", ID, ID, ID, ID)
+    progress = Progress("SHUTOFF", ID, ID, ID, ID, "f" * 16)
     tags = progress.tags()
     assert len(tags) == TAGS_MAX
     assert all(len(tag) <= 60 and is_own_tag(tag) for tag in tags)

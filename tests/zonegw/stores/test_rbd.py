@@ -50,6 +50,17 @@ def clone(ceph, parent, clone_format=1):
     return child
 
 
+async def test_clones_of_both_formats_are_listed_without_access_to_their_pool(ceph, pool, store):
+    key = await written(store, SMALL)
+    assert await store.list_clones(key) == []
+    children = [clone(ceph, f"{pool}/{key}@snap", clone_format) for clone_format in (1, 1, 2, 2)]
+    ids = [json.loads(ceph.run("rbd", "info", "--format=json", child))["id"] for child in children]
+    assert await store.list_clones(key) == sorted(ids)
+    for child in children:
+        ceph.rbd("rm", child)
+    assert await store.list_clones(key) == []
+
+
 @pytest.mark.release
 @pytest.mark.parametrize("clone_format", [1, 2])
 async def test_a_deleted_parent_is_purged_after_its_last_clone_also_by_a_later_process(

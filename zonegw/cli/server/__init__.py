@@ -1,7 +1,7 @@
 """`zonegw server`: backs up a zone's Nova servers, restores them in any zone, and rolls them back."""
 
 from zonegw.cli.connection import Commands, add_noun
-from zonegw.cli.server import backup, copies, points, restore, rollback
+from zonegw.cli.server import backup, copies, leftovers, points, restore, rollback
 
 _EXAMPLES = """\
   zonegw server backup --os-cloud fra --volumes
@@ -17,7 +17,10 @@ _EXAMPLES = """\
   zonegw server points --os-cloud fra web
   zonegw server restore-beside --os-cloud fra web --at 2026-01-31T12:00Z
   zonegw server restore-volume --os-cloud fra uploads --at 2026-01-31T12:00Z
-  zonegw server rollback --os-cloud fra web --at 2026-01-31T12:00Z
+  zonegw server rollback --os-cloud fra web --at 2026-01-31T12:00Z --dry-run
+  zonegw server rollback --os-cloud fra web --point 5b1f0c7e-3d52-4c1a-9e08-7a6c2f4d8b31
+  zonegw server saved-states --os-cloud fra --expire 30d
+  zonegw server holds --os-cloud fra
 """
 
 
@@ -28,3 +31,4 @@ def add(commands: Commands) -> None:
     points.add_command(verbs)
     copies.add_commands(verbs)
     rollback.add_command(verbs)
+    leftovers.add_commands(verbs)

@@ -10,6 +10,7 @@ from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
+from uuid import UUID
 
 from raftreg.service import handwritten_files, human_values, mistakes
 from zonegw.cli.connection import Commands, add_login
@@ -62,8 +63,13 @@ def add_one(add: Callable[..., object], noun: str, *, from_any_zone: bool = True
         add("--from", dest="zone", metavar="ZONE", help="the zone in which the backups were made; default: this zone")
 
 
+def add_point(add: Callable[..., object]) -> None:
+    text = "take exactly this recovery point, or fail; `zonegw server points` lists the IDs"
+    add("--point", type=parse_point, metavar="ID", help=text)
+
+
 def options_for_one(arguments: argparse.Namespace, cloud: Cloud) -> RestoreOptions:
-    """Return the options that `add_one` has added, with the time of --at if the verb has that."""
+    """Return the options that `add_one` has added, with --at and --point if the verb has them."""
     from zonegw.servers.restore.options import RestoreOptions
 
     return RestoreOptions(
@@ -71,6 +77,7 @@ def options_for_one(arguments: argparse.Namespace, cloud: Cloud) -> RestoreOptio
         servers=[arguments.name],
         projects=[cloud.keystone.resolve_project(arguments.project)] if arguments.project else [],
         at_s=getattr(arguments, "at", None),
+        point=getattr(arguments, "point", None),
     )
 
 
@@ -135,6 +142,12 @@ def parse_time(text: str) -> float:
         if time.tzinfo is not None:
             return time.timestamp()
     raise argparse.ArgumentTypeError(f"{text!r:.60} is not a time with its time zone, like 2026-01-31T12:00Z")
+
+
+def parse_point(text: str) -> str:
+    with suppress(ValueError):
+        return str(UUID(handwritten_files.plain(text).strip()))
+    raise argparse.ArgumentTypeError(f"{text!r:.60} is not the whole ID of a recovery point; a time belongs to --at")
 
 
 def parse_pattern(text: str) -> re.Pattern[str]:

@@ -44,7 +44,7 @@ def add_command(verbs: Commands) -> None:
     add("--omit-free-text", action="store_true", help=f"{text}; default: omit only what looks like a secret")
     text = "a label for the backups; each type is rotated separately; default: scheduled"
     add("--type", default="scheduled", type=parse_word, metavar="WORD", help=text)
-    text = f"keep each server's last N backups of this type; default: {KEPT}, unless another keep option is given"
+    text = f"keep each server's last N backups of this type; default: as its last backup's run, and at least {KEPT}"
     add("--keep", "--keep-last", default=0, type=parse_count, metavar="N", help=text)
     for option, periods in (("daily", "days"), ("weekly", "weeks"), ("monthly", "months")):
         text = f"keep the newest backup in each of the last N {periods} that have one, in UTC"

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from zonegw.cli.connection import Commands
 from zonegw.cli.server.arguments import (
     add_one,
+    add_point,
     add_verb,
     log_in,
     options_for_one,
@@ -51,6 +52,7 @@ def _add_options(add: Callable[..., object], noun: str) -> None:
     add_one(add, noun)
     text = "take the last backup up to this time, like 2026-01-31T12:00Z; default: the newest"
     add("--at", type=parse_time, metavar="TIME", help=text)
+    add_point(add)
     text = f"the new {noun}'s name; default: the old name with the time of the backup"
     add("--name", dest="new_name", type=parse_name, metavar="NAME", help=text)
     add("--map", type=Path, metavar="FILE", help="TOML file that maps flavors and volume types, as for `restore`")
@@ -89,6 +91,7 @@ def building_in(project: str, cloud: Cloud, arguments: argparse.Namespace, remar
 
 
 def _restore_server(arguments: argparse.Namespace) -> int:
+    from zonegw.servers.restore.holds import Hold, holding
     from zonegw.servers.restore.plan import Plan
     from zonegw.servers.restore.servers import Restore
 
@@ -98,20 +101,27 @@ def _restore_server(arguments: argparse.Namespace) -> int:
         plan.add_dry_run_advice(arguments.parallel_gib)
         fail_shortages(plan.outcomes)
     elif plan.ready:
-        with building_in(plan.ready[0].project, cloud, arguments, plan.remarks) as builder:
+        hold = Hold(cloud.gateway, f"restore-{cloud.zone}", plan.ready[0].series.backups)
+        with (
+            building_in(plan.ready[0].project, cloud, arguments, plan.remarks) as builder,
+            holding(hold, plan.ready[0].needed_backups, plan.remarks),
+        ):
             run_with_progress("servers", Restore(builder).prepare_jobs(plan.ready), 1, 1)
     status = print_report(arguments, cloud, plan.outcomes, plan.outcomes, plan.remarks)
     return status or (EXIT_SKIPPED if plan.incomplete else 0)
 
 
 def _restore_volume(arguments: argparse.Namespace) -> int:
-    from zonegw.servers.restore.lookup import find_volume_history
+    from zonegw.servers.restore.holds import Hold, holding
+    from zonegw.servers.restore.lookup import find_volume_backup, find_volume_history
     from zonegw.servers.restore.point_selection import readable_zones
     from zonegw.servers.restore.server_plan import READY
     from zonegw.servers.restore.unattached_volumes import plan_named
 
     cloud, options = _log_in(arguments)
     history = find_volume_history(cloud, options, arguments.name)
+    if options.point:
+        options = replace(options, point=find_volume_backup(cloud, options, history).id, at_s=None)
     can_read = readable_zones(cloud.zone, options.zone, cache(cloud.gateway.is_alive))
     remarks: list[str] = []
     with building_in(history.last.source.project or "", cloud, arguments, remarks) as builder:
@@ -119,5 +129,6 @@ def _restore_volume(arguments: argparse.Namespace) -> int:
         if arguments.dry_run:
             fail_shortages([outcome])
         elif plan and outcome.result == READY:
-            run_with_progress("volumes", [plan.job(builder)], 1, 1)
+            with holding(Hold(cloud.gateway, f"restore-{cloud.zone}"), [plan.volume.backup], remarks):
+                run_with_progress("volumes", [plan.job(builder)], 1, 1)
     return print_report(arguments, cloud, [outcome], [outcome], remarks)

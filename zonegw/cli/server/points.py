@@ -21,9 +21,13 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class _Row:
-    """A recovery point's line in the output. `at` is its value for --at, and `zones` hold all its `images`."""
+    """A recovery point's line in the output. `at` and `point` are its values for these options.
+
+    `zones` have a copy of all its `images`, and `holds` are the operations that keep it from being deleted.
+    """
 
     at: str
+    point: str
     age_s: int
     type: str
     state: str
@@ -31,6 +35,7 @@ class _Row:
     zones: list[str]
     quiesced: bool | None
     images: list[str]
+    holds: list[str]
     volumes: list[dict[str, str | int | None]]
 
 
@@ -49,7 +54,7 @@ def _list(arguments: argparse.Namespace) -> int:
     history, _ = find_server_history(cloud, options_for_one(arguments, cloud))
     points = sorted(recovery_points(history.backups), key=lambda point: -point.taken_s)
     rows = [_describe(point, cloud.now_s()) for point in points]
-    columns = ["--at", "age", "type", "state", "copies"]
+    columns = ["--at", "--point", "type", "state", "age", "copies"]
     if any(row.volumes for row in rows):
         columns.append("volumes")
     table = PlainTable(*columns)
@@ -59,8 +64,13 @@ def _list(arguments: argparse.Namespace) -> int:
             volume["id"]: str(volume["name"] or volume["id"]) for volume in row.volumes if volume["backup"]
         }
         names = saved | names
-        state = row.state if row.server == history.server else f"{row.state}, inherited"
-        cells = row.at, format_age(row.age_s), row.type, state, ", ".join(row.zones), ", ".join(saved.values())
+        states = [row.state]
+        if row.server != history.server:
+            states.append("inherited")
+        if row.holds:
+            states.append("held")
+        cells = [row.at, row.point, row.type, ", ".join(states), format_age(row.age_s), ", ".join(row.zones)]
+        cells.append(", ".join(saved.values()))
         table.add_row(*cells[: len(columns)])
     project = cloud.keystone.project_name(history.project)
     lines = [f"volume {name}: {volume_id}" for volume_id, name in names.items() if name != volume_id]
@@ -75,13 +85,24 @@ def _list_of_volume(arguments: argparse.Namespace, cloud: Cloud) -> int:
     from zonegw.servers.restore.lookup import find_volume_history
 
     history = find_volume_history(cloud, options_for_one(arguments, cloud), arguments.name)
-    table = PlainTable("--at", "type", "copies", "server")
+    table = PlainTable("--at", "--point", "type", "copies", "server")
     rows = []
     for backup in history.backups:
         at = format_at(backup.taken_s)
         server = None if backup.server in history.ids else backup.server
-        table.add_row(at, backup.kind, ", ".join(backup.copies), (backup.name() or server) if server else "none")
-        rows.append({"at": at, "type": backup.kind, "zones": backup.copies, "server": server, "images": [backup.id]})
+        table.add_row(
+            at, backup.id, backup.kind, ", ".join(backup.copies), (backup.name() or server) if server else "none"
+        )
+        rows.append(
+            {
+                "at": at,
+                "point": backup.id,
+                "type": backup.kind,
+                "zones": backup.copies,
+                "server": server,
+                "images": [backup.id],
+            }
+        )
     summary = printable(f"backups of {history.volume.title}: {len(rows)}")
     return show(arguments, {"volume": history.volume.id, "points": rows}, table, summary)
 
@@ -105,6 +126,7 @@ def _describe(point: RecoveryPoint[Backup], now_s: float) -> _Row:
         state = "complete" if description else "root disk"
     return _Row(
         at=format_at(point.taken_s),
+        point=root.id,
         age_s=max(0, int(now_s - point.taken_s)),
         type=root.kind,
         state=state,
@@ -112,5 +134,6 @@ def _describe(point: RecoveryPoint[Backup], now_s: float) -> _Row:
         zones=sorted(set.intersection(*(set(backup.copies) for backup in point.backups))),
         quiesced=was_quiesced(root.properties, root.created_s),
         images=[backup.id for backup in point.backups],
+        holds=sorted({holder for backup in point.backups for holder in backup.holds}),
         volumes=[volume.row(images.get(volume.disk_id)) for volume in root.volumes() or standalone],
     )

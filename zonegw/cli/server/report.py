@@ -70,9 +70,12 @@ def print_report(
     rows: list[Outcome],
     remarks: Sequence[str] = (),
     creations: Sequence[Creation] = (),
+    *,
+    details: Sequence[PlainTable | str] = (),
+    closing: Sequence[str] = (),
 ) -> int:
     """Print the result of a backup or restore, and return the exit status. `rows` appear in a table, followed by the
-    reasons and notes of all `outcomes`.
+    reasons and notes of all `outcomes`. `details` come before those, and `closing` lines last; --json has neither.
     """
     volumes = [outcome for outcome in outcomes if isinstance(outcome, VolumeOutcome)]
     servers = [outcome for outcome in outcomes if not isinstance(outcome, VolumeOutcome)]
@@ -100,7 +103,7 @@ def print_report(
         for addresses in outcome.floating_ips:
             floating.add_row(outcome.name, outcome.project, addresses["old"] or "", addresses["new"] or "not assigned")
     for outcome in sorted(outcomes, key=lambda outcome: (outcome.result == FAILED, outcome.project, outcome.name)):
-        lines += [f"note: {_title(outcome)}: {note}" for note in outcome.notes]
+        lines += [f"note: {_title(outcome)}: {note}" for note in outcome.notes if note not in closing]
         if outcome.reason:
             lines.append(f"{outcome.result}: {_title(outcome)}: {outcome.reason}")
         if is_dry and outcome.retention:
@@ -112,7 +115,7 @@ def print_report(
         summary.append(f"servers in {cloud.zone}: {_summarize(servers)}")
     if volumes:
         summary.append(f"volumes without a server: {_summarize(volumes)}")
-    lines += [*remarks, "; ".join(summary)]
+    lines += [*remarks, "; ".join(summary), *closing]
     document = {
         "zone": cloud.zone,
         "servers": list(map(asdict, servers)),
@@ -124,7 +127,7 @@ def print_report(
     tables = [table] if rows else []
     if any(row.floating_ips for row in rows):
         tables.append(floating)
-    show(arguments, document | {"resources": list(map(asdict, creations))}, *tables, *map(printable, lines))
+    show(arguments, document | {"resources": list(map(asdict, creations))}, *tables, *details, *map(printable, lines))
     results = {outcome.result for outcome in outcomes}
     has_failed = FAILED in results or any(row.result == FAILED for row in creations)
     if has_failed:

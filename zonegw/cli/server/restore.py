@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import random
 import re
 import sys
 from collections.abc import Callable, Iterator, Sequence
@@ -13,6 +14,7 @@ from typing import TYPE_CHECKING
 from raftreg.service import human_values
 from zonegw.cli.connection import Commands
 from zonegw.cli.server.arguments import (
+    add_point,
     add_selection,
     add_verb,
     log_in,
@@ -50,6 +52,7 @@ def add_command(verbs: Commands) -> None:
     add("--dry-run", action="store_true", help="only show the restore plan, and what this zone lacks for it")
     text = "take the last backups before this time, like 2026-01-31T12:00Z or '2026-01-31 13:00+01:00'"
     add("--at", type=parse_time, metavar="TIME", help=text)
+    add_point(add)
     text = "also use retained copies of deleted backups, and copies that are in the lost zone's storage"
     add("--any-copy", action="store_true", help=text)
     add(
@@ -120,6 +123,8 @@ def _restore(arguments: argparse.Namespace) -> int:
         raise ConfigError("--count and --expect are for a drill: add --drill")
     if arguments.drill and (arguments.create_networks or arguments.networks_only or arguments.floating_ips):
         raise ConfigError("a drill's servers have no network: leave out --drill, or the options for networks")
+    if arguments.point and len(arguments.servers) != 1:
+        raise ConfigError("--point is a recovery point of one server: name that server, or use --at")
     names = read_names(arguments.map)
     cloud = log_in(arguments)
     options = RestoreOptions(
@@ -127,6 +132,7 @@ def _restore(arguments: argparse.Namespace) -> int:
         servers=arguments.servers,
         projects=list(map(cloud.keystone.resolve_project, arguments.project)),
         at_s=arguments.at,
+        point=arguments.point,
         names=names,
         flavor=arguments.flavor,
         network=arguments.network,
@@ -157,7 +163,6 @@ def _plan_and_restore(
     from zonegw.servers.restore.downloads import DownloadLimit
     from zonegw.servers.restore.plan import Plan
     from zonegw.servers.restore.server_plan import LEFT_OUT, READY
-    from zonegw.servers.restore.servers import Restore
 
     plan = Plan(cloud, options)
     remarks = []
@@ -184,11 +189,7 @@ def _plan_and_restore(
         removed = _drill(arguments, builder, plan, remarks)
         outcomes = removed + [outcome for outcome in outcomes if outcome.result != READY]
     else:
-        jobs = Restore(builder).prepare_jobs(plan.ready + plan.existing)
-        run_with_progress("servers", jobs, arguments.parallel, arguments.parallel)
-        run_with_progress(
-            "volumes", [volume.job(builder) for volume in plan.volumes], arguments.parallel, arguments.parallel
-        )
+        _build(arguments, builder, plan, remarks)
     remarks = [*plan.remarks, *remarks, *lease_warnings, *_advice(options, outcomes)]
     incomplete = [] if arguments.drill else [outcome.name for outcome in plan.incomplete if outcome.result != FAILED]
     if incomplete:
@@ -203,9 +204,24 @@ def _plan_and_restore(
     return status
 
 
+def _build(arguments: argparse.Namespace, builder: Builder, plan: Plan, remarks: list[str]) -> None:
+    """Build the plan's servers and volumes, while their backups are held."""
+    from zonegw.servers.restore.holds import Hold, holding
+    from zonegw.servers.restore.servers import Restore
+
+    run = partial(run_with_progress, parallel=arguments.parallel, per_host=arguments.parallel)
+    needed = [backup for server in plan.ready for backup in server.needed_backups]
+    needed += [unattached.volume.backup for unattached in plan.volumes]
+    hold = Hold(builder.cloud.gateway, f"restore-{builder.cloud.zone}", plan.listed)
+    with holding(hold, needed, remarks):
+        run("servers", Restore(builder).prepare_jobs(plan.ready + plan.existing))
+        run("volumes", [volume.job(builder) for volume in plan.volumes])
+
+
 def _drill(arguments: argparse.Namespace, builder: Builder, plan: Plan, remarks: list[str]) -> list[Outcome]:
     """Delete what earlier drills have left, and drill some of the plan's servers. Return the leftovers' outcomes."""
     from zonegw.servers.restore.drill import Drill
+    from zonegw.servers.restore.holds import Hold, holding
 
     run = partial(run_with_progress, parallel=arguments.parallel, per_host=arguments.parallel)
     drill = Drill(builder, arguments.expect or parse_pattern("login:"))
@@ -215,7 +231,10 @@ def _drill(arguments: argparse.Namespace, builder: Builder, plan: Plan, remarks:
     except ServerError as error:
         remarks.append(f"an earlier drill may have left volumes: {error}")
     count = arguments.count or len(arguments.servers) or _DRILL_COUNT_DEFAULT
-    run("drills", drill.jobs(plan.ready, count))
+    chosen = random.sample(plan.ready, min(count, len(plan.ready)))
+    hold = Hold(builder.cloud.gateway, f"drill-{builder.cloud.zone}", plan.listed)
+    with holding(hold, [backup for server in chosen for backup in server.needed_backups], remarks):
+        run("drills", drill.jobs(chosen))
     if len(plan.ready) > count:
         remarks.append(f"the drill has tried {count} of {len(plan.ready)} servers; raise --count to try more")
     return removed

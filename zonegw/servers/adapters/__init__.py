@@ -2,7 +2,7 @@
 
 cloud      logs in, and bundles the adapters
 inventory  reads a project's topology through Neutron and Nova
-keystone, nova, neutron, cinder, gateway
+keystone, nova, neutron, cinder, barbican, gateway
            one adapter for each service, with the records that it returns
 client     HTTP requests: retries, paging, errors and the log
 

@@ -26,6 +26,7 @@ from zonegw.servers.errors import Refused
 CINDER = Service("Cinder", "block-storage", "volume 3.50")
 # The microversion of 2024.1. Earlier releases can leave old data where an image has zeros (bug 2045431).
 _REIMAGE_VERSION = "volume 3.71"
+_KEY_ID_VERSION = "volume 3.64"
 
 Kind = Literal["volume", "snapshot"]
 Quota = Counter[tuple[str, str]]
@@ -118,8 +119,8 @@ class Cinder:
 
     # Restoring volumes.
 
-    def create_volume(self, volume: NewVolume, token: Token) -> str:
-        """Begin to create a volume in the token's project, and return its ID."""
+    def create_volume(self, volume: NewVolume, token: Token | None) -> str:
+        """Begin to create a volume in the token's project, or else in the operator's, and return its ID."""
         return self._create("volume", msgspec.to_builtins(volume), token)
 
     def list_incomplete_volumes(self) -> list[CinderVolume]:
@@ -158,13 +159,20 @@ class Cinder:
             return True
         return False
 
-    def reimage(self, volume_id: str, image_id: str, token: Token) -> None:
+    def reimage(self, volume_id: str, image_id: str, token: Token | None) -> None:
         """Begin to overwrite a volume that is detached, or reserved for a shelved server."""
         body = {"os-reimage": {"image_id": image_id, "reimage_reserved": True}}
         self._client.request("POST", f"volumes/{volume_id}/action", body, token=token, version=_REIMAGE_VERSION)
 
-    def set_metadata(self, volume_id: str, metadata: Mapping[str, str], token: Token) -> None:
+    def set_metadata(self, volume_id: str, metadata: Mapping[str, str], token: Token | None) -> None:
         self._client.request("POST", f"volumes/{volume_id}/metadata", {"metadata": metadata}, token=token, retry=True)
+
+    def find_key_id(self, volume_id: str) -> str | None:
+        """Return the ID of an encrypted volume's key in the key manager, or None if Cinder shows none."""
+        with ignoring(406):
+            response = self._client.get(f"volumes/{volume_id}", version=_KEY_ID_VERSION)
+            return response.read(CinderVolume, "volume").encryption_key_id
+        return None
 
     def list_snapshots_of(self, volume_id: str) -> list[Snapshot]:
         query = {"all_tenants": 1, "volume_id": volume_id}

@@ -40,6 +40,7 @@ class CinderVolume(Struct):
     bootable: bool = False
     multiattach: bool = False
     encrypted: bool = False
+    encryption_key_id: str | None = None
     attachments: list[Attachment] = []
     metadata: dict[str, str] = {}
     image_metadata: dict[str, str | int] = field(name="volume_image_metadata", default={})
@@ -48,6 +49,10 @@ class CinderVolume(Struct):
     def is_in_use(self) -> bool:
         """Whether a server has the volume. Cinder lists no attachment for a shelved server."""
         return bool(self.attachments) or self.status == "reserved"
+
+    @property
+    def is_read_only(self) -> bool:
+        return self.metadata.get("readonly") == "True"
 
     @property
     def image_id(self) -> str:
@@ -163,3 +168,10 @@ class Pool(Struct):
     @property
     def protocol(self) -> str:
         return str(self.capabilities.get("storage_protocol", ""))
+
+    @property
+    def has_nfs_snapshots(self) -> bool:
+        """Whether snapshots may work as in the generic NFS driver. NetApp clones the file, except on a FlexGroup."""
+        is_flexgroup = self.capabilities.get("netapp_is_flexgroup") == "true"
+        clones_files = self.capabilities.get("vendor_name") == "NetApp" and not is_flexgroup
+        return "nfs" in self.protocol.lower() and not clones_files

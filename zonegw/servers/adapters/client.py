@@ -65,6 +65,8 @@ class Options(TypedDict, total=False):
     token: Token | None
     version: str
     """The value of the microversion header."""
+    range: str
+    """The value of the header `Range`."""
     retry: bool
     """Whether the request is safe to repeat. By default, all but a POST are."""
     is_change: bool
@@ -181,10 +183,13 @@ class Client:
             self._clock_offset_s = parsedate_to_datetime(response.headers["Date"]).timestamp() - time.monotonic()
         return Response(response, f"{request} at {name}")
 
-    def download(self, path: str, token: Token) -> Iterator[bytes]:
-        """Yield the body of a response in chunks."""
+    def download(self, path: str, token: Token | None, size_max: int | None = None) -> Iterator[bytes]:
+        """Yield the body of a response in chunks; with `size_max`, only so many of its first bytes."""
+        options: Options = {"token": token}
+        if size_max:
+            options["range"] = f"bytes=0-{size_max - 1}"
         try:
-            with self._send("GET", path, None, {"token": token}, stream=True) as response:
+            with self._send("GET", path, None, options, stream=True) as response:
                 if response.status_code >= 400:
                     request_id = response.headers.get("X-OpenStack-Request-ID")
                     raise _refusal(self.service.name, f"GET /{path} ({request_id})", response)
@@ -207,6 +212,8 @@ class Client:
             headers["X-Auth-Token"] = token.secret
             # Nova and Cinder refuse a URL that names another project than the token does.
             url = re.sub(f"/{re.escape(self._project)}/$", f"/{token.project}/", url)
+        if "range" in options:
+            headers["Range"] = options["range"]
         if method == "PATCH":
             headers["Content-Type"] = "application/openstack-images-v2.1-json-patch"
         retries = _RETRIES if options.get("retry", method != "POST") else {}

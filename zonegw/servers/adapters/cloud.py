@@ -8,6 +8,7 @@ from keystoneauth1.session import Session
 from openstack.config.cloud_region import CloudRegion
 
 from zonegw.errors import ConfigError
+from zonegw.servers.adapters.barbican import BARBICAN, Barbican
 from zonegw.servers.adapters.cinder import CINDER, Cinder
 from zonegw.servers.adapters.client import Client, Service
 from zonegw.servers.adapters.gateway import GATEWAY, Gateway
@@ -48,6 +49,7 @@ class Cloud:
         self.nova = Nova(client_for(NOVA))
         self.neutron = Neutron(client_for(NEUTRON))
         self.cinder = Cinder(client_for(CINDER))
+        self.barbican = Barbican(client_for(BARBICAN))
         self.gateway = Gateway(client_for(GATEWAY))
         self.zone = self.gateway.read_zone_name(access.username)
         keystone_url = re.sub(r"(/v3)?/*$", "/v3", login.auth_url or "", count=1)
@@ -80,4 +82,4 @@ def _endpoint(region: CloudRegion, service: Service, project: str) -> str:
     url = url.replace("%(project_id)s", project)  # in an `endpoint_override` of clouds.yaml
     if url and service is CINDER and not re.search("/v3(/|$)", url):
         return f"{url}/v3/{project}"
-    return re.sub(r"/v2(\.0)?$", "", url)
+    return re.sub("/v1$" if service is BARBICAN else r"/v2(\.0)?$", "", url)

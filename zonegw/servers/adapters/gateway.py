@@ -1,7 +1,7 @@
 """The adapter for the zone's gateway: its Images API, and its own routes for backups and restores."""
 
 import hashlib
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Literal
 from urllib.parse import quote
 
@@ -84,6 +84,27 @@ class OtherServer(msgspec.Struct, frozen=True):
     ancestors: tuple[str, ...] = ()
 
 
+class DeletedPoint(msgspec.Struct):
+    """A deleted recovery point. `id` is that of its root disk."""
+
+    id: str
+    taken_us: int
+
+
+class Clones(msgspec.Struct):
+    """The IDs of a backup's clones in Ceph, or None if it can't be cloned. Nova may have made it inside Ceph."""
+
+    clones: list[str] | None = None
+    made_in_place: bool = False
+
+
+class QuotaUsage(msgspec.Struct):
+    """One quota of a project in the zone. Sizes are in MiB, and a negative `limit` means that there is none."""
+
+    limit: int
+    usage: int
+
+
 class _Overview(msgspec.Struct):
     zone: str
     status: object = None
@@ -137,8 +158,11 @@ class Gateway:
         patch = [{"op": "add", "path": f"/{name}", "value": value} for name, value in properties.items()]
         self._client.request("PATCH", f"v2/images/{image_id}", patch)
 
-    def verify_data(self, image_id: str, token: Token) -> None:
-        """Download an image with the token. Raises ServerError unless the data have its size, and any known hash."""
+    def verify_data(self, image_id: str, token: Token, on_read: Callable[[int], None]) -> None:
+        """Download an image with the token. Raises ServerError unless the data have its size, and any known hash.
+
+        `on_read` gets the size of each chunk.
+        """
         image = self.find_image(image_id)
         if image is None:
             raise ServerError(f"image {image_id} was deleted meanwhile")
@@ -147,8 +171,17 @@ class Gateway:
         for chunk in self._client.download(f"v2/images/{image_id}/file", token):
             digest.update(chunk)
             size += len(chunk)
+            on_read(len(chunk))
         if size != image.size or image.os_hash_value not in (None, digest.hexdigest()):
             raise ServerError(f"the data of image {image_id} are corrupt or truncated: see the gateway's log")
+
+    def read_head(self, image_id: str, size_max: int) -> bytes:
+        """Return the first bytes of an image's data."""
+        return b"".join(self._client.download(f"v2/images/{image_id}/file", None, size_max))
+
+    def read_quotas(self, token: Token) -> dict[str, QuotaUsage]:
+        """Return the zone's own quotas of the token's project, by their names in Glance."""
+        return self._client.get("v2/info/usage", token=token).read(dict[str, QuotaUsage], "usage")
 
     def delete_image(self, image_id: str, token: Token | None = None) -> None:
         self._client.delete(f"v2/images/{image_id}", token=token)
@@ -191,6 +224,15 @@ class Gateway:
             return
         raise ServerError("this zone's gateway is of an earlier release: upgrade it")
 
+    def list_deleted_points(self, project: str, server_id: str) -> list[DeletedPoint]:
+        """Return the deleted recovery points of a server in this zone. A gateway of release 0.5.0 knows none."""
+        query = {"project": project, "server": server_id}
+        return self._client.find(list[DeletedPoint], "zonegw/v1/deleted-points", "points", query=query) or []
+
+    def read_clones(self, image_id: str) -> Clones:
+        """Return what this zone's Ceph shows of a backup. A gateway of release 0.5.0 shows nothing."""
+        return self._client.find(Clones, f"zonegw/v1/backups/{image_id}/clones") or Clones()
+
     def find_refused_size(self, image_id: str) -> RefusedSize | None:
         """Return the size of the image's upload if the gateway refused that size. Release 0.4.0 never reports it."""
         return self._client.find(RefusedSize, f"zonegw/v1/backups/{image_id}/refused-size")
@@ -216,6 +258,23 @@ class Gateway:
         body = {"findings": msgspec.to_builtins(findings), "run": run}
         response = self._client.request("POST", "zonegw/v1/findings", body, retry=True, is_change=bool(findings or run))
         return response.read(int, "level")
+
+    # Holds.
+
+    def place_hold(self, holder: str, image_ids: Sequence[str], *, is_quota_exempt: bool) -> list[str]:
+        """Hold up to DISKS_MAX backups, and return the IDs of those that are missing. Release 0.5.0 returns 404."""
+        body = {"images": image_ids, "quota_exempt": is_quota_exempt}
+        response = self._client.request("POST", f"zonegw/v1/holds/{holder}/place", body, retry=True)
+        return response.read(list[str], "missing")
+
+    def release_hold(self, holder: str, image_ids: Sequence[str]) -> None:
+        """Release the hold from up to DISKS_MAX backups."""
+        self._client.request("POST", f"zonegw/v1/holds/{holder}/release", {"images": image_ids}, retry=True)
+
+    def list_held(self) -> list[Backup]:
+        """Return the held backups of all zones."""
+        pages = self._pages("backups", held="true")
+        return [backup for page in pages for backup in page.read(list[Backup], "backups") if backup.holds]
 
     # Restores.
 

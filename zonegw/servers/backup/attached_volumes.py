@@ -59,9 +59,8 @@ class AttachedVolumes:
                     self.unavailable[server.id].add(volume.id)
                 if volume.id in reasons:
                     volume.omitted = "failed"
-            if volume.disk_id in {other.disk_id for other in volumes}:  # a tenant has copied the metadata
-                volume.ancestor = None
             volumes.append(volume)
+        separate_disk_ids(volumes)
         if any(volume.bus == "scsi" for volume in volumes):
             correct_buses(volumes, self._image_properties(server, volumes[0]))
         return volumes, reasons
@@ -124,6 +123,18 @@ class AttachedVolumes:
         return image.properties if image else {}
 
 
+def separate_disk_ids(volumes: Sequence[Volume]) -> None:
+    """Make each of a server's volumes a disk of its own, if it has the identity of another.
+
+    That happens if a restored volume and its original are both attached, or a tenant has copied the metadata.
+    """
+    taken = {volume.id for volume in volumes}
+    for volume in volumes:
+        if volume.ancestor in taken:
+            volume.ancestor = None
+        taken.add(volume.disk_id)
+
+
 def record_of(server: Server, attachment: VolumeAttachment, volume: CinderVolume) -> Volume:
     """Collect the settings that a restore needs to create a server's volume again and attach it.
 
@@ -146,7 +157,7 @@ def record_of(server: Server, attachment: VolumeAttachment, volume: CinderVolume
         delete_on_termination=any(other.id == volume.id and other.delete_on_termination for other in server.volumes),
         bootable=volume.bootable,
         multiattach=volume.multiattach,
-        read_only=volume.metadata.get("readonly") == "True",
+        read_only=volume.is_read_only,
         metadata=_recordable(volume.metadata, lambda key: key in _SYSTEM_METADATA),
         image_metadata=_recordable(volume.image_properties, is_of_backup),
         ancestor=ancestor if is_nova_id(ancestor) else None,

@@ -39,12 +39,13 @@ class Backends:
         return f"the backend {backend} is down: start its cinder-volume, and repeat the command"
 
     def is_on_nfs(self, volume: CinderVolume) -> bool:
+        """Return whether the volume is on NFS, with a driver whose snapshots are qcow2 files."""
         return volume.host in self._nfs_pools
 
     @cached_property
     def _nfs_pools(self) -> set[str]:
         with suppress(Refused):
-            return {pool.name for pool in self._cinder.list_pools() if "nfs" in pool.protocol.lower()}
+            return {pool.name for pool in self._cinder.list_pools() if pool.has_nfs_snapshots}
         return set()
 
     def _services_of(self, backend: str) -> list[VolumeService]:

@@ -132,7 +132,7 @@ class DeletedServers:
             if heir.server in in_rollback:  # it may be reading one of these backups
                 return []
             if not self._has_expired(heir.deleted_s()):
-                policy = options.policy or backups.default_policy()
+                policy = backups.policy_of_run(options, self._cloud.now_s())
                 inherited |= inherited_points(lineage.history(heir.server), options.selection.kind, policy)
         return self._volumes.revise(series.project, backups, backups.plan_expiry(inherited), options.policy)
 

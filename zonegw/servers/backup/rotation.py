@@ -1,22 +1,29 @@
 """Finds the backups that `zonegw server backup` has made of a server. Rotation deletes no other images."""
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import takewhile
 
 from raftreg.model import server_description
+from raftreg.model.holds import holds_in
 from raftreg.model.recovery_points import Backup, RecoveryPoint, backup_claimed_by, newest_first, recovery_points
 from raftreg.model.server_disks import DISK_ID
+from raftreg.service.human_values import listed
 from zonegw.servers.adapters.gateway import Gateway, Image
+from zonegw.servers.backup.options import BackupOptions
 from zonegw.servers.model.backups import format_at
 from zonegw.servers.model.description import Description, description_in
 from zonegw.servers.model.details import details_in, record_in
-from zonegw.servers.model.retention import KEPT, UNFINISHED, Decision, Point, Policy, decide
+from zonegw.servers.model.retention import KEEP_ALL, KEPT, NO_OPTION, UNFINISHED, Decision, Point, Policy, decide
 from zonegw.servers.model.volumes import Volume, failed_among
 
 # The gateway's time is known to a second, and the clocks of a group's gateways differ.
 _CLOCK_SKEW_MAX_S = 60
 # Nova creates the image before it gives the server a task.
 _TASK_DELAY_MAX_S = 60
+# The time within which a nightly timer makes a backup, and so records its keep options.
+_TIMER_PERIOD_MAX_S = 36 * 3600
+_HELD_BY = "held by"
 
 
 def is_in_future(backup: Backup, now_s: float) -> bool:
@@ -41,6 +48,9 @@ class OwnBackups:
         self.images = {image.id: image for image in images}
         self.parked = {image.id for image in self.images.values() if image.properties.get("os_glance_parked")}
         self._held = {image.id: "protected" for image in self.images.values() if image.protected}
+        for image in self.images.values():
+            if holders := holds_in(image.properties):
+                self._held[image.id] = f"{_HELD_BY} {listed(sorted(holders))}"
         self.standalone = {image.id for image in self.images.values() if record_in(image.properties)}
         """The images of volumes that an earlier rotation has kept without their recovery points."""
         own: list[Backup] = []
@@ -116,16 +126,39 @@ class OwnBackups:
         roots = (point.root.id for point in self._usable if point.root.point)
         self._held |= dict.fromkeys(roots, "it has volumes, which this run does not back up")
 
-    def default_policy(self) -> Policy:
-        """Return the policy for a run without a keep option.
+    def hold_base_image(self, image_id: str) -> None:
+        """Exempt the backup from which the server was rebuilt from rotation. Nova's rescue boots that image."""
+        self._held.setdefault(image_id, "it is the server's image")
 
-        It has the periods of the last backup's run, so that a manual run doesn't erase the monthly backups.
+    def _recorded_policy(self, point: Point) -> tuple[int, int, int, int] | None:
+        """Return the keep options that the point records. Before release 0.6.0, a plain --keep was not recorded."""
+        description = self._description(point)
+        return description.keep if description else None
+
+    def _last_given_policy(self) -> Policy | None:
+        """Return the policy of the last run that had a keep option, with at least the default number of backups."""
+        records = map(self._recorded_policy, self._usable)
+        record = next((record for record in records if record != NO_OPTION), None)
+        return None if record is None else Policy(max(record[0], KEPT), *record[1:])
+
+    def policy_to_record(self, options: BackupOptions) -> tuple[int, int, int, int]:
+        """Return the keep options for the description of a new backup. A run without any passes on the last ones."""
+        policy = options.policy or self._last_given_policy()
+        return policy.recorded if policy else NO_OPTION
+
+    def policy_of_run(self, options: BackupOptions, now_s: float) -> Policy:
+        """Return the run's policy. Without a keep option it is that of the timer, so a manual run deletes no more.
+
+        If the last backups don't record the timer's policy, all stay until the timer has had its time to record it.
         """
-        description = self._description(self._usable[0]) if self._usable else None
-        if not (description and description.keep):
-            return Policy(KEPT)
-        last, *periods = description.keep
-        return Policy(max(last, KEPT), *periods)
+        if policy := options.policy or self._last_given_policy():
+            return policy
+        unrecorded = [point for point in self._usable if self._recorded_policy(point) is None]
+        rotated = [point for point in unrecorded if point.root.id not in self._held]
+        looks_like_timer = not options.selection.servers and len(rotated) <= KEPT
+        without_option = list(takewhile(lambda point: self._recorded_policy(point) == NO_OPTION, self._usable))
+        has_waited = bool(without_option) and now_s - without_option[-1].taken_s > _TIMER_PERIOD_MAX_S
+        return KEEP_ALL if unrecorded and not (looks_like_timer or has_waited) else Policy(KEPT)
 
     def plan_rotation(self, policy: Policy, current: Point, failed: Sequence[Volume] = ()) -> list[Decision]:
         """Decide which points to keep. This run's point, `current`, is always kept; in a dry run it need not exist.
@@ -188,6 +221,13 @@ def read_own_backups(gateway: Gateway, project: str, server_id: str, kind: str) 
     filters = {"owner": project, "instance_uuid": server_id, "image_type": "backup", "backup_type": kind}
     # The gateway's order decides among the backups of one second.
     return OwnBackups(gateway.list_images(sort="created_at:desc", **filters))
+
+
+def notes_on_holds(decisions: Iterable[Decision]) -> Iterator[str]:
+    """Yield a note on each recovery point that stays only because of a hold, so that an abandoned hold is noticed."""
+    for decision in decisions:
+        if decision.keep and decision.reasons[0].startswith(_HELD_BY):
+            yield f"its backup of {decision.created} is {decision.reasons[0]}: see `zonegw server holds`"
 
 
 def to_delete(decisions: Sequence[Decision]) -> list[str]:

@@ -31,7 +31,7 @@ from zonegw.servers.backup.next_step import (
     state_of,
 )
 from zonegw.servers.backup.options import BackupOptions
-from zonegw.servers.backup.rotation import OwnBackups, predicted_point, read_own_backups, to_delete
+from zonegw.servers.backup.rotation import OwnBackups, notes_on_holds, predicted_point, read_own_backups, to_delete
 from zonegw.servers.backup.server_settings import SettingsReader
 from zonegw.servers.backup.temporaries import Temporaries
 from zonegw.servers.backup.volume_backup import VolumeBackups
@@ -265,7 +265,7 @@ class _Attempt:
             description.volumes = [volume.id for volume in self._volumes if volume.is_unprotected]
             details.volumes = self._volumes
         description.vtpm = "vtpm" in self._outcome.lacks
-        description.keep = self._policy.recorded
+        description.keep = self._backups.policy_to_record(self._options)
         point = NewPoint(
             self._cloud,
             server,
@@ -288,7 +288,7 @@ class _Attempt:
 
     @property
     def _policy(self) -> Policy:
-        return self._options.policy or self._backups.default_policy()
+        return self._backups.policy_of_run(self._options, self._cloud.now_s())
 
     def _end(self, step: Step, server: Server, *, has_waited: bool) -> None:
         """End the server's backup: rotate, predict or skip it. For a step that is a failure, raise ServerError."""
@@ -390,7 +390,10 @@ class _Attempt:
         except ServerError as error:
             raise ServerError(f"it is backed up, but an older backup can't be deleted: {error}") from error
         if any(backup.id in self._backups.parked for backup in point.backups):
-            raise ServerError("the registry has refused its backup, so it gets no copy: see `zonegw parked list`")
+            problem = "the registry has refused its backup, so it gets no copy: see `zonegw parked list`"
+            if self._options.selection.kind != BEFORE_ROLLBACK:  # an undo needs only this zone's data
+                raise ServerError(problem)
+            outcome.notes.append(problem)
         if reasons := self._explain_failed(volumes):
             outcome.notes += self._shared.attached.nfs_warnings(failed_among(volumes))
             raise ServerError("; ".join([*reasons, "its other disks are saved"]))
@@ -411,6 +414,8 @@ class _Attempt:
             names["volumes"] = f"{counted(len(server.volumes), 'volume')}: that needs --volumes"
             if point in backups.points and backups.covers(point, [volume.id for volume in server.volumes]):
                 outcome.lacks = [lack for lack in outcome.lacks if lack != "volumes"]
+        if server.image:
+            backups.hold_base_image(server.image.id)
         decisions = backups.plan_rotation(self._policy, point, failed_among(volumes))
         saved = [volume for volume in volumes if not volume.omitted]
         outcome.retention = self._shared.retention.revise(
@@ -418,5 +423,6 @@ class _Attempt:
         )
         outcome.notes += [f"the backup lacks its {names[lack]}" for lack in outcome.lacks if lack in names]
         outcome.notes += attached_volumes.notes_on(volumes)
+        outcome.notes += notes_on_holds(outcome.retention)
         images = backups.images_by_disk(point)
         outcome.volumes = [volume.row(images.get(volume.disk_id)) for volume in volumes]

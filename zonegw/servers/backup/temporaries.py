@@ -1,8 +1,8 @@
-"""Tracks and removes the snapshots, volumes and empty images that exist only during a backup.
+"""Tracks and removes the snapshots, volumes and empty images that exist only during a backup or a rollback's trial.
 
 They belong to the operator's project, so they use no tenant's quota, and no tenant can forge them. The objects of one
 attempt share a name, which says which process uses them for which server. They are *abandoned* once the attempt or its
-process has ended. Only its own machine can see that, so the process also renews a lease in a snapshot's metadata.
+process has ended. Only its own machine can see that, so the process also renews a lease in an object's metadata.
 """
 
 import os
@@ -37,7 +37,8 @@ RELEASE_MAX_S = 60
 _UPLOAD_DELAY_MAX_S = 30
 # The time after which an operation on an abandoned object counts as lost. A restart of cinder-volume forgets some.
 _STUCK_AFTER_S = 3600
-_RENEWED = "zonegw_renewed"
+RENEWED = "zonegw_renewed"
+"""The metadata key with the time of a lease's last renewal."""
 _CANCELLED = "zonegw_cancelled"
 # Nova puts a phrase around the name, and may translate that phrase.
 _NAME = re.compile(r"zonegw-temporary\.(?P<server>[0-9a-f-]{36})\.(?P<machine>\w{16})\.(?P<pid>\d{1,7})\.\w{8}")
@@ -67,7 +68,7 @@ class Temporary:
     @property
     def renewed_s(self) -> float:
         """The time at which the object's lease was last renewed, or else at which it was created."""
-        renewed = self.record.metadata.get(_RENEWED, "") if isinstance(self.record, Snapshot) else ""
+        renewed = "" if isinstance(self.record, Image) else self.record.metadata.get(RENEWED, "")
         return int(renewed) if renewed.isdecimal() else seconds_of(self.record.created_at)
 
 
@@ -97,7 +98,7 @@ def next_removal(record: CinderVolume | Snapshot, now_s: float) -> Removal:
             return Removal.FORCE_DELETE
         case "uploading" if unchanged_s > _UPLOAD_DELAY_MAX_S:
             return Removal.CANCEL_IDLE_UPLOAD
-        case "creating" | "deleting" if unchanged_s > _STUCK_AFTER_S:
+        case "creating" | "downloading" | "deleting" if unchanged_s > _STUCK_AFTER_S:
             return Removal.FORCE_DELETE
     return Removal.WAIT
 
@@ -145,7 +146,9 @@ class Temporaries:
         volumes = self._cloud.cinder.list_own_volumes()
         return [
             *_temporaries_among("image", (image for image in images if not image.size)),
-            *_temporaries_among("volume", (volume for volume in volumes if volume.snapshot_id)),
+            *_temporaries_among(
+                "volume", (volume for volume in volumes if volume.snapshot_id or RENEWED in volume.metadata)
+            ),
             *self.list_snapshots(),
         ]
 
@@ -275,7 +278,7 @@ class Workspace:
         self._renewed_s = time.monotonic()
         last_snapshot = [*self.snapshots.values()][-1]
         with suppress(Refused):
-            self._cloud.cinder.set_snapshot_metadata(last_snapshot, {_RENEWED: str(int(self._cloud.now_s()))})
+            self._cloud.cinder.set_snapshot_metadata(last_snapshot, {RENEWED: str(int(self._cloud.now_s()))})
 
     def remove(self, is_unneeded: Callable[[str], bool]) -> None:
         """Delete the attempt's objects whose IDs `is_unneeded` accepts. Those that are stuck stay for later.

@@ -88,12 +88,12 @@ class UnattachedBackup:
         return read_own_backups(self._cloud.gateway, self._project, self._outcome.server, self._options.selection.kind)
 
     def _policy(self, backups: OwnBackups) -> Policy:
-        return self._options.policy or backups.default_policy()
+        return backups.policy_of_run(self._options, self._cloud.now_s())
 
     def _save(self, record: Volume, earlier: OwnBackups) -> None:
         self._cloud.keystone.check_usable(self._project)
         description = Description(
-            Flavor("", 0, 0, 0), self._outcome.project, keep=self._policy(earlier).recorded, unattached=True
+            Flavor("", 0, 0, 0), self._outcome.project, keep=earlier.policy_to_record(self._options), unattached=True
         )
         stand_in = Server(record.id, "SHUTOFF", self._project, record.label)
         details = Details(volumes=[record], only_volumes=True)

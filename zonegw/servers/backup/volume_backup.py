@@ -35,7 +35,7 @@ def why_unsupported(gateway: Gateway) -> str | None:
     return "this zone's gateway is of an earlier release: upgrade it"
 
 
-def _quota_needed(snapshotted: Sequence[Volume], uploaded: Sequence[Volume]) -> Quota:
+def quota_needed(snapshotted: Sequence[Volume], uploaded: Sequence[Volume]) -> Quota:
     """Return the quota for all snapshots of a backup, and for one clone at a time."""
     needs: Quota = Counter()
     for volume in uploaded:
@@ -96,7 +96,7 @@ class VolumeBackups:
         `is_needed` is called after the wait for quota, during which another run may back up the server.
         """
         by_nova = is_host_up and should_use_nova(point.volumes)
-        needs = _quota_needed(point.volumes if by_nova else point.saved, point.saved)
+        needs = quota_needed(point.volumes if by_nova else point.saved, point.saved)
         with self._quota.reserving(needs):
             self._wait_for_quota(needs)
             if not is_needed():
@@ -129,7 +129,7 @@ class VolumeBackups:
         That is a volume that doesn't even fit alone, or else the largest data volume.
         """
         free = self._free_quota()
-        too_large = [volume for volume in point.saved if not fits(_quota_needed([volume], [volume]), free)]
+        too_large = [volume for volume in point.saved if not fits(quota_needed([volume], [volume]), free)]
         volume = max(too_large or point.saved, key=lambda volume: (not volume.is_root, volume.size))
         project = self._cloud.keystone.project_name(self._cloud.project)
         snapshots = counted(needs[CINDER.name, "snapshots"], "snapshot")

@@ -95,7 +95,7 @@ class VolumeTracker:
             return
         backups = read_own_backups(self._cloud.gateway, series.project, series.server, options.selection.kind)
         decisions = self._shared.retention.revise(
-            series.project, backups, backups.plan_expiry(), options.policy or backups.default_policy()
+            series.project, backups, backups.plan_expiry(), backups.policy_of_run(options, self._cloud.now_s())
         )
         if not options.is_dry:
             for image_id in to_delete(decisions):

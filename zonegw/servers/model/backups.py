@@ -1,13 +1,14 @@
 """The backups that the zone's gateway knows, by server."""
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
 import msgspec
 
 from raftreg.model import recovery_points, server_description, server_disks
+from raftreg.model.holds import holds_in
 from zonegw.servers.model.description import Description, description_in
 from zonegw.servers.model.details import Details, details_in
 from zonegw.servers.model.volumes import Volume
@@ -32,6 +33,20 @@ class Backup(recovery_points.Backup, kw_only=True):
     def kind(self) -> str:
         """The backup's type. A gateway of release 0.4.0 doesn't list it."""
         return self.properties.get("backup_type", "")
+
+    @property
+    def holds(self) -> dict[str, str]:
+        """The time at which each of the backup's holds began, by holder. A deleted backup has none."""
+        return {} if self.kept else holds_in(self.properties)
+
+    @property
+    def is_root(self) -> bool:
+        """Whether this is the first disk of its recovery point, whose ID is also the point's."""
+        return self.disk.startswith("1/")
+
+    def shares_point_with(self, other: "Backup") -> bool:
+        """Return whether both backups belong to the same recovery point."""
+        return self.id == other.id or (bool(self.point) and (self.server, self.point) == (other.server, other.point))
 
     def name(self) -> str | None:
         return server_description.name_of(self.properties, self.created_s)
@@ -96,6 +111,19 @@ class Series:
     def has_nova_id(self) -> bool:
         """Return whether the server's ID is a UUID. Tenants can write any, and it goes into paths, queries and tags."""
         return is_nova_id(self.server)
+
+
+def images_of_volumes(point: Sequence[Backup]) -> dict[str, Backup] | None:
+    """Return the backups of a complete recovery point by the IDs of their volumes, or None if its list doesn't fit.
+
+    They are paired by their order, since release 0.5.0 could give two volumes of a server one disk ID.
+    """
+    root = point[0]
+    saved = [volume for volume in root.volumes() if not volume.omitted]
+    images = point if root.is_of_volume else point[1:]
+    if [volume.is_root for volume in saved] != [backup is root for backup in images]:
+        return None
+    return {volume.id: backup for volume, backup in zip(saved, images, strict=True)}
 
 
 def is_nova_id(text: str) -> bool:

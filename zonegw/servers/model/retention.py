@@ -23,9 +23,15 @@ class Policy:
     monthly: int = 0
 
     @property
-    def recorded(self) -> tuple[int, int, int, int] | None:
-        """The fields as a backup's description records them; None unless the policy keeps days, weeks or months."""
-        return None if self == Policy(self.last) else (self.last, self.daily, self.weekly, self.monthly)
+    def recorded(self) -> tuple[int, int, int, int]:
+        """The fields as a backup's description records them."""
+        return self.last, self.daily, self.weekly, self.monthly
+
+
+NO_OPTION = Policy().recorded
+"""What a backup records if neither its run nor an earlier one had a keep option."""
+KEEP_ALL = Policy(last=999_999)
+"""The policy that deletes no usable recovery point."""
 
 
 @dataclass(frozen=True)
@@ -61,7 +67,7 @@ def decide(
     decisions = []
     for point in points:
         images = [backup.id for backup in point.backups]
-        reasons = matches.get(point.root.id) or [held[image] for image in images if image in held]
+        reasons = matches.get(point.root.id) or list(dict.fromkeys(held[image] for image in images if image in held))
         why_deleted = "no keep option covers it" if policy else "expired"
         if any(backup.status in UNFINISHED for backup in point.backups):
             why_deleted = "unfinished"

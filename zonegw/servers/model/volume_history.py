@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from raftreg.model import server_description
 from raftreg.model.recovery_points import recovery_points
 from raftreg.model.server_disks import DISK_ID
-from zonegw.servers.model.backups import Backup, Series
+from zonegw.servers.model.backups import Backup, Series, images_of_volumes
 from zonegw.servers.model.details import record_in
 from zonegw.servers.model.volumes import GIB, Volume
 
@@ -106,9 +106,11 @@ def _sightings(backups: list[Backup]) -> Iterator[Sighting]:
         images = {backup.properties[DISK_ID]: backup for backup in point.backups if backup.is_of_volume}
         own_records = [record for image in images.values() if (record := record_in(image.properties))]
         description = point.root.description()
-        for listed in {volume.disk_id: volume for volume in (*point.root.volumes(), *own_records)}.values():
+        has_twins = not point.flaw and len(images) < sum(backup.is_of_volume for backup in point.backups)
+        by_order = (images_of_volumes(point.backups) or {}) if has_twins else {}
+        for listed in {volume.id: volume for volume in (*point.root.volumes(), *own_records)}.values():
             volume = replace(listed, boot_index=-1) if description and description.unattached else listed
-            if image := images.get(volume.disk_id):
+            if image := by_order.get(volume.id) or images.get(volume.disk_id):
                 is_leftover = point.flaw == "incomplete" and listed not in own_records
                 yield Sighting(volume, image, is_saved=True, is_leftover=is_leftover)
             elif not own_records:  # else rotation has deleted the image

@@ -9,6 +9,7 @@ lookup            finds the one server or volume that an everyday command names
 project_points    follows restored servers and moved volumes through a project's backups
 copies            plans a copy beside the original
 point_selection   chooses a server's recovery point
+point_names       resolves --point, and checks --at
 newer_backups     what newer backups show about shared groups and floating IPs
 existing_servers  finds the servers that are restored already
 offers            reads what each project may use in this zone
@@ -26,6 +27,7 @@ volumes           creates and deletes volumes, for both
 downloads         bounds the GiB that Cinder downloads at once
 key_pairs         gives a new server its tenant's key pair
 network_setup     --create-networks
+holds             keeps the chosen backups from being deleted
 lease             keeps two restores out of the same project
 
 `unattached_volumes` plans and restores volumes without a server.

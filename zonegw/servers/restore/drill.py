@@ -1,6 +1,5 @@
 """The drill: boots backups without a network, deletes the servers again, and records the results at the gateway."""
 
-import random
 import re
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -30,9 +29,8 @@ class Drill:
         self._cloud = builder.cloud
         self._expected = expected
 
-    def jobs(self, plans: list[ServerPlan], count: int) -> list[Job]:
-        """Return the drills of up to `count` plans, chosen at random."""
-        return [Job(plan.outcome, partial(self._drill, plan)) for plan in random.sample(plans, min(count, len(plans)))]
+    def jobs(self, plans: list[ServerPlan]) -> list[Job]:
+        return [Job(plan.outcome, partial(self._drill, plan)) for plan in plans]
 
     def server_cleanup_jobs(self) -> list[Job]:
         """Return jobs that delete the servers of this user's earlier drills."""

@@ -9,7 +9,7 @@ from raftreg.service.human_values import listed
 from zonegw.errors import ConfigError
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import Server
-from zonegw.servers.model.backups import Series, by_server, is_nova_id
+from zonegw.servers.model.backups import Backup, Series, by_server, is_nova_id
 from zonegw.servers.model.lineage import Lineage, follows
 from zonegw.servers.model.volume_history import VolumeHistory, volume_histories
 from zonegw.servers.restore.options import RestoreOptions
@@ -101,3 +101,15 @@ def find_volume_history(cloud: Cloud, options: RestoreOptions, name: str) -> Vol
     if not matches:
         raise ConfigError(f"no backup from {options.zone} has a volume {name!r:.80}: see `zonegw server points SERVER`")
     return only_match(cloud, name, matches)
+
+
+def find_volume_backup(cloud: Cloud, options: RestoreOptions, history: VolumeHistory) -> Backup:
+    """Return the volume's backup that --point names, by its own ID or by that of its server's recovery point."""
+    backups = [*history.backups]
+    if options.point not in {backup.id for backup in backups}:
+        backups, _ = cloud.gateway.list_with_relatives(options.zone)
+    named = next((backup for backup in backups if backup.id == options.point), None)
+    found = next(filter(named.shares_point_with, history.backups), None) if named else None
+    if found is None or options.at_s not in (None, int(found.taken_s)):
+        raise ConfigError(f"{history.volume.title} has no such backup: choose one from `zonegw server points --volume`")
+    return found

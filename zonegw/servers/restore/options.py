@@ -54,6 +54,8 @@ class RestoreOptions:
     is_beside: bool = False
     """Whether the only server in `servers` is restored as a copy beside its original, with `flavor` and `network`."""
     new_name: str | None = None
+    point: str | None = None
+    """The ID of the only recovery point that may be used. `point_names.resolve_point` sets `at_s` to its time."""
 
     def has_project(self, project: str) -> bool:
         return not self.projects or project in self.projects

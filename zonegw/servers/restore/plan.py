@@ -12,7 +12,8 @@ from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.jobs import FAILED, SKIPPED, Outcome, VolumeOutcome
 from zonegw.servers.log import working_on
-from zonegw.servers.model.backups import Series, by_server
+from zonegw.servers.model.backups import Backup, Series, by_server
+from zonegw.servers.model.lineage import Lineage
 from zonegw.servers.model.topology import FloatingIp, Group, Network, Topology
 from zonegw.servers.restore.access import AccessCheck
 from zonegw.servers.restore.copies import turn_into_copy
@@ -24,6 +25,7 @@ from zonegw.servers.restore.networks.counterparts import Counterparts
 from zonegw.servers.restore.networks.missing_resources import ResourcePlan, plan_missing_resources
 from zonegw.servers.restore.offers import Offers
 from zonegw.servers.restore.options import RestoreOptions, unused_option_remarks
+from zonegw.servers.restore.point_names import check_time, resolve_point
 from zonegw.servers.restore.point_selection import (
     readable_zones,
     why_left_out,
@@ -66,6 +68,8 @@ class Plan:
         """The volumes to restore without a server."""
         self.remarks: list[str] = []
         """The remarks on the run as a whole."""
+        self.listed: list[Backup] = []
+        """All backups of the selected projects."""
         self._check_options()
         if options.is_beside:
             self._plan_copy()
@@ -144,6 +148,11 @@ class Plan:
         for project, selected in _by_project(self._select(all_series)).items():
             with working_on(project=project):
                 absent = self._absent_here(project, relatives.get(project, []))
+                project_series = [*by_project[project], *relatives.get(project, [])]
+                self.listed += [backup for series in project_series for backup in series.backups]
+                if options.point:  # only one server is selected
+                    history = Lineage(project, project_series).history(selected[0].server)
+                    options = self._options = resolve_point(options, history.backups)
                 points = ProjectPoints(by_project[project], absent, options, self._can_read)
                 points.choose(selected, self._cloud.keystone.project_name(project))
                 self.outcomes += points.outcomes
@@ -164,9 +173,17 @@ class Plan:
 
     def _plan_copy(self) -> None:
         history, project_series = find_server_history(self._cloud, self._options)
-        options = replace(self._options, servers=[history.server])
+        self.listed = [backup for series in project_series for backup in series.backups]
         outcome = Outcome(history.server, history.name() or "", self._cloud.keystone.project_name(history.project))
         self.outcomes.append(outcome)
+        try:
+            options = resolve_point(replace(self._options, servers=[history.server]), history.backups)
+            if options.at_s is not None:
+                deleted = self._cloud.gateway.list_deleted_points(history.project, history.server)
+                check_time(options.at_s, history.backups, deleted, is_strict=False)
+        except ServerError as error:
+            outcome.end(FAILED, str(error))
+            return
         self.remarks += unused_option_remarks(options, project_series)
         if plan := ProjectPoints(project_series, [], options, self._can_read).plan_server(history, outcome):
             turn_into_copy(plan, options)
@@ -174,7 +191,7 @@ class Plan:
                 if server.name == plan.copy_name and plan.tag not in server.tags:
                     raise ConfigError(f"server {server.id} already has the name {server.name!r}: give another --name")
             self._plan_project(plan.project, [plan], VolumeOffer(self._cloud, plan.project))
-            outcome.notes.append(f"its copy's name is {plan.copy_name!r}")
+            outcome.notes.append(f"its copy's name is {plan.copy_name!r}, from recovery point {plan.backup.id}")
             if outcome.result == EXISTS and (options.network or options.flavor):
                 outcome.notes.append("--network and --flavor don't change an existing copy: give another --name")
             if plan.misses_volume:

@@ -34,6 +34,9 @@ def choose_point(series: Series, options: RestoreOptions, can_read: CanRead, out
         outcome.end(FAILED if options.servers else LEFT_OUT, reason)
         return None
     candidates = [backup for backup in series.backups if int(backup.taken_s) <= options.until_s]
+    if named := next((backup for backup in candidates if backup.id == options.point), None):
+        earlier = [backup for backup in candidates if int(backup.taken_s) < int(named.taken_s)]
+        candidates = [*filter(named.shares_point_with, candidates), *earlier]
     if not candidates:
         reason = f"it has no backup from before --at; its first is of {format_time(series.backups[-1].taken_s)}"
         outcome.end(FAILED if options.servers else SKIPPED, reason)
@@ -50,6 +53,9 @@ def choose_point(series: Series, options: RestoreOptions, can_read: CanRead, out
         outcome.end(FAILED, _why_no_point(series, candidates, options, can_read))
         return None
     newest = candidates[0]
+    if options.point and options.point != point.root.id:
+        outcome.end(FAILED, f"its recovery point {options.point} {_why_unusable(series, newest)}")
+        return None
     if newest.id not in {backup.id for backup in point.backups}:
         outcome.notes.append(f"its newer backup of {format_time(newest.taken_s)} {_why_unusable(series, newest)}")
     while older := _point_with_failed_volumes(point, series, options, can_read):
@@ -190,7 +196,7 @@ def newest_volume_backups(project: Iterable[Series], options: RestoreOptions, ca
 
 
 def _readable_points(series: Series, options: RestoreOptions, can_read: CanRead) -> Iterator[list[Backup]]:
-    options = replace(options, servers=[series.server])
+    options = replace(options, servers=[series.server], point=None)
     while series.backups:
         plan = choose_point(series, options, can_read, Outcome("", "", ""))
         if plan is None:

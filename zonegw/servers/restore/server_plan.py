@@ -72,6 +72,11 @@ class ServerPlan:
         return self.series.project
 
     @property
+    def needed_backups(self) -> list[Backup]:
+        """The backups of the recovery point, and those of shared volumes in other servers' points."""
+        return [*self.point, *(volume.backup for volume in self.volumes)]
+
+    @property
     def tag(self) -> str:
         """The tag by which every run recognises the restored server."""
         return COPY + self.copy_id if self.copy_id else RESTORED_FROM + self.series.server

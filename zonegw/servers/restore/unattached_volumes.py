@@ -93,6 +93,8 @@ def choose_backup(
         for sighting in history.sightings
         if sighting.is_saved and int(sighting.source.taken_s) <= options.until_s
     ]
+    if options.point:
+        saved = [sighting for sighting in saved if sighting.source.id == options.point]
     chosen = next((sighting for sighting in saved if is_readable(sighting.source)), None)
     if chosen is None:
         if saved:

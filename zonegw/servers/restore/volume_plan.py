@@ -11,7 +11,7 @@ from zonegw.servers.adapters.cinder import CINDER, Quota, quota_for
 from zonegw.servers.adapters.cinder_records import CinderVolume, Pool, VolumeService, VolumeType
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.errors import Refused, ServerError
-from zonegw.servers.model.backups import Backup
+from zonegw.servers.model.backups import Backup, images_of_volumes
 from zonegw.servers.model.volumes import DISK_ID, GIB, SOURCE, UNFINISHED, Volume, correct_buses
 
 _SIZE_QUOTA = "per_volume_gigabytes"
@@ -54,15 +54,13 @@ class VolumePlan:
 
 def backups_by_volume(point: Sequence[Backup]) -> dict[str, Backup]:
     """Return the backups of a complete recovery point by the IDs of their volumes. Raises ServerError."""
-    root = point[0]
-    saved = [volume for volume in root.volumes() if not volume.omitted]
-    images = point if root.is_of_volume else point[1:]
-    if [volume.is_root for volume in saved] != [backup is root for backup in images]:
+    backups = images_of_volumes(point)
+    if backups is None:
         raise ServerError(
-            f"the list of volumes in its backup {root.id} was edited, or is of a later release: choose another "
+            f"the list of volumes in its backup {point[0].id} was edited, or is of a later release: choose another "
             "with --at, or create the volumes from its images"
         )
-    return {volume.id: backup for volume, backup in zip(saved, images, strict=True)}
+    return backups
 
 
 def plan_volumes(point: Sequence[Backup], newest_backups: Callable[[], Mapping[str, Backup]]) -> list[VolumePlan]:

@@ -302,7 +302,9 @@ class VolumeCreator:
             notes.append(f"its {old.title} lacks the image metadata {listed(sorted(lost_keys))}, which Cinder refuses")
         if not (old.bootable or old.is_root):
             self._cinder.clear_bootable(volume.id, token)
-        if old.read_only:
+        if (
+            old.read_only and not volume.is_read_only
+        ):  # an overwrite keeps the flag, and a shelved server's can't be set
             self._cinder.set_read_only(volume.id, token)
         inherited = volume.image_properties.keys() - kept_keys
         # DESCRIBED goes last, because it makes a repeated run do all of this again.

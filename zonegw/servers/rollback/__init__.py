@@ -1,9 +1,25 @@
 """`zonegw server rollback`: gives an existing server the disks of an earlier recovery point, and keeps all else.
 
-plan       chooses the recovery point, pairs its volumes with the server's, and changes nothing
-obstacles  the reasons for which Nova or Cinder could not finish or undo a rollback
-progress   what an unfinished rollback has recorded in the server's tags, and its next step
-run        takes the steps
-server     locks the server, and runs Nova's actions on it
-volumes    overwrites, detaches and attaches volumes
+These modules change nothing:
+
+plan          chooses the recovery point, and pairs its volumes with the server's
+obstacles     the reasons for which Nova or Cinder could not finish or undo a rollback
+quotas        those of the obstacles that are quotas
+effects       what the rollback changes, for the operator: the disks, the image, and warnings
+evidence      whether Nova has really replaced the root disk
+progress      what an unfinished rollback has recorded in the server's tags, and its next step
+
+These modules carry out a plan:
+
+run           takes the steps
+states        holds the chosen point and the saved state, and checks them
+trial         tries an overwrite on a temporary volume, while the server still runs
+saving        backs up the server's present state
+server        locks the server, and runs Nova's actions on it
+volumes       overwrites, adds and removes volumes
+attachments   attaches and detaches volumes
+cancellation  ends a rollback that has changed no disk
+display       the interface through which the operator sees the steps
+
+`leftovers` lists and removes saved states and abandoned holds.
 """

@@ -3,23 +3,28 @@
 import math
 from collections.abc import Iterator
 
+from zonegw.servers.adapters.client import Token
 from zonegw.servers.adapters.cloud import Cloud
+from zonegw.servers.adapters.keystone import Membership
 from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.backup.attached_volumes import why_no_point
 from zonegw.servers.backup.backends import Backends
 from zonegw.servers.backup.temporaries import is_temporary
 from zonegw.servers.backup.volume_backup import why_unsupported
+from zonegw.servers.errors import Refused
 from zonegw.servers.model.volumes import GIB
 from zonegw.servers.restore.quota import reserve
 from zonegw.servers.restore.volume_plan import VolumeOffer, VolumePlacement
+from zonegw.servers.rollback.evidence import why_no_rebuild
 from zonegw.servers.rollback.plan import RollbackPlan
 from zonegw.servers.rollback.progress import TAGS_MAX
+from zonegw.servers.rollback.quotas import find_quota_shortages
 from zonegw.servers.rollback.server import LOCK_REASON
 
 _NOVA_TAGS_MAX = 50
 
 
-def find_obstacles(cloud: Cloud, plan: RollbackPlan) -> list[str]:
+def find_obstacles(cloud: Cloud, plan: RollbackPlan, *, is_dry: bool) -> list[str]:
     """Return the obstacles, and choose the types and zones of the volumes to add. Raises ServerError.
 
     A server in an unfinished rollback has passed the checks of its state, which the rollback has changed since.
@@ -28,8 +33,23 @@ def find_obstacles(cloud: Cloud, plan: RollbackPlan) -> list[str]:
     obstacles = [*_of_server(cloud, plan), *_of_root_disk(cloud, plan), *_of_devices(plan)]
     obstacles += [*_of_overwrites(cloud, plan), *_of_additions(cloud, plan)]
     if not plan.server.is_in_rollback:
-        obstacles += [*_of_state(cloud, plan), *_of_saving(cloud, plan)]
+        obstacles += [*_of_state(cloud, plan), *_of_saving(cloud, plan), *_of_raw_disk(cloud, plan)]
+        token = _token_for_checks(cloud, plan, is_dry=is_dry)
+        obstacles += [*_of_keys(cloud, plan, token), *find_quota_shortages(cloud, plan, token)]
     return obstacles
+
+
+def _token_for_checks(cloud: Cloud, plan: RollbackPlan, *, is_dry: bool) -> Token | None:
+    """Return the member's token with which the rollback acts. A dry run gets none if that would change Keystone."""
+    if not is_dry:
+        return cloud.keystone.member_token(plan.server.project)
+    token, membership = cloud.keystone.inspect_membership(plan.server.project)
+    if membership is Membership.ONLY_MEMBER:
+        return token
+    plan.outcome.notes.append(
+        "not checked: the project's image quotas and the keys of encrypted volumes, which need a member's token"
+    )
+    return None
 
 
 def has_own_lock(cloud: Cloud, server: Server) -> bool:
@@ -73,12 +93,45 @@ def _of_root_disk(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
         if server.flavor.disk < disk_gib or server.flavor.ram < backup.min_ram:
             yield f"its backup needs a flavor with {disk_gib} GiB of disk and {backup.min_ram} MiB of memory: resize it"
         # No API shows `verify_glance_signatures`. With it, Nova destroys the disk, and then refuses every backup.
-        if server.trusted_image_certificates or "img_signature" in _image_properties(cloud, plan):
+        if server.trusted_image_certificates or "img_signature" in read_image_properties(cloud, plan):
             yield "it was built from a signed image, so Nova may refuse its unsigned backups after erasing its disk"
 
 
-def _image_properties(cloud: Cloud, plan: RollbackPlan) -> dict[str, str]:
-    """Return the properties of the server's base image. If these are unknown, its backup has inherited most."""
+def _of_raw_disk(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
+    """Yield what Nova would refuse in the chosen root disk, or in the latest, which the saved state will resemble."""
+    if not plan.has_local_root or plan.target.backup.is_of_volume:
+        return
+    target = plan.target.backup
+    roots = (backup for backup in plan.history.own_backups if backup.is_root and not backup.kept)
+    latest = next((root for root in roots if root.status == "active" and root.size), target)
+    try:
+        if reason := why_no_rebuild(cloud.gateway, target.id, latest.id):
+            yield f"Nova would erase its disk, and then refuse the chosen backup: {reason}"
+        elif latest != target and (reason := why_no_rebuild(cloud.gateway, latest.id, latest.id)):
+            yield f"Nova would refuse its latest backup, and probably the undo: {reason}"
+    except Refused as error:
+        yield f"its backup can't be read: {error}"
+
+
+def _of_keys(cloud: Cloud, plan: RollbackPlan, token: Token | None) -> Iterator[str]:
+    """Yield the encrypted volumes that Nova could not open again. It reads their keys with the rollback's token."""
+    for volume in plan.volumes:
+        if not (plan.in_cinder[volume.id].encrypted and token and cloud.barbican.exists):
+            continue
+        try:
+            if key_id := cloud.cinder.find_key_id(volume.id):
+                cloud.barbican.check_readable(key_id, token)
+        except Refused as error:
+            yield (
+                f"Nova could not start it again, since a member can't read the key of its {volume.title}: detach that "
+                f"volume during the rollback ({error})"
+            )
+
+
+def read_image_properties(cloud: Cloud, plan: RollbackPlan) -> dict[str, str]:
+    """Return the properties of the server's boot volume or base image. Without the latter, its backup has most."""
+    if root := next((volume for volume in plan.volumes if volume.is_root), None):
+        return root.image_metadata
     image = plan.server.image
     if image and image.properties:
         return image.properties

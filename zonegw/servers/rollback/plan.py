@@ -1,18 +1,21 @@
 """The plan of a rollback: its recovery point, and what happens to each of the server's volumes. It changes nothing."""
 
+from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 
 from zonegw.errors import ConfigError
 from zonegw.servers.adapters.cinder_records import CinderVolume
 from zonegw.servers.adapters.cloud import Cloud
+from zonegw.servers.adapters.gateway import DeletedPoint
 from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.backup.attached_volumes import record_of
 from zonegw.servers.errors import ServerError
 from zonegw.servers.jobs import Outcome
-from zonegw.servers.model.backups import BEFORE_ROLLBACK, Backup, Series, format_at, format_time, is_nova_id
+from zonegw.servers.model.backups import BEFORE_ROLLBACK, Backup, Series, format_time, is_nova_id
 from zonegw.servers.model.volumes import SOURCE, UNFINISHED, Volume
 from zonegw.servers.restore.lookup import find_existing, find_history
 from zonegw.servers.restore.options import RestoreOptions
+from zonegw.servers.restore.point_names import check_time, point_option, resolve_point
 from zonegw.servers.restore.point_selection import choose_point
 from zonegw.servers.restore.server_plan import ServerPlan
 from zonegw.servers.restore.volume_plan import VolumePlan, plan_volumes
@@ -28,10 +31,45 @@ class Overwrite:
 
 
 @dataclass
+class Disk:
+    """One disk's row in a rollback's plan and result. `volume` is None for a local root disk, and for a planned one.
+
+    `size` is in GiB, `backup` is the image that the disk gets, and `evidence` is what shows that it has got it.
+    """
+
+    device: str
+    volume: str | None
+    name: str | None
+    size: int
+    action: str
+    backup: str | None
+    evidence: str | None = None
+
+
+@dataclass
+class RollbackOutcome(Outcome):
+    """The result of a rollback. `image` is the server's image afterwards, and `undo` and `next_step` are commands."""
+
+    point: str | None = None
+    disks: list[Disk] = field(default_factory=list)
+    image: str | None = None
+    undo: str | None = None
+    next_step: str | None = None
+
+    def clear_plan(self) -> None:
+        """Remove what the rollback would have done, because it has failed."""
+        self.notes.clear()
+        self.disks.clear()
+        self.image = None
+
+
+@dataclass
 class RollbackPlan:
     """The plan to roll back `server` to the recovery point in `target`. `volumes` are those that it had before."""
 
     server: Server
+    history: Series
+    outcome: RollbackOutcome
     target: ServerPlan
     volumes: list[Volume]
     in_cinder: dict[str, CinderVolume]
@@ -44,10 +82,6 @@ class RollbackPlan:
     """Whether a volume of the recovery point's time is not rolled back."""
 
     @property
-    def outcome(self) -> Outcome:
-        return self.target.outcome
-
-    @property
     def has_local_root(self) -> bool:
         return not any(volume.is_root for volume in self.volumes)
 
@@ -56,6 +90,18 @@ class RollbackPlan:
         """The backups that the rollback reads."""
         sources = [overwrite.source for overwrite in self.overwrites] + self.additions
         return [self.target.backup, *(source.backup for source in sources if source.backup != self.target.backup)]
+
+    @property
+    def omits_free_text(self) -> bool:
+        """Whether the chosen or the newest backup was made with --omit-free-text."""
+        descriptions = self.target.backup.description(), self.history.description()
+        return any(description.omits_free_text for description in descriptions if description)
+
+    def images_of_points(self, root_ids: Collection[str]) -> list[Backup]:
+        """Return the undeleted backups of the server's recovery points that have these IDs."""
+        existing = [backup for backup in self.history.backups if not backup.kept]
+        roots = [backup for backup in existing if backup.id in root_ids]
+        return [backup for backup in existing if any(map(backup.shares_point_with, roots))]
 
     def report_unchanged(self, volume_title: str, reason: str) -> None:
         self.is_incomplete = True
@@ -73,21 +119,20 @@ def find_server(cloud: Cloud, options: RestoreOptions) -> Server:
     return server
 
 
-def plan_rollback(cloud: Cloud, server: Server, options: RestoreOptions, outcome: Outcome) -> RollbackPlan:
-    """Plan the rollback of the server to --at. Raises ConfigError and ServerError."""
+def plan_rollback(cloud: Cloud, server: Server, options: RestoreOptions, outcome: RollbackOutcome) -> RollbackPlan:
+    """Plan the rollback of the server to --point or --at. Raises ConfigError and ServerError."""
     history, _ = find_history(cloud, options, server)
-    target = _choose_target(history, replace(options, servers=[server.id]), cloud.zone, outcome)
+    target = _choose_target(cloud, history, replace(options, servers=[server.id]), outcome)
     outcome.name = server.name
+    outcome.point = target.backup.id
     outcome.notes.insert(0, f"it gets the disks of {format_time(target.backup.taken_s)}")
     outcome.age_s = max(0, int(cloud.now_s() - target.backup.taken_s))
     before = _state_before(server, history, target.backup)
     saved = (backup for backup in history.backups if backup.kind == BEFORE_ROLLBACK and not backup.kept)
-    earlier = next((backup for backup in saved if backup.taken_s > target.backup.taken_s), None)
+    earlier = next((backup for backup in saved if backup.is_root and backup.taken_s > target.backup.taken_s), None)
     if earlier and not server.is_in_rollback:
-        outcome.notes.append(
-            f"it was rolled back before; its state from before that is at {format_at(earlier.taken_s)}"
-        )
-    plan = RollbackPlan(server, target, *_read_volumes(cloud, server, before))
+        outcome.notes.append(f"it was rolled back before; its state from before that is `{point_option(earlier)}`")
+    plan = RollbackPlan(server, history, outcome, target, *_read_volumes(cloud, server, before))
     _pair_volumes(plan, before, cloud.user)
     outcome.volumes = [
         source.old.row(source.backup.id) for source in (*(item.source for item in plan.overwrites), *plan.additions)
@@ -95,15 +140,23 @@ def plan_rollback(cloud: Cloud, server: Server, options: RestoreOptions, outcome
     return plan
 
 
-def _choose_target(history: Series, options: RestoreOptions, zone: str, outcome: Outcome) -> ServerPlan:
-    """Return the last recovery point up to --at. Unlike a restore, a rollback never falls back to an older one."""
-    roots = [backup for backup in history.backups if backup.disk.startswith("1/") and not backup.kept]
-    wanted = next((root for root in roots if int(root.taken_s) <= options.until_s), None)
-    advice = "choose a time from `zonegw server points`"
+def _choose_target(cloud: Cloud, history: Series, options: RestoreOptions, outcome: Outcome) -> ServerPlan:
+    """Return the point of --point, or the last up to --at. Unlike a restore, it never falls back to an older one."""
+    zone = cloud.zone
+    existing = replace(history, backups=[backup for backup in history.backups if not backup.kept])
+    options = resolve_point(options, existing.backups)
+    if options.point is None:
+        deleted = cloud.gateway.list_deleted_points(history.project, history.server)
+        retained = [DeletedPoint(root.id, root.taken_us) for root in history.backups if root.kept and root.is_root]
+        check_time(options.until_s, existing.backups, [*deleted, *retained], is_strict=True)
+    candidates = (backup for backup in existing.backups if int(backup.taken_s) <= options.until_s)
+    wanted = next(
+        (backup for backup in candidates if backup.id == options.point or (backup.is_root and not options.point)), None
+    )
+    advice = "choose a point from `zonegw server points`"
     if wanted is None:
         raise ServerError(f"it has no undeleted backup from before --at: {advice}")
-    existing = replace(history, backups=[backup for backup in history.backups if not backup.kept])
-    target = choose_point(existing, replace(options, at_s=int(wanted.taken_s)), zone.__eq__, outcome)
+    target = choose_point(existing, replace(options, at_s=int(wanted.taken_s), point=wanted.id), zone.__eq__, outcome)
     if target is None or target.backup != wanted:
         outcome.notes.clear()
         outcome.backup = None
@@ -122,14 +175,14 @@ def _state_before(server: Server, history: Series, target: Backup) -> Backup | N
     backups = {backup.id: backup for backup in history.backups if not backup.kept}
     if progress.target in backups and target.id not in (progress.target, progress.undo):
         choices = {"finish": progress.target, "undo": progress.undo}
-        advice = [
-            f"{verb} it with --at {format_at(backups[key].taken_s)}" for verb, key in choices.items() if key in backups
-        ]
+        advice = [f"{verb} it with `{point_option(backups[key])}`" for verb, key in choices.items() if key in backups]
+        advice.append("try --cancel")
         raise ServerError(f"another rollback of it has not finished: {', or '.join(advice)}")
     if progress.undo not in backups:
         raise ServerError(
-            f"the state that its unfinished rollback has saved is deleted ({progress.undo}). To begin anew, remove its "
-            "tags `zonegw-rollback-*`, unlock it, and attach any volume that it lacks"
+            f"the state that its unfinished rollback has saved is deleted ({progress.undo}). If no disk has changed, "
+            "--cancel ends the rollback. Else remove its tags `zonegw-rollback-*`, unlock it, attach any volume that "
+            "it lacks, and begin anew"
         )
     return backups[progress.undo]
 

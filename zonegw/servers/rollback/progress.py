@@ -11,7 +11,7 @@ from itertools import takewhile
 from zonegw.servers.adapters.nova_records import Action
 from zonegw.servers.model.description import ROLLBACK
 
-TAGS_MAX = 5
+TAGS_MAX = 6
 """The number of tags that a rollback adds at most."""
 SHELVED = "SHELVED_OFFLOADED"
 _BOOTS = ("create", "start", "reboot", "rebuild", "unshelve", "evacuate", "rescue")
@@ -23,6 +23,7 @@ class Progress:
 
     `undo` has the state from before the rollback. `saved` differs from it if the guest has run since, and was saved
     again. `boot` identifies the guest's last boot before `saved`. `status` is the server's status to return to.
+    `clones` is a digest of a backup's clones in Ceph, from just before the last rebuild from that backup.
     """
 
     status: str
@@ -30,6 +31,7 @@ class Progress:
     undo: str = ""
     saved: str = ""
     boot: str = ""
+    clones: str = ""
 
     def is_undone_by(self, target: str) -> bool:
         """Return whether `target` is the saved state, which each disk that the rollback has not touched still has."""

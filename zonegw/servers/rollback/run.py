@@ -1,25 +1,23 @@
 """One rollback: checks everything, saves the server's present state, and then takes the steps of `next_step`."""
 
-import sys
-import time
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
 from raftreg.model.recovery_points import backup_claimed_by
 from zonegw.servers.adapters.nova_records import Server
-from zonegw.servers.backup.options import BackupOptions, Selection
-from zonegw.servers.backup.server_backup import DONE, RECENT, ServerBackups
-from zonegw.servers.backup.volume_backup import REMOVAL_MAX_S
 from zonegw.servers.errors import Refused, ServerError
-from zonegw.servers.jobs import Outcome, poll
 from zonegw.servers.log import log
-from zonegw.servers.model.backups import BEFORE_ROLLBACK, format_at
-from zonegw.servers.model.retention import Policy
+from zonegw.servers.restore import holds
 from zonegw.servers.restore.builder import Builder
 from zonegw.servers.restore.downloads import describe_space
+from zonegw.servers.restore.point_names import point_option
 from zonegw.servers.restore.server_plan import READY
-from zonegw.servers.rollback.obstacles import find_obstacles, has_own_lock
+from zonegw.servers.rollback import effects
+from zonegw.servers.rollback.cancellation import Cancellation, describe_status
+from zonegw.servers.rollback.display import Display
+from zonegw.servers.rollback.evidence import Evidence, digest_of_clones, examine_rebuild, why_no_rebuild
+from zonegw.servers.rollback.obstacles import find_obstacles, has_own_lock, read_image_properties
 from zonegw.servers.rollback.plan import RollbackPlan
 from zonegw.servers.rollback.progress import (
     SHELVED,
@@ -32,10 +30,15 @@ from zonegw.servers.rollback.progress import (
     last_boot,
     next_step,
 )
+from zonegw.servers.rollback.saving import save_state
 from zonegw.servers.rollback.server import LockedServer
+from zonegw.servers.rollback.states import States, hold_of
+from zonegw.servers.rollback.trial import Trials
 from zonegw.servers.rollback.volumes import VolumeChanges
 
 ROLLED_BACK = "rolled back"
+UNVERIFIED = "unverified"
+"""The result of a rollback that has ended without an error, but has no evidence that the root disk was replaced."""
 # A rollback takes seven steps at most, and begins again if another client starts the guest.
 _STEPS_MAX = 20
 
@@ -46,60 +49,101 @@ class Rollback:
     `login` has the operator's login options, for the commands in messages.
     """
 
-    def __init__(self, builder: Builder, plan: RollbackPlan, login: str) -> None:
+    def __init__(self, builder: Builder, plan: RollbackPlan, login: str, display: Display) -> None:
+        cloud = builder.cloud
         self._builder = builder
-        self._cloud = builder.cloud
-        self._nova = builder.cloud.nova
+        self._cloud = cloud
+        self._nova = cloud.nova
         self._plan = plan
         self._login = login
+        self._display = display
         self._target = plan.target.backup
-        self._server = LockedServer(builder.cloud, plan.server, builder.timeout_s)
+        self._server = LockedServer(cloud, plan.server, builder.timeout_s)
         self._progress = Progress.from_tags(plan.server.tags) or Progress(plan.server.status, self._target.id)
+        self._trials = Trials(cloud, plan.server.id, builder.timeout_s, display)
+        hold = hold_of(cloud, plan.server.id, plan.history.backups)
+        saved = plan.images_of_points([self._progress.undo, self._progress.saved])
+        self._states = States(cloud, hold, (backup.id for backup in plan.images), (backup.id for backup in saved))
+        self._root_evidence = Evidence.UNTOUCHED
+        self._has_all_disks = False
+        plan.outcome.disks = effects.list_disks(plan)
+        plan.outcome.image = self._target.id if plan.has_local_root else None
+
+    def list_warnings(self) -> list[str]:
+        """Return the side effects that the operator must know before and after the rollback."""
+        properties = read_image_properties(self._cloud, self._plan)
+        return [*effects.warn_of_devices(self._plan), *effects.warn_of_side_effects(self._plan, properties)]
 
     def predict(self) -> None:
         """Check for obstacles, and report what the rollback would do, without changing anything."""
-        self._check()
+        self._check(is_dry=True)
         plan = self._plan
         notes = plan.outcome.notes
+        notes += self.list_warnings()
         notes.append("it is stopped while its present state is saved and its disks are overwritten")
-        notes.append(
-            "not checked: the backups' data, which the real run reads first, and quota and space for the saved state"
-        )
         if not plan.has_local_root:
-            notes.append("it is shelved meanwhile, so it may start on another host, and needs free capacity for that")
+            notes.append(
+                "it is shelved meanwhile, so it needs free capacity to start again, and may get another host. Unless "
+                "it was created with an availability zone, it may also get another zone"
+            )
+        unchecked = "the backups' data"
         if sizes := [overwrite.volume.size for overwrite in plan.overwrites]:
-            notes.append(f"not checked: it needs {describe_space(max(sizes))}")
+            unchecked += f", and that there are {describe_space(max(sizes))}"
+        notes.append(f"not checked: {unchecked}. The real run tries that before it stops the server")
+        plan.outcome.next_step = self._command("rollback", self._target.id)
         plan.outcome.end(READY, "its rollback has begun, and is not finished" if plan.server.is_in_rollback else "")
 
     def run(self) -> None:
         server = self._plan.server
-        is_held = server.is_in_rollback and (not server.locked or has_own_lock(self._cloud, server))
+        has_begun = server.is_in_rollback and (not server.locked or has_own_lock(self._cloud, server))
+        is_checked = False
         try:
-            self._check()
+            self._states.hold_all(is_quota_exempt=False)
+            self._check(is_dry=False)
             if not self._progress.undo:
-                self._verify([backup.id for backup in self._plan.images], "its backup can't be read")
-                self._check_unchanged()
-                is_held = True
+                self._prepare()
+                has_begun = True
                 self._record(replace(self._progress, target=self._target.id))
+            is_checked = True
+            self._states.hold_all(is_quota_exempt=True)
             self._take_steps()
         except ServerError as error:
-            raise self._give_up(error) if is_held else ServerError(f"nothing was changed: {error}") from error
-        self._plan.outcome.notes.append(f"to undo the rollback: {self._command(self._progress.undo)}")
-        self._plan.outcome.end(ROLLED_BACK)
+            self._plan.outcome.clear_plan()
+            if has_begun:
+                raise self._give_up(error, may_cancel=is_checked or not self._progress.undo) from error
+            if not server.is_in_rollback:
+                self._plan.outcome.notes += self._states.hold.release()
+            raise ServerError(f"nothing was changed: {error}") from error
+        self._report_success()
 
-    def _check(self) -> None:
-        if obstacles := "; ".join(find_obstacles(self._cloud, self._plan)):
-            self._plan.outcome.notes.clear()
-            beside = f"zonegw server restore-beside {self._server.id} --at {format_at(self._target.taken_s)}"
-            raise ServerError(f"{obstacles}. For a copy beside it: {beside} {self._login}".strip())
+    # Before the server stops.
 
-    def _verify(self, image_ids: list[str], problem: str) -> None:
+    def _check(self, *, is_dry: bool) -> None:
+        if obstacles := "; ".join(find_obstacles(self._cloud, self._plan, is_dry=is_dry)):
+            self._plan.outcome.clear_plan()
+            raise ServerError(f"{obstacles}. For a copy beside it: {self._command('restore-beside', self._target.id)}")
+
+    def _prepare(self) -> None:
+        """Read the chosen recovery point, and try Cinder's overwrite with it, while the server still runs."""
+        plan = self._plan
+        self._states.check_chosen()
+        self._verify([backup.id for backup in plan.images], "its backup")
+        self._trials.run(
+            (plan.in_cinder[overwrite.volume.id], overwrite.source.backup.id, overwrite.source.size_gib)
+            for overwrite in plan.overwrites
+        )
+        self._check_unchanged()
+
+    def _verify(self, image_ids: list[str], state: str) -> None:
+        gateway = self._cloud.gateway
+        images = filter(None, map(gateway.find_image, image_ids))
+        self._display.begin(f"verify {state}", sum(image.size or 0 for image in images))
         for image_id in image_ids:
             log.info("reading backup %s, to verify its data", image_id)
             try:
-                self._cloud.gateway.verify_data(image_id, self._server.token)
+                gateway.verify_data(image_id, self._server.token, self._display.advance)
             except ServerError as error:
-                raise ServerError(f"{problem}: {error}") from error
+                raise ServerError(f"{state} can't be read: {error}") from error
 
     def _check_unchanged(self) -> None:
         server = self._server.await_idle()
@@ -107,8 +151,10 @@ class Rollback:
         is_changed = (
             server.locked or server.is_in_rollback or (server.status, server.flavor) != (planned.status, planned.flavor)
         )
-        if is_changed and not planned.is_in_rollback:
+        if (is_changed or server.volumes != planned.volumes) and not planned.is_in_rollback:
             raise ServerError("another client has changed it meanwhile; repeat the command")
+
+    # The steps.
 
     def _record(self, progress: Progress) -> None:
         self._server.record(progress)
@@ -118,7 +164,9 @@ class Rollback:
         if not self._server.read().locked:
             self._server.lock()
         for _ in range(_STEPS_MAX):
-            volumes = VolumeChanges(self._builder, self._plan, self._server, self._progress)
+            volumes = VolumeChanges(
+                self._builder, self._plan, self._server, self._progress, self._states, self._display
+            )
             step = next_step(self._observe(self._server.await_idle(), volumes))
             log.info("next step: %s", step.name.lower().replace("_", " "))
             self._take(step, volumes)
@@ -134,8 +182,9 @@ class Rollback:
         if not is_expected(server.status, progress, actions, has_local_root=has_local_root):
             raise ServerError(f"it is {server.status}, which the rollback has not caused: make it run or stop it")
         rebuild = next((action for action in actions_since(progress.boot, actions) if action.action == "rebuild"), None)
-        if rebuild:
+        if rebuild and progress.saved:
             has_root = not rebuild.message and server.image is not None and server.image.id == self._target.id
+            has_root = has_root and self._examine_root() is not Evidence.REFUTED
         else:
             has_root = progress.is_undone_by(self._target.id)
         return Situation(
@@ -147,111 +196,190 @@ class Rollback:
             needs_shelved=volumes.needs_shelved(),
         )
 
+    def _examine_root(self) -> Evidence:
+        self._root_evidence = examine_rebuild(self._cloud.gateway, self._target.id, self._progress)
+        return self._root_evidence
+
     def _take(self, step: Step, volumes: VolumeChanges) -> None:
         server = self._server
         match step:
             case Step.STOP:
+                self._display.begin("stop the server")
                 server.stop()
             case Step.SAVE:
                 self._save()
             case Step.CHANGE_ATTACHED:
                 volumes.change_attached()
             case Step.SHELVE:
+                self._display.begin("shelve the server")
+                self._states.check_both()
                 server.request(partial(self._nova.shelve_server, server.id))
                 server.await_action("shelve", SHELVED)
             case Step.CHANGE_RESERVED:
                 volumes.change_reserved()
             case Step.UNSHELVE:
-                server.request(partial(self._nova.unshelve_server, server.id))
-                server.await_action("unshelve", "ACTIVE")
+                self._display.begin("unshelve the server")
+                server.unshelve()
             case Step.REBUILD:
-                server.request(partial(self._nova.rebuild_server, server.id, self._target.id))
-                server.await_action("rebuild", "ACTIVE", "SHUTOFF")
+                self._rebuild()
             case Step.FINISH:
+                self._display.begin("unlock the server")
+                self._has_all_disks = True
                 server.release(self._progress.status)
                 with suppress(Refused):  # without the tags, the marks mean nothing
                     volumes.remove_marks()
 
     def _save(self) -> None:
-        """Back up the stopped server, read that backup again, and record it in the server's tags."""
+        """Back up the stopped server, hold that backup and read it again, and record it in the server's tags."""
         plan = self._plan
+        self._display.begin("save its present state")
         boot = last_boot(self._nova.list_actions(plan.server.id))
-        saved = self._back_up()
+        saved = save_state(self._cloud, plan, self._builder.timeout_s)
+        root = saved.backup or ""
         images = {str(row["id"]): str(row["backup"]) for row in saved.volumes if row["backup"]}
+        image_ids = list(dict.fromkeys([root, *images.values()]))
+        self._states.add_saved(image_ids)
         needed = {overwrite.volume.id for overwrite in plan.overwrites}
         if self._progress.undo:  # a killed run may have detached one
             needed &= {volume.id for volume in self._server.read().volumes}
         if needed - images.keys():
             raise ServerError("one of its volumes was detached or excluded meanwhile")
-        root = saved.backup or ""
-        self._verify(list({root, *images.values()}), "its saved state can't be read")
-        for backup in plan.images:
-            if not self._cloud.gateway.find_image(backup.id):
-                raise ServerError(f"its backup {backup.id} was deleted meanwhile")
+        self._verify(image_ids, "its saved state")
         if self._progress.undo:
             plan.outcome.notes.append(f"its guest ran during the rollback; what it wrote is in backup {root}")
+        else:
+            self._check_undoable(root, images)
+        plan.outcome.notes += [f"its saved state: {note}" for note in saved.notes if "parked" in note]
+        self._states.check_both()
         self._record(replace(self._progress, undo=self._progress.undo or root, saved=root, boot=boot))
-        log.info("its state is saved; to undo the rollback: %s", self._command(self._progress.undo))
+        undo = self._command("rollback", self._progress.undo)
+        log.info("its state is saved; to undo the rollback: %s", undo)
+        self._display.tell(f"its state is saved; to undo the rollback: {undo}")
 
-    def _back_up(self) -> Outcome:
-        server = self._plan.server
-        timeout_s = self._builder.timeout_s
-        deadline_s = timeout_s * (2 + len(self._plan.volumes))
-        descriptions = self._target.description(), self._plan.target.series.description()
-        options = BackupOptions(
-            Selection(BEFORE_ROLLBACK, servers=[server.id]),
-            Policy(last=sys.maxsize),
-            min_age_s=0,
-            timeout_s=timeout_s,
-            deadline_s=deadline_s,
-            expire_deleted_s=None,
-            is_dry=False,
-            volumes=True,
-            omits_free_text=any(description.omits_free_text for description in descriptions if description),
-        )
-        backups = ServerBackups(self._cloud, options, time.monotonic() + deadline_s)
-        outcome = Outcome(server.id, server.name, "")
-        try:
-            backups.back_up(outcome)
-            if outcome.result not in (DONE, RECENT):
-                raise ServerError(outcome.reason)
-        except ServerError as error:
-            raise ServerError(f"its present state can't be saved: {error}") from error
-        self._await_no_snapshots(backups)
-        return outcome
-
-    def _await_no_snapshots(self, backups: ServerBackups) -> None:
-        """Wait until the volumes to overwrite have no snapshot, not even a temporary one of a killed run."""
-        for _ in poll(REMOVAL_MAX_S):
-            left = [
-                snapshot
-                for item in self._plan.overwrites
-                for snapshot in self._cloud.cinder.list_snapshots_of(item.volume.id)
-            ]
-            if not left:
-                return
-            backups.temporaries.remove_abandoned(0)
-        raise ServerError(f"its volume {left[0].volume_id} still has the snapshot {left[0].id}")
-
-    def _command(self, root_id: str) -> str:
-        """Return the command that rolls the server back to the recovery point with this root disk."""
-        time_of_point = "TIME_OF_BEFORE_ROLLBACK"
-        with suppress(Refused):
-            if image := self._cloud.gateway.find_image(root_id):
-                time_of_point = format_at(backup_claimed_by(image.properties).taken_s)
-        return f"zonegw server rollback {self._server.id} --at {time_of_point} {self._login}".strip()
-
-    def _give_up(self, error: ServerError) -> ServerError:
-        """Return the error to report, with the state that is left. A server with unchanged disks is released first."""
-        if self._progress.undo:
-            return ServerError(
-                f"{error}. Its rollback is unfinished, so don't start it. Fix that and repeat the command, or undo "
-                f"it: {self._command(self._progress.undo)}"
+    def _check_undoable(self, root: str, images: dict[str, str]) -> None:
+        """Raise ServerError if Nova or Cinder would refuse the saved state. `images` has its volumes' backups by ID."""
+        plan = self._plan
+        if plan.has_local_root and (reason := why_no_rebuild(self._cloud.gateway, root, root)):
+            raise ServerError(
+                f"Nova would refuse its saved root disk, so no undo would work: {reason}. For a copy beside it: "
+                f"{self._command('restore-beside', self._target.id)}"
             )
+        volumes = [overwrite.volume for overwrite in plan.overwrites]
+        self._trials.run((plan.in_cinder[volume.id], images[volume.id], volume.size) for volume in volumes)
+
+    def _rebuild(self) -> None:
+        server = self._server
+        self._display.begin("rebuild the root disk")
+        clones = digest_of_clones(self._cloud.gateway, self._target.id)
+        if clones != self._progress.clones:
+            self._record(replace(self._progress, clones=clones))
+        self._states.check_both()
+        server.request(partial(self._nova.rebuild_server, server.id, self._target.id))
+        server.await_action("rebuild", "ACTIVE", "SHUTOFF")
+        if self._examine_root() is Evidence.REFUTED:
+            raise ServerError(
+                "Nova reports a successful rebuild, but has kept the old root disk in Ceph, as it does if that has "
+                f"snapshots: list them with `rbd snap ls POOL/{server.id}_disk`, and unprotect and remove them"
+            )
+
+    # The result.
+
+    def _command(self, verb: str, root_id: str) -> str:
+        """Return the command that restores the recovery point with this root disk, and no other."""
+        choice = f"--point {root_id}"
+        with suppress(Refused):
+            if root_id == self._target.id:
+                choice = point_option(self._target)
+            elif image := self._cloud.gateway.find_image(root_id):
+                choice = point_option(backup_claimed_by(image.properties))
+        return f"zonegw server {verb} {self._server.id} {choice} {self._login}".strip()
+
+    def _report_success(self) -> None:
+        plan = self._plan
+        outcome = plan.outcome
+        outcome.notes += self._states.hold.release()
+        if not self._states.hold.is_supported:
+            outcome.notes.append(holds.UNSUPPORTED)
         try:
-            self._server.release(self._progress.status)
+            effects.complete_disks(self._cloud, plan, self._root_evidence)
+            outcome.notes += self._describe_server()
+        except ServerError as error:
+            outcome.notes.append(f"its disks' devices may differ from those shown: {error}")
+        outcome.undo = self._command("rollback", self._progress.undo)
+        outcome.notes.append(f"to undo the rollback: {outcome.undo}")
+        options = "--volumes --omit-free-text" if plan.omits_free_text else "--volumes"
+        outcome.next_step = f"zonegw server backup {self._server.id} {options} --min-age 0 {self._login}".strip()
+        if self._root_evidence is Evidence.MISSING:
+            outcome.end(
+                UNVERIFIED,
+                "Nova reports a successful rebuild, but would do so too if it had kept a root disk in Ceph, and the "
+                "gateway can't see that disk. Unless the disk is in LVM or a file, check its data in the guest",
+            )
+        else:
+            outcome.end(ROLLED_BACK)
+
+    def _describe_server(self) -> list[str]:
+        """Enter the image of the finished server into the outcome, and return the warnings that apply to it."""
+        planned = self._plan.server
+        server = self._server.read()
+        self._plan.outcome.image = server.image.id if server.image and self._plan.has_local_root else None
+        if self._plan.has_local_root and self._root_evidence is Evidence.UNTOUCHED:
+            return list(effects.warn_of_devices(self._plan))
+        warnings = self.list_warnings()
+        if planned.availability_zone and server.availability_zone != planned.availability_zone:
+            warnings.append(
+                f"it has moved from availability zone {planned.availability_zone} to {server.availability_zone}"
+            )
+        return warnings
+
+    def _give_up(self, error: ServerError, *, may_cancel: bool) -> ServerError:
+        """Return the error to report, with the state that is left and the ways out of it.
+
+        A rollback that has changed no disk is cancelled, unless a request without a response may still take effect.
+        """
+        if self._has_all_disks:
+            return ServerError(
+                f"{error}. Its disks are rolled back, but it may still be stopped or locked, and nights skip it: fix "
+                f"that and repeat the command. To undo the rollback: {self._command('rollback', self._progress.undo)}"
+            )
+        cancel = f"zonegw server rollback {self._server.id} --cancel {self._login}".strip()
+        cancellation = Cancellation(self._cloud, self._server, self._progress, self._builder.timeout_s)
+        is_settled = not (self._progress.undo and isinstance(error, Refused) and not error.is_definite)
+        is_unchanged = not self._progress.undo
+        with suppress(ServerError):
+            is_unchanged = not cancellation.list_changed_disks()
+        if not is_unchanged:
+            return self._explain_unfinished(error)
+        if not (may_cancel and is_settled):
+            return ServerError(
+                f"{error}. No disk has changed so far. Fix that and repeat the command, or run: {cancel}"
+            )
+        self._display.begin("cancel the rollback")
+        notes = self._plan.outcome.notes
+        try:
+            status = cancellation.run(notes)
         except ServerError as second:
             return ServerError(
-                f"{error}. No disk was changed, but it may be stopped and locked ({second}): repeat the command"
+                f"{error}. No disk was changed, but it may be stopped and locked ({second}). Fix that, and repeat the "
+                f"command or run: {cancel}"
             )
-        return ServerError(f"{error}. No disk was changed, and it is {self._progress.status} again")
+        notes += self._states.hold.release()
+        return ServerError(f"{error}. No disk was changed, and {describe_status(status, self._progress.status)}")
+
+    def _explain_unfinished(self, error: ServerError) -> ServerError:
+        """Stop a guest whose disks may be of different days, and return the error with the ways to its former state."""
+        with suppress(ServerError):
+            if self._server.read().status == "ACTIVE":
+                self._server.stop()
+        problem = f"{error}. Its rollback is unfinished, so don't start it"
+        undo_id = self._progress.undo
+        try:
+            self._states.check_saved()
+        except ServerError as second:
+            return ServerError(f"{problem}. An undo may be impossible ({second}): repeat the command for advice")
+        self._plan.outcome.undo = self._command("rollback", undo_id)
+        beside = self._command("restore-beside", undo_id)
+        return ServerError(
+            f"{problem}. Fix the cause and repeat the command, or undo it with `{self._plan.outcome.undo}`. If the "
+            f"undo meets the same refusal, restore its former state as a new server: {beside}"
+        )

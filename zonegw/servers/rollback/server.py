@@ -7,6 +7,7 @@ the lock for a moment.
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
 from zonegw.servers.adapters.client import Token
 from zonegw.servers.adapters.cloud import Cloud
@@ -103,13 +104,24 @@ class LockedServer:
         self._nova.stop_server(self.id)
         self.await_action("stop", "SHUTOFF")
 
-    def release(self, status: str) -> None:
-        """Hand the server back to its tenant: unlocked, in its former `status`, and without the rollback's tags."""
-        present = self.await_idle().status
-        self._nova.unlock_server(self.id)
+    def unshelve(self) -> None:
+        self.request(partial(self._nova.unshelve_server, self.id))
+        self.await_action("unshelve", "ACTIVE")
+
+    def release(self, status: str) -> str:
+        """Hand the server back to its tenant: unlocked, in its former `status`, and without the rollback's tags.
+
+        Return its status, which differs from `status` if it is neither running nor stopped.
+        """
+        server = self.await_idle()
+        present = server.status
+        if server.locked:
+            self._nova.unlock_server(self.id)
         if (present, status) == ("SHUTOFF", "ACTIVE"):
             self._nova.start_server(self.id, self.token)
             self.await_action("start", "ACTIVE")
         elif (present, status) == ("ACTIVE", "SHUTOFF"):
             self.stop()
-        self.record(None)
+        if server.is_in_rollback:
+            self.record(None)
+        return status if present in ("ACTIVE", "SHUTOFF") else present

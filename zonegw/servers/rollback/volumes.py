@@ -1,10 +1,8 @@
-"""Overwrites, detaches and attaches the volumes of a rollback.
+"""Overwrites, adds and removes the volumes of a rollback.
 
 A volume gets a mark before it is overwritten, so an undo knows which are untouched. Afterwards the mark has the ID of
 the saved state, so a repeated run knows which are done.
 """
-
-from functools import partial
 
 from msgspec.structs import replace
 
@@ -17,21 +15,32 @@ from zonegw.servers.model.volumes import ROLLED_BACK, SOURCE, UNFINISHED, Volume
 from zonegw.servers.restore.builder import Builder
 from zonegw.servers.restore.downloads import describe_space
 from zonegw.servers.restore.volume_plan import VolumePlan
+from zonegw.servers.rollback.attachments import Attachments
+from zonegw.servers.rollback.display import Display
 from zonegw.servers.rollback.plan import Overwrite, RollbackPlan
 from zonegw.servers.rollback.progress import Progress
 from zonegw.servers.rollback.server import LockedServer
+from zonegw.servers.rollback.states import States
 
-# Nova shows no task while it attaches or detaches a volume.
-_ATTACHMENT_MAX_S = 300
 _BEGUN = "begun"
 
 
 class VolumeChanges:
     """Changes the volumes of one plan, once `progress` has their saved state. Methods raise ServerError."""
 
-    def __init__(self, builder: Builder, plan: RollbackPlan, server: LockedServer, progress: Progress) -> None:
+    def __init__(
+        self,
+        builder: Builder,
+        plan: RollbackPlan,
+        server: LockedServer,
+        progress: Progress,
+        states: States,
+        display: Display,
+    ) -> None:
         self._cinder = builder.cloud.cinder
-        self._nova = builder.cloud.nova
+        self._attachments = Attachments(builder.cloud, server, builder.timeout_s)
+        self._states = states
+        self._display = display
         self._timeout_s = builder.timeout_s
         self._creator = builder.volumes(plan.server.project)
         self._plan = plan
@@ -41,9 +50,6 @@ class VolumeChanges:
 
     # Observing.
 
-    def _attached_ids(self) -> set[str]:
-        return {volume.id for volume in self._server.read().volumes}
-
     def _has_data(self, volume: CinderVolume, source: VolumePlan) -> bool:
         if self._is_undo and ROLLED_BACK not in volume.metadata:
             return volume.status not in ("downloading", "error")
@@ -52,15 +58,24 @@ class VolumeChanges:
     def _is_done(self, overwrite: Overwrite) -> bool:
         volume = self._cinder.get_volume(overwrite.volume.id)
         is_in_place = volume.status == "in-use" or not self._plan.has_local_root
+        is_in_place = is_in_place and volume.id in self._attachments.list_ids()
         return is_in_place and self._has_data(volume, overwrite.source) and DESCRIBED not in volume.image_properties
 
     def _find_added(self, source: VolumePlan) -> CinderVolume | None:
-        attached = map(self._cinder.get_volume, self._attached_ids())
+        attached = map(self._cinder.get_volume, self._attachments.list_ids())
         return next((volume for volume in attached if volume.metadata.get(SOURCE) == source.old.id), None)
+
+    def _list_detached(self) -> list[Volume]:
+        """Return the volumes that the server must have afterwards, but that a killed run has detached."""
+        attached = self._attachments.list_ids()
+        kept = (volume for volume in self._plan.volumes if volume not in self._plan.removals)
+        return [volume for volume in kept if volume.id not in attached]
 
     def needs_stopped(self) -> bool:
         plan = self._plan
-        if any(volume.id in self._attached_ids() for volume in plan.removals):
+        if self._list_detached():
+            return True
+        if any(volume.id in self._attachments.list_ids() for volume in plan.removals):
             return True
         if any(not added or UNFINISHED in added.metadata for added in map(self._find_added, plan.additions)):
             return True
@@ -74,24 +89,36 @@ class VolumeChanges:
     def change_attached(self) -> None:
         """Change the volumes of the stopped server. They are detached one at a time, so that they keep their order."""
         plan = self._plan
+        self._attach_detached(except_overwrites=plan.has_local_root)
         for source in plan.additions:
             self._add(source)
-        attached = self._attached_ids()
+        attached = self._attachments.list_ids()
         for overwrite in sorted(plan.overwrites, key=lambda overwrite: overwrite.volume.id in attached):
             if plan.has_local_root and not self._is_done(overwrite):
                 self._overwrite_detached(overwrite)
-        for volume in plan.removals:
-            self._detach(volume)
+        self._detach_removals()
 
     def change_reserved(self) -> None:
         """Overwrite the volumes of the shelved server, which stay reserved for it, and detach those to remove."""
+        self._attach_detached(except_overwrites=False)
         for overwrite in self._plan.overwrites:
             self._overwrite(overwrite, "reserved")
+        self._detach_removals()
+
+    def _attach_detached(self, *, except_overwrites: bool) -> None:
+        overwritten = [overwrite.volume for overwrite in self._plan.overwrites]
+        for volume in self._list_detached():
+            if not (except_overwrites and volume in overwritten):
+                self._display.begin(f"attach {_label(volume)}")
+                self._attachments.attach(volume)
+
+    def _detach_removals(self) -> None:
         for volume in self._plan.removals:
-            self._server.request(partial(self._nova.detach_volume, self._server.id, volume.id))
+            self._display.begin(f"detach {_label(volume)}")
+            self._attachments.detach(volume)
 
     def remove_marks(self) -> None:
-        for volume in map(self._cinder.get_volume, self._attached_ids()):
+        for volume in map(self._cinder.get_volume, self._attachments.list_ids()):
             if ROLLED_BACK in volume.metadata:
                 self._cinder.delete_metadata(volume.id, ROLLED_BACK, self._server.token)
 
@@ -99,26 +126,31 @@ class VolumeChanges:
         added = self._find_added(source)
         if added and UNFINISHED not in added.metadata:
             return
+        self._display.begin(f"add {_label(source.old)} ({source.size_gib} GiB)")
         volume_id = added.id if added else self._creator.restore([source], self._plan.outcome.notes)[0].uuid
-        self._attach(replace(source.old, id=volume_id))
+        self._attachments.attach(replace(source.old, id=volume_id))
         self._cinder.set_metadata(volume_id, {ROLLED_BACK: self._saved}, self._server.token)
         self._creator.finish([source], [volume_id])
 
     def _overwrite_detached(self, overwrite: Overwrite) -> None:
-        self._await_attachment(overwrite.volume)
+        self._attachments.await_settled(overwrite.volume)
         if not self._is_done(overwrite):
-            self._detach(overwrite.volume)
+            self._states.check_both()
+            self._attachments.detach(overwrite.volume)
             self._overwrite(overwrite, "available")
-            self._attach(overwrite.volume)
+            self._attachments.attach(overwrite.volume)
 
     def _overwrite(self, overwrite: Overwrite, idle_status: str) -> None:
         """Give an unused volume the backup's data, unless it has them, and then its own flags and image metadata."""
         volume = self._cinder.get_volume(overwrite.volume.id)
         backup_id = overwrite.source.backup.id
         if not self._has_data(volume, overwrite.source):
+            self._display.begin(f"overwrite {_label(overwrite.volume)} ({overwrite.source.size_gib} GiB)")
             was_downloading = volume.status == "downloading"  # for a killed run
             if was_downloading:
-                log.info("waiting for Cinder; if it no longer works on volume %s, set its state to `error`", volume.id)
+                log.warning(
+                    "waiting for Cinder; if it no longer works on volume %s, set its state to `error`", volume.id
+                )
             volume = self._await_download(overwrite.volume)
             if not was_downloading or (volume.status, volume.image_id) != (idle_status, backup_id):
                 volume = self._reimage(overwrite, volume, idle_status)
@@ -135,15 +167,14 @@ class VolumeChanges:
             raise ServerError(
                 f"its {overwrite.volume.title} has the new snapshot {snapshots[0].id}, which an overwrite may destroy"
             )
+        self._states.check_both()
         self._cinder.set_metadata(volume.id, {ROLLED_BACK: _BEGUN}, token)
         if volume.status == "error":  # after an overwrite, Cinder returns to the status from before it
             self._cinder.reset_status("volume", volume.id, idle_status)
         try:
             self._cinder.reimage(volume.id, source.backup.id, token)
         except Refused as error:
-            # If Cinder can't look up the image, it leaves the volume `downloading`. With 400, another request may run.
-            if error.status in (403, 404, 500) and self._cinder.get_volume(volume.id).status == "downloading":
-                self._cinder.reset_status("volume", volume.id, "error")
+            self._revert_refused(volume, idle_status, error)
             raise
         volume = self._await_download(overwrite.volume)
         if (volume.status, volume.image_id) != (idle_status, source.backup.id):
@@ -152,6 +183,17 @@ class VolumeChanges:
                 f"ID. It needs {describe_space(source.size_gib)}"
             )
         return volume
+
+    def _revert_refused(self, before: CinderVolume, idle_status: str, error: Refused) -> None:
+        """Give a volume whose overwrite Cinder has refused a usable status, and its former mark if it is untouched."""
+        status = self._cinder.get_volume(before.id).status
+        is_untouched = error.is_definite and ROLLED_BACK not in before.metadata and before.status == idle_status
+        # If Cinder can't look up the image, it leaves the volume `downloading`. With 400, another request may run.
+        if error.status in (403, 404, 500) and status == "downloading":
+            status = idle_status if is_untouched else "error"
+            self._cinder.reset_status("volume", before.id, status)
+        if is_untouched and status == idle_status:
+            self._cinder.delete_metadata(before.id, ROLLED_BACK, self._server.token)
 
     def _await_download(self, volume: Volume) -> CinderVolume:
         for _ in poll(self._timeout_s):
@@ -163,31 +205,6 @@ class VolumeChanges:
             f"run `openstack volume set --state error {volume.id}`"
         )
 
-    def _await_attachment(self, volume: Volume) -> bool:
-        """Wait until Nova and Cinder agree on whether the server has the volume, and return whether it has."""
-        for _ in poll(min(self._timeout_s, _ATTACHMENT_MAX_S)):
-            record = self._cinder.get_volume(volume.id)
-            is_attached = any(attachment.server_id == self._server.id for attachment in record.attachments)
-            is_changing = record.status in ("reserved", "attaching", "detaching")
-            if not is_changing and is_attached == (volume.id in self._attached_ids()):
-                return is_attached
-        raise ServerError(
-            f"its {volume.title} stays {record.status}: see `openstack server event list {self._server.id}`. After a "
-            "failed rebuild, `nova-manage volume_attachment refresh` repairs that"
-        )
 
-    def _detach(self, volume: Volume) -> None:
-        if self._await_attachment(volume):
-            self._server.request(partial(self._nova.detach_volume, self._server.id, volume.id))
-            if self._await_attachment(volume):
-                raise self._failure(volume, "detach")
-
-    def _attach(self, volume: Volume) -> None:
-        if not self._await_attachment(volume):
-            self._server.request(partial(self._nova.attach_volume, self._server.id, volume))
-            if not self._await_attachment(volume):
-                raise self._failure(volume, "attach")
-
-    def _failure(self, volume: Volume, verb: str) -> ServerError:
-        advice = self._nova.explain_failure(self._server.read(), f"{verb}_volume")
-        return ServerError(f"Nova could not {verb} its {volume.title}: {advice}")
+def _label(volume: Volume) -> str:
+    return f"volume {volume.name or volume.id:.40}"

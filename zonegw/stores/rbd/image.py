@@ -60,6 +60,10 @@ class Image:
         with suppress(OSError):  # the handle is freed all the same, and nothing is cached
             self._opened.close()
 
+    def identity(self) -> tuple[bytes, int]:
+        """Return the IDs by which Ceph knows the image and the opened snapshot."""
+        return self._id, self._snapshot_id.value
+
     def size(self) -> int:
         size = c_uint64()
         library().rbd_get_size(self._handle, byref(size))

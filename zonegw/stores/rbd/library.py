@@ -28,6 +28,8 @@ _FUNCTIONS: dict[str, tuple[Any, ...]] = {
     "rados_cluster_fsid": (c_int, _P, _P, c_size_t),
     "rados_shutdown": (None, _P),
     "rados_pool_reverse_lookup": (c_int, _P, c_int64, _P, c_size_t),
+    "rados_pool_list": (c_int, _P, _P, c_size_t),
+    "rados_ioctx_get_id": (c_int64, _P),
     "rados_ioctx_create": (c_int, _P, _TEXT, _P),
     "rados_ioctx_destroy": (None, _P),
     "rados_set_pool_full_try": (None, _P),

@@ -1,7 +1,8 @@
 """A connection to a Ceph cluster, for one pool. All calls block, and raise OSError."""
 
 import errno
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, nullcontext
 from ctypes import byref, c_int, c_size_t, c_void_p, create_string_buffer
 from math import ceil
 
@@ -15,6 +16,8 @@ _LAYERING = 1
 _JOURNALING = 64
 # The mirroring mode in which every image with a journal is mirrored.
 _MIRROR_POOL = 2
+# Enough for the names of all pools, and for 30,000 clones of one image.
+_RESPONSE_MAX_BYTES = 1 << 20
 _TEXT_MAX_BYTES = 4096
 _PROBE = b"zonegw.probe"
 
@@ -140,14 +143,39 @@ class Pool:
 
     def check_writable(self, name: str) -> None:
         """Write and delete a probe object in the cluster's pool `name`. Raises OSError if Ceph refuses."""
+        with self._opening(name) as handle:
+            library().rados_set_pool_full_try(handle)
+            _write_probe(handle)
+
+    @contextmanager
+    def _opening(self, name: str) -> Iterator[c_void_p]:
+        """Yield a handle to the cluster's pool `name`."""
         with in_pool(name):
             handle = c_void_p()
             library().rados_ioctx_create(self._cluster, name.encode(), byref(handle))
             try:
-                library().rados_set_pool_full_try(handle)
-                _write_probe(handle)
+                yield handle
             finally:
                 library().rados_ioctx_destroy(handle)
+
+    def id(self) -> int:
+        return int(library().rados_ioctx_get_id(self.handle))
+
+    def list_pools(self) -> list[str]:
+        """Return the names of all pools of the cluster."""
+        names = create_string_buffer(_RESPONSE_MAX_BYTES)
+        library().rados_pool_list(self._cluster, names, len(names))
+        return names.raw.partition(b"\0\0")[0].decode().split("\0")
+
+    def call_rbd(self, name: bytes, method: bytes, request: bytes, *, in_pool: str | None = None) -> bytes:
+        """Call a method of Ceph's object class `rbd` on the object `name`, and return its encoded response.
+
+        The object is in this pool, unless `in_pool` names another pool of the cluster.
+        """
+        response = create_string_buffer(_RESPONSE_MAX_BYTES)
+        with nullcontext(self.handle) if in_pool is None else self._opening(in_pool) as handle:
+            size = library().rados_exec(handle, name, b"rbd", method, request, len(request), response, len(response))
+        return response.raw[:size]
 
 
 def _write_probe(pool: c_void_p) -> None:

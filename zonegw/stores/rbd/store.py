@@ -25,6 +25,7 @@ from zonegw.stores.filesystem import batches
 from zonegw.stores.hashing import Digest, digested
 from zonegw.stores.interface import Stored, is_key, is_plain, placed, split_place
 from zonegw.stores.rbd import trash
+from zonegw.stores.rbd.clones import list_clones
 from zonegw.stores.rbd.connection import Connection
 from zonegw.stores.rbd.image import SNAPSHOT, Image, open_image
 from zonegw.stores.rbd.library import ignoring
@@ -125,6 +126,10 @@ class RbdStore:
                 return [short, placed(short, _HEAD)]
         name = await self.name_at(url)
         return [name] if name else []
+
+    async def list_clones(self, name: str) -> list[str] | None:
+        image, snapshot = _source(name)
+        return None if snapshot is None else await self._ceph.call(partial(list_clones, image, snapshot))
 
     async def foreign_names(self) -> list[str]:
         return [name for name in await self._ceph.call(Pool.names) if not is_key(name)]

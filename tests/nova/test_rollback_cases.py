@@ -1,0 +1,533 @@
+"""What operators, tenants and nights do around a rollback, and what Nova and Cinder refuse, with the real services."""
+
+import base64
+import contextlib
+import json
+import os
+import pty
+import re
+import struct
+import subprocess
+import sys
+import time
+
+import pytest
+
+from chaos.checkout import ROOT
+from ops.cloud import machine
+from ops.cloud.cloud import HOME, OTHER, Plan
+from ops.cloud.opening import IMAGE
+from ops.cloud.user import until
+from tests.harness.guide import blocks_of
+from tests.harness.nova.marks import NEEDS, TIMEOUT_S
+from tests.harness.nova.operators import act, edit, settled, start, stop
+from tests.nova import rollbacks, volumes
+from tests.nova.projects import tenants
+from tests.nova.rollbacks import (
+    actions,
+    command_in,
+    delete_image,
+    devices,
+    fresh_report,
+    holds,
+    kill,
+    night,
+    once_at,
+    points,
+    state_of,
+    status_of,
+    stepped,
+)
+from tests.nova.volumes import disk
+
+pytestmark = [NEEDS, pytest.mark.release, pytest.mark.timeout(3 * TIMEOUT_S)]
+RUNNING = "ACTIVE", False, []
+SAVED = "its state is saved"
+# The program `umount` fails in Cinder's namespace, whose /proc is of other processes.
+UNMOUNT = "import ctypes, sys; sys.exit(ctypes.CDLL(None).umount2(sys.argv[1].encode(), 2))"
+
+
+@pytest.fixture(scope="module")
+def plan():
+    return Plan(volumes=True, ceph=True, barbicans=True)
+
+
+@pytest.fixture
+def members(cloud):
+    """The members of a new project in the zone whose root disks are in Ceph, and in the zone where they are files."""
+    both = tenants(cloud)
+    yield both
+    for member in both:
+        rollbacks.clean_up(member)
+
+
+@pytest.fixture
+def user(members):
+    return members[1]
+
+
+def build_on_volume(user, name, *data):
+    root = volumes.filled(user, IMAGE)
+    disks = [disk(root, boot_index=0), *map(disk, data)]
+    return user.build(name, imageRef="", block_device_mapping_v2=disks), root
+
+
+def undo(user, row):
+    return user.run(command_in(row["undo"], "rollback"))[row["name"]]
+
+
+def on_terminal(user, line):
+    """What the operator's command leaves on a terminal, without control sequences."""
+    screen, terminal = pty.openpty()
+    env = machine.variables() | user.variables() | {"TERM": "xterm", "COLUMNS": "120"}
+    command = user.operator.server_command(f"{line} --project {user.project}")
+    chunks = []
+    with subprocess.Popen(command, env=env, cwd=ROOT, stdout=terminal, stderr=terminal) as process:
+        os.close(terminal)
+        with contextlib.suppress(OSError):
+            while chunk := os.read(screen, 65536):
+                chunks.append(chunk)
+    os.close(screen)
+    text = re.sub(r"\x1b\[[0-9;?]*[A-Za-z]", "", b"".join(chunks).decode())
+    assert process.returncode == 0, text
+    return text
+
+
+# The choice of the point.
+
+
+def test_the_step_after_a_rollback_deletes_no_night_and_rotation_keeps_the_servers_image(user):
+    server = user.build("web")
+    nights = [night(user, "web", "--keep 14") for _ in range(9)]
+    before = fresh_report(user, "web")
+    row = user.run(f"rollback web --at {nights[1].at}")["web"]
+    assert nights[1].has_booted(user, "web")
+    assert (row["point"], row["image"]) == (nights[1].id, user.server("web")["image"]["id"])
+    assert "ignore_changes = [image_id, image_name]" in str(row["notes"])
+
+    (block,) = (block for block in blocks_of("one-server.md") if "--min-age 0" in block.text)
+    for printed in (block.text, row["next_step"]):
+        user.run(re.sub(r"zonegw server|--os-cloud \S+", "", printed))
+    assert {point.id for point in nights} < {row["point"] for row in points(user, "web")}
+
+    user.run("backup --volumes --min-age 0 --keep 1")
+    assert {point.id for point in nights} & {row["point"] for row in points(user, "web")} == {nights[1].id}
+    act(user, server, {"rescue": {}})
+    settled(user, server, "RESCUE")
+    act(user, server, {"unrescue": None})
+    settled(user, server)
+    undo(user, row)
+    assert fresh_report(user, "web").continues(before)
+
+
+def test_no_other_point_is_taken_for_a_rotated_or_deleted_one_or_for_a_time_without_seconds(user):
+    keep = "--keep 2 --keep-monthly 12"
+    server = user.build("web")
+    monthly, wanted, _ = (night(user, "web", keep) for _ in range(3))
+    exact = command_in(user.run(f"rollback web --at {wanted.at} --dry-run")["web"]["next_step"], "rollback")
+    assert wanted.id in exact
+    time.sleep(62 - time.time() % 60)  # the next point gets a minute of its own
+    last = night(user, "web", keep)
+    untouched = actions(user, server)
+    name = user.ask(f"{rollbacks.images_url(user)}/{last.id}")["name"]
+    for line, advice in (
+        (exact, "may be deleted"),
+        (f"rollback web --at {wanted.at}", monthly.id),
+        (f"restore-beside web --at {wanted.at}", monthly.id),
+        (f"restore-beside web --point {wanted.id}", "may be deleted"),
+        ("rollback web --at {}T{}Z".format(*name.split()[-2:]), last.id),
+        (f"rollback web --at {monthly.at} --point {last.id}", last.at),
+    ):
+        assert advice in user.run(line, 1)["web"]["reason"]
+    assert actions(user, server) == untouched
+    for line in ("restore-beside web", f"restore web --from {OTHER} --force"):
+        output = user.operator.zonegw_server(
+            f"{line} --point {monthly.id} --project {user.project} --json --dry-run", None
+        )
+        assert json.loads(output)["servers"][0]["backup"] == monthly.id
+
+    row = user.run(f"rollback web --point {monthly.id}")["web"]
+    assert monthly.has_booted(user, "web")
+    saved = points(user, "web")[0]
+    assert saved["point"] in row["undo"]
+    assert delete_image(user, saved["point"]) is None
+    for line in (command_in(row["undo"], "rollback"), f"rollback web --at {saved['at']}"):
+        assert "deleted" in user.run(line, 1)["web"]["reason"]
+    assert monthly.has_booted(user, "web")
+
+
+# Holds.
+
+
+def test_neither_a_night_nor_a_tenant_in_any_zone_removes_a_state_of_a_running_rollback(members):
+    elsewhere, user = members
+    server = user.build("web")
+    oldest, _ = (night(user, "web", "--keep 2") for _ in range(2))
+
+    def rotate():
+        notes = user.run("backup --volumes --min-age 0 --keep 1")["web"]["notes"]
+        assert f"held by rollback-{server}" in str(notes)
+        return fresh_report(user, "web")
+
+    def interfere():
+        assert user.run("backup --volumes --min-age 0 --keep 1", 5)["web"]["result"] == "skipped"
+        rows = [row for row in points(user, "web") if row["holds"]]
+        assert [row["type"] for row in rows] == ["before-rollback", "scheduled"]
+        for image in (row["point"] for row in rows):
+            url = f"{rollbacks.images_url(elsewhere)}/{image}"
+            until(
+                "the hold",
+                lambda url=url: "os_glance_hold_" in str(status_of(lambda: elsewhere.ask(url)) or elsewhere.ask(url)),
+            )
+            assert [delete_image(member, image) for member in (user, elsewhere, user.operator)] == [403] * 3
+            assert status_of(lambda image=image: edit(user, image, server_0="")) == 403
+        assert status_of(lambda: act(user, server, {"os-start": None})) == 409
+        assert "needs this hold" in user.operator.zonegw_server(f"holds --release rollback-{server}", 2)
+
+    observers = once_at("reading backup", rotate), once_at(SAVED, interfere)
+    status, row = stepped(user, f"rollback web --at {oldest.at}", lambda line: [observe(line) for observe in observers])
+    assert (status, [len(observe.results) for observe in observers]) == (0, [1, 1])
+    assert oldest.has_booted(user, "web")
+    assert not holds(user)
+
+    newest = next(point for point in points(user, "web") if point["type"] == "scheduled")
+    second = []
+    command = user.operator.server_command(f"rollback web --point {newest['point']} --project {user.project} --json")
+    env = machine.variables() | user.variables()
+    begin_second = once_at(SAVED, lambda: second.append(subprocess.Popen(command, env=env, stdout=subprocess.PIPE)))
+    assert stepped(user, command_in(row["undo"], "rollback"), begin_second)[0] == 0
+    undo(user, json.loads(second[0].communicate()[0])["servers"][0])
+    assert fresh_report(user, "web").continues(observers[0].results[0])
+
+
+def test_a_saved_state_that_is_deleted_despite_its_hold_stops_the_rollback_before_the_disk_is_erased(user):
+    server = user.build("web")
+    point = night(user, "web")
+    before = fresh_report(user, "web")
+
+    def release_and_delete():
+        saved = points(user, "web")[0]["point"]
+        zone = user.cloud.cluster.zones[user.zone].url
+        user.operator.ask(f"{zone}/zonegw/v1/holds/rollback-{server}/release", {"images": [saved]})
+        assert delete_image(user, saved) is None
+
+    status, row = stepped(user, f"rollback web --point {point.id}", once_at(SAVED, release_and_delete))
+    assert status == 1
+    assert all(text in row["reason"] for text in ("saved state was deleted", "No disk was changed", "ACTIVE again"))
+    assert (state_of(user, "web"), holds(user)) == (RUNNING, set())
+    assert fresh_report(user, "web").continues(before)
+
+
+def test_a_restore_in_another_zone_holds_its_point_and_an_abandoned_hold_can_be_released(members):
+    user, other = members
+    user.build("web")
+    point = night(user, "web")
+    until("the copy", lambda: OTHER in other.document(f"points web --from {HOME}")["points"][0]["zones"])
+    line = f"restore-beside web --from {HOME} --point {point.id}"
+    stepped(other, line, once_at("/place", kill))
+    until("the hold", lambda: holds(user))
+    assert delete_image(user, point.id) == 403
+    assert "zonegw server holds" in str(user.run("backup --min-age 0 --keep 1")["web"]["notes"])
+    (row,) = (
+        row for row in json.loads(user.operator.zonegw_server("holds --json"))["holds"] if point.id in row["images"]
+    )
+    user.operator.zonegw_server(f"holds --release {row['hold']}")
+    until("the release", lambda: not holds(other))
+
+    during = once_at("POST /servers", lambda: holds(other))
+    assert stepped(other, line, during)[0] == 0
+    assert (during.results, holds(other)) == ([{f"os_glance_hold_restore-{OTHER}"}], set())
+
+
+# Quotas and saved states.
+
+
+def test_with_the_advised_quota_the_undo_and_the_next_nights_work_and_saved_states_expire(user):
+    user.build("web")
+    user.cloud.raftreg(f"project set {user.project} --images 3")
+    _, newest = (night(user, "web", "--keep 2") for _ in range(2))
+    before = fresh_report(user, "web")
+    row = user.run(f"rollback web --at {newest.at}")["web"]
+    assert newest.has_booted(user, "web")
+    undo(user, row)
+    assert fresh_report(user, "web").continues(before)
+
+    def expire(options=""):
+        return [(row["state"], row["reason"]) for row in user.document(f"saved-states {options}")["states"]]
+
+    in_use = "kept", "it is its server's image"
+    assert expire("web") == expire("--expire 1d") == [("complete", None)] * 2
+    assert expire("--expire 0") == [("kept", "its server has no later backup"), in_use]
+    for _ in range(2):
+        night(user, "web", "--keep 2")
+    until("the copies in the registry", lambda: user.cloud.status(user.zone)["queue_depth"] == 0)
+    assert not [image for image in volumes.backups(user) if image.get("os_glance_parked")]
+    assert expire("--expire 0 --dry-run") == [("would delete", None), in_use]
+    assert expire("--expire 0") == [("deleted", None), in_use]
+    assert len(expire()) == 1
+
+
+def test_quotas_keys_and_firmware_are_named_by_the_dry_run(user):
+    secret = user.add_volume(name="secret")
+    server, root = build_on_volume(user, "db", secret)
+    barbican = user.cloud.barbicans[user.zone].url
+    payload = base64.b64encode(os.urandom(32)).decode()
+    key = {"payload": payload, "payload_content_type": "application/octet-stream", "payload_content_encoding": "base64"}
+    key_id = user.ask(f"{barbican}/v1/secrets", key)["secret_ref"].rpartition("/")[2]
+    # Cinder calls a volume encrypted if it has the ID of a key.
+    table = f"{user.zone}_cinder.volumes"
+    user.cloud.edit_nova(user.zone, f"UPDATE {table} SET encryption_key_id = '{key_id}' WHERE id = '{secret}'")
+    user.cinder(f"volumes/{root}/action", {"os-set_image_metadata": {"metadata": {"hw_firmware_type": "uefi"}}})
+    line = f"rollback db --point {night(user, 'db').id}"
+    row = user.run(f"{line} --dry-run", 5)["db"]
+    assert all(text in str(row["notes"]) for text in ("UEFI", "availability zone"))
+    assert [(disk["device"], disk["action"]) for disk in row["disks"]] == [("vda", "overwrite"), ("vdb", "keep")]
+
+    untouched = actions(user, server)
+    admin = user.admin
+    user.ask(f"{barbican}/v1/secrets/{key_id}/acl", {"read": {"project-access": False}}, "PUT")
+    user.operator.ask(
+        f"{user.nova.url}/os-quota-sets/{user.project}", {"quota_set": {"cores": 0, "force": True}}, "PUT"
+    )
+    volumes.set_quota(admin, snapshots=0)
+    try:
+        for options in ("--dry-run", ""):
+            reason = user.run(f"{line} {options}", 1)["db"]["reason"]
+            assert all(text in reason for text in ("can't read the key", "quota of cores", "quota of snapshots"))
+    finally:
+        volumes.set_quota(admin, snapshots=10)
+        user.cloud.edit_nova(user.zone, f"UPDATE {table} SET encryption_key_id = NULL WHERE id = '{secret}'")
+    assert (actions(user, server), holds(user)) == (untouched, set())
+
+
+# What Nova and Cinder refuse.
+
+
+@contextlib.contextmanager
+def little_conversion_space(user):
+    directory = user.cloud.base / user.zone / "cinder" / "conversion"
+    directory.mkdir(exist_ok=True)
+    in_cinder = ["nsenter", "--mount", f"--target={user.cloud.cinders[user.zone].identity.pid}"]
+    subprocess.run([*in_cinder, "mount", "-n", "-t", "tmpfs", "-o", "size=512m", "small", directory], check=True)
+    try:
+        yield
+    finally:
+        subprocess.run([*in_cinder, sys.executable, "-c", UNMOUNT, directory], check=True)
+
+
+def test_a_lack_of_conversion_space_is_found_while_the_server_runs_and_a_later_one_has_a_way_out(members):
+    user = members[0]
+    volume = volumes.filled(user, name="data")
+    server = user.build("db", block_device_mapping_v2=[disk(volume)])
+    tuesday = volumes.data(user, volume)
+    point = night(user, "db")
+    wednesday = volumes.write(user, volume)
+    before = fresh_report(user, "db")
+    untouched = actions(user, server)
+    line = f"rollback db --at {point.at} --timeout 10m"
+    with little_conversion_space(user):
+        reason = user.run(line, 1)["db"]["reason"]
+    assert all(text in reason for text in ("nothing was changed", "image_conversion_dir"))
+    assert (actions(user, server), volumes.data(user, volume)) == (untouched, wednesday)
+    assert not user.operator.cinder("volumes")["volumes"]
+
+    with contextlib.ExitStack() as stack:
+        fill = once_at(SAVED, lambda: stack.enter_context(little_conversion_space(user)))
+        status, row = stepped(user, line, fill)
+        assert (status, state_of(user, "db")[:2]) == (1, ("SHUTOFF", True))
+        assert "can't be cancelled" in user.run("rollback db --cancel", 1)["db"]["reason"]
+        copy = user.run(command_in(row["reason"], "restore-beside"))
+        copy = settled(user, next(iter(copy.values()))["new_server"])
+    assert user.report(copy["name"]).continues(before)
+    assert [record["data"] for record in volumes.records(user, copy)] == [wednesday]
+    user.run(line)
+    assert volumes.data(user, volume) == tuesday
+    assert point.has_booted(user, "db")
+
+
+def test_a_root_disk_that_nova_keeps_in_ceph_is_not_called_rolled_back(members):
+    user = members[0]
+    server = user.build("web")
+    point = night(user, "web")
+    before = fresh_report(user, "web")
+    ceph = user.cloud.cephs[HOME]
+    ceph.run("rbd", "snap", "create", f"vms/{server}_disk@other-tool")
+    line = f"rollback web --point {point.id}"
+    row = user.run(line, 1)["web"]
+    assert "has kept the old root disk" in row["reason"]
+    assert state_of(user, "web")[:2] == ("SHUTOFF", True)
+
+    ceph.run("rbd", "snap", "purge", f"vms/{server}_disk")
+    row = user.run(line)["web"]
+    assert (row["result"], [disk["evidence"] for disk in row["disks"]]) == ("rolled back", ["new clone in Ceph"])
+    assert point.has_booted(user, "web")
+    undo(user, row)
+    assert fresh_report(user, "web").continues(before)
+
+
+def test_a_server_with_a_boot_volume_and_a_read_only_volume_is_rolled_back(user):
+    data = volumes.filled(user, name="data")
+    user.cinder(f"volumes/{data}/action", {"os-update_readonly_flag": {"readonly": True}})
+    build_on_volume(user, "db", data)
+    tuesday = volumes.data(user, data)
+    point = night(user, "db")
+    volumes.write(user, data)
+    user.run(f"rollback db --point {point.id}")
+    assert (volumes.data(user, data), volumes.shown(user, data)["metadata"]["readonly"]) == (tuesday, "True")
+    assert state_of(user, "db") == RUNNING
+    assert point.has_booted(user, "db")
+
+
+def test_a_raw_backup_that_nova_would_refuse_is_an_obstacle(user):
+    server = user.build("web")
+    template = user.ask(f"{rollbacks.images_url(user)}/{night(user, 'web').id}")
+    table = b"".join(struct.pack("<B3sB3sII", 0, b"\0\2\0", kind, b"", 1, 2047) for kind in (0x0C, 0xEE))
+    file = user.cloud.base / f"{server}.raw"
+    file.write_bytes((bytes(446) + table.ljust(64, b"\0") + b"\x55\xaa").ljust(1 << 20, b"\0"))
+    kept = {name: value for name, value in template.items() if re.fullmatch(r"instance_uuid|\w+_type|server_.*", name)}
+    kept["server_described"] = f"{server} {time.strftime('%FT%TZ', time.gmtime())}"
+    image = user.ask(
+        rollbacks.images_url(user), kept | {"name": "hybrid", "disk_format": "raw", "container_format": "bare"}
+    )
+    rollbacks.upload(user, image["id"], file.read_bytes())
+    untouched = actions(user, server)
+    for point in (image["id"], template["id"]):
+        assert "hybrid MBR" in user.run(f"rollback web --point {point}", 1)["web"]["reason"]
+    assert actions(user, server) == untouched
+
+
+# Volumes.
+
+
+def test_a_replaced_volume_is_announced_with_its_new_device_and_the_undo_returns_the_former_ones(user):
+    data, logs = (volumes.filled(user, name=name) for name in ("data", "logs"))
+    server = user.build("db", block_device_mapping_v2=[disk(data), disk(logs)])
+    tuesday = [volumes.data(user, volume) for volume in (data, logs)]
+    point = night(user, "db")
+    stop(user, server)
+    volumes.detach(user, server, data)
+    replacement = volumes.filled(user, name="data-new")
+    volumes.attach(user, server, replacement)
+    detached = volumes.write(user, data)
+    wednesday = {"vdb": volumes.data(user, replacement), "vdc": volumes.write(user, logs)}
+    start(user, server)
+    before = fresh_report(user, "db")
+
+    def contents():
+        return {device: volumes.data(user, volume) for device, volume in devices(user, server).items()}
+
+    planned = user.run(f"rollback db --at {point.at} --dry-run")["db"]["disks"]
+    expected = [("vda", "rebuild"), ("vdb", "keep"), ("vdc", "overwrite"), ("vdd", "add")]
+    assert [(disk["device"], disk["action"]) for disk in planned] == expected
+    screen = on_terminal(user, f"rollback db --at {point.at}")
+    print(screen)
+    assert contents() == wednesday | {"vdd": tuesday[0], "vdc": tuesday[1]}
+    assert volumes.data(user, data) == detached
+    assert screen.index(point.id) < screen.index("was vdb in the backup, and becomes vdd") < screen.index("stop the")
+    assert all(text in screen for text in ("100 % of", "overwrite volume logs", "Cinder's report"))
+    assert "request_id" not in screen
+    undo_line, next_line = screen.splitlines()[-2:]
+    assert "zonegw server backup" in next_line
+
+    user.run(command_in(undo_line, "rollback"))
+    assert contents() == wednesday
+    assert fresh_report(user, "db").continues(before)
+
+
+def test_a_volume_and_its_restored_twin_have_separate_backups(user):
+    old = volumes.filled(user, name="data")
+    server = user.build("db", block_device_mapping_v2=[disk(old)])
+    point = night(user, "db")
+    stop(user, server)
+    volumes.detach(user, server, old)
+    new = user.run(f"rollback db --at {point.at}")["db"]["disks"][1]["volume"]
+    assert devices(user, server) == {"vdb": new}
+    volumes.attach(user, server, old)
+    data = {volume: volumes.write(user, volume) for volume in (new, old)}
+    user.run("backup --volumes --min-age 0")
+    latest = points(user, "db")[0]["point"]
+    for volume, options in ((new, ""), (old, f"--point {latest}")):
+        (row,) = user.document(f"restore-volume {volume} {options}")["volumes"]
+        assert volumes.data(user, row["new_volume"]) == data[volume]
+    assert "give an ID" in user.operator.zonegw_server(f"restore-volume data --dry-run --project {user.project}", 2)
+
+
+def test_the_undo_of_an_interrupted_undo_attaches_the_volume_that_it_had_detached(user):
+    data = volumes.filled(user, name="data")
+    server, _ = build_on_volume(user, "db", data)
+    point = night(user, "db")
+    stop(user, server)
+    volumes.detach(user, server, data)
+    row = user.run(f"rollback db --point {point.id}")["db"]
+    with_added = devices(user, server)
+    assert len(with_added) == 2
+
+    for way_out in ("rollback db --cancel", None):
+        stepped(user, command_in(row["undo"], "rollback"), once_at("next step: shelve", kill))
+        assert len(devices(user, server)) == 1
+        user.run(way_out or f"rollback db --point {points(user, 'db')[0]['point']}")
+        assert (devices(user, server), state_of(user, "db"), holds(user)) == (with_added, ("SHUTOFF", False, []), set())
+
+
+# Unfinished rollbacks.
+
+
+def test_a_killed_rollback_that_has_changed_no_disk_is_cancelled_by_one_command(user):
+    volume = volumes.filled(user, name="data")
+    server = user.build("app", block_device_mapping_v2=[disk(volume, tag="data")])
+    point = night(user, "app")
+    volumes.write(user, volume)
+    records = user.records()
+    assert "no unfinished rollback" in user.run("rollback app --cancel", 1)["app"]["reason"]
+    for step in ("reading backup", "next step: save", f"DELETE /servers/{server}/os-volume_attachments"):
+        before = user.report("app")
+        stepped(user, f"rollback app --point {point.id}", once_at(step, kill))
+        assert holds(user)
+        assert user.run("rollback app --cancel")["app"]["result"] == "cancelled"
+        assert (user.records(), state_of(user, "app"), holds(user)) == (records, RUNNING, set())
+        assert fresh_report(user, "app").wrote > before.wrote
+
+
+def test_a_stop_that_ends_in_error_is_not_reported_as_running_again(user):
+    server = user.build("app")
+    point = night(user, "app")
+
+    def fail():
+        settled(user, server, "SHUTOFF")
+        act(user.operator, server, {"os-resetState": {"state": "error"}})
+
+    status, row = stepped(user, f"rollback app --point {point.id}", once_at("os-stop", fail))
+    assert (status, state_of(user, "app")) == (1, ("ERROR", False, []))
+    assert "it is ERROR, although it was ACTIVE" in row["reason"]
+
+
+@pytest.mark.parametrize("has_local_root", [True, False])
+def test_a_rollback_that_release_0_5_0_has_left_unfinished_can_be_undone_and_finished(user, tmp_path, has_local_root):
+    release = tmp_path / "old.zip"
+    subprocess.run(["git", "archive", "-o", release, "d10d4f11", "raftreg", "zonegw"], cwd=ROOT, check=True)
+    if has_local_root:
+        volume = volumes.filled(user)
+        user.build("app", block_device_mapping_v2=[disk(volume)])
+    else:
+        _, volume = build_on_volume(user, "app")
+    tuesday = volumes.data(user, volume)
+    point = night(user, "app")
+    wednesday = volumes.write(user, volume)
+    before = fresh_report(user, "app")
+    line = f"rollback app --at {point.at}"
+
+    def leave_unfinished():
+        log = []
+        observe = once_at("os-reimage", kill)
+        stepped(user, line, lambda text: [log.append(text), observe(text)], RELEASE=release)
+        assert not holds(user)
+        return re.search(r"to undo the rollback: zonegw server (rollback \S+ --at \S+) --os-cloud", "\n".join(log))[1]
+
+    user.run(leave_unfinished())
+    assert (volumes.data(user, volume), state_of(user, "app")) == (wednesday, RUNNING)
+    assert fresh_report(user, "app").continues(before)
+    leave_unfinished()
+    row = user.run(line)["app"]
+    assert (volumes.data(user, volume), state_of(user, "app"), holds(user)) == (tuesday, RUNNING, set())
+    assert point.has_booted(user, "app")
+    assert row["result"] == "rolled back"

@@ -1,0 +1,73 @@
+"""Places and releases the holds with which `zonegw server` keeps backups from being deleted or changed.
+
+A hold is a property (`raftreg.model.holds`), so it reaches the registry and all zones like any other write. It is
+acknowledged once it is in the write queue, even for another zone's image: a restore must work without the registry.
+"""
+
+from collections.abc import Sequence
+from datetime import UTC, datetime
+
+from raftreg.model import holds, recovery_points
+from zonegw.access.ownership import require_owner
+from zonegw.database.store import Txn
+from zonegw.errors import BadRequest
+from zonegw.images.images import Images
+from zonegw.images.reads import is_uuid
+from zonegw.images.writes import Changes, Request
+from zonegw.records import Image
+
+_RULE = "operate_zone"
+
+
+class Holds:
+    """The use cases with which operators hold and release backups. Methods raise BadRequest and Forbidden."""
+
+    def __init__(self, images: Images) -> None:
+        self._images = images
+
+    async def place(self, request: Request, holder: str, uuids: Sequence[str], *, is_quota_exempt: bool) -> list[str]:
+        """Hold the backups for `holder`, all in one transaction. Return the UUIDs that name no existing backup."""
+        images = self._images
+        name = self._property_for(request, holder)
+        now = datetime.fromtimestamp(images.catalogue.now_us() / 1e6, UTC)
+        wanted = {name: f"{now:%Y-%m-%dT%H:%M:%SZ}"}
+        if is_quota_exempt:
+            wanted[holds.QUOTA_EXEMPT] = "true"
+        missing = []
+        with images.store.transaction() as txn:
+            for uuid in uuids:
+                image = self._find(txn, request, uuid)
+                if image is None or not recovery_points.names_server(image):
+                    missing.append(uuid)
+                    continue
+                new = {f"properties.{key}": value for key, value in wanted.items() if key not in image["properties"]}
+                if new:
+                    images.append_update(txn, request, image, Changes(new), conditional=False)
+        await images.store.durable()
+        return missing
+
+    async def release(self, request: Request, holder: str, uuids: Sequence[str]) -> None:
+        """Remove the hold of `holder` from those of the images that have it."""
+        images = self._images
+        name = self._property_for(request, holder)
+        with images.store.transaction() as txn:
+            for uuid in uuids:
+                image = self._find(txn, request, uuid)
+                if image is not None and name in image["properties"]:
+                    changes = Changes(unset=[f"properties.{name}"])
+                    images.append_update(txn, request, image, changes, conditional=False)
+        await images.store.durable()
+
+    def _property_for(self, request: Request, holder: str) -> str:
+        """Check the caller and the holder's name, and return the name of the hold's property."""
+        self._images.policy.require(_RULE, request.who)
+        if not holds.HOLDER_FORM.fullmatch(holder):
+            raise BadRequest(f"a holder has up to 128 letters, digits, dots and dashes, unlike {holder!r:.60}")
+        return holds.PREFIX + holder
+
+    def _find(self, txn: Txn, request: Request, uuid: str) -> Image | None:
+        image = self._images.catalogue.get(txn, uuid) if is_uuid(uuid) else None
+        if image is None or not self._images.may_list(request.who, image):
+            return None
+        require_owner(_RULE, request.who, image)
+        return image

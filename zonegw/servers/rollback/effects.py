@@ -1,0 +1,89 @@
+"""Describes what a rollback changes: the server's disks and image, and the side effects that need a warning."""
+
+from collections.abc import Iterator
+from itertools import product
+from string import ascii_lowercase
+
+from zonegw.servers.adapters.cloud import Cloud
+from zonegw.servers.model.volumes import Volume
+from zonegw.servers.rollback.evidence import Evidence
+from zonegw.servers.rollback.plan import Disk, RollbackPlan
+
+REBUILD = "rebuild"
+OVERWRITE = "overwrite"
+ADD = "add"
+DETACH = "detach"
+KEEP = "keep"
+
+
+def list_disks(plan: RollbackPlan) -> list[Disk]:
+    """Return a row for each disk that the server has or gets, with the predicted device of each new volume."""
+    server = plan.server
+    disks = []
+    if plan.has_local_root:
+        root_device = server.root_device.removeprefix("/dev/")
+        disks.append(Disk(root_device, None, "root disk", server.flavor.disk, REBUILD, plan.target.backup.id))
+    backups = {overwrite.volume.id: overwrite.source.backup.id for overwrite in plan.overwrites}
+    for volume in plan.volumes:
+        action = DETACH if volume in plan.removals else KEEP
+        if volume.id in backups:
+            action = OVERWRITE
+        disks.append(Disk(volume.device, volume.id, volume.name, volume.size, action, backups.get(volume.id)))
+    for source, device in zip(plan.additions, _free_devices(plan), strict=False):
+        disks.append(Disk(device, None, source.old.name, source.size_gib, ADD, source.backup.id))
+    return disks
+
+
+def _free_devices(plan: RollbackPlan) -> Iterator[str]:
+    """Yield the device names that Nova gives new volumes: the free names on the bus of the root disk."""
+    root_device = plan.server.root_device.removeprefix("/dev/")
+    suffixes = [*ascii_lowercase, *map("".join, product(ascii_lowercase, repeat=2))]
+    taken = {root_device, *(volume.device for volume in plan.volumes)}
+    names = (root_device[:2] + suffix for suffix in suffixes)
+    free = [name for name in names if name not in taken]
+    yield from free[1:] if plan.server.flavor.swap else free
+
+
+def complete_disks(cloud: Cloud, plan: RollbackPlan, root: Evidence) -> None:
+    """Enter the real devices, the IDs of new volumes and the evidence into the rows of a finished rollback."""
+    attached = cloud.nova.list_attachments(plan.server.id)
+    devices = {attachment.volume_id: attachment.device.removeprefix("/dev/") for attachment in attached}
+    by_backup = {cloud.cinder.get_volume(volume_id).image_id: volume_id for volume_id in devices}
+    for disk in plan.outcome.disks:
+        if disk.action == ADD:
+            disk.volume = by_backup.get(disk.backup or "")
+        disk.device = devices.get(disk.volume or "", disk.device)
+        if disk.action == REBUILD:
+            disk.evidence = root.value
+        elif disk.action in (OVERWRITE, ADD):
+            is_written = by_backup.get(disk.backup or "") == disk.volume
+            disk.evidence = (Evidence.CINDER if is_written else Evidence.UNTOUCHED).value
+
+
+def warn_of_devices(plan: RollbackPlan) -> Iterator[str]:
+    """Yield a warning for each restored volume whose device in the outcome's rows is not that of the backup."""
+    sources = [*(overwrite.source for overwrite in plan.overwrites), *plan.additions]
+    former: dict[str | None, Volume] = {source.backup.id: source.old for source in sources}
+    for disk in plan.outcome.disks:
+        old = former.get(disk.backup)
+        if old and disk.action != REBUILD and disk.device != old.device:
+            yield (
+                f"its {old.title} was {old.device} in the backup, and becomes {disk.device}: a guest that mounts "
+                f"/dev/{old.device} by that name gets other data, or none"
+            )
+
+
+def warn_of_side_effects(plan: RollbackPlan, image_properties: dict[str, str]) -> Iterator[str]:
+    """Yield warnings about what changes besides the disks. `image_properties` are those of the server's image."""
+    server = plan.server
+    if plan.has_local_root and not (server.image and server.image.id == plan.target.backup.id):
+        yield (
+            f"its image becomes the backup {plan.target.backup.id}. If Terraform or OpenTofu manages it, their next "
+            "apply would rebuild it and erase its root disk: first add `lifecycle { ignore_changes = [image_id, "
+            "image_name] }` to its resource"
+        )
+    if image_properties.get("hw_firmware_type") == "uefi":
+        yield (
+            "Nova resets its UEFI variables, and no undo returns them: a guest that needs its own boot entries or "
+            "enrolled keys must set them again"
+        )

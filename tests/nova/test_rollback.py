@@ -48,10 +48,11 @@ def undo_of(row):
     return re.search(r"zonegw server (rollback \S+ --at \S+Z)", f"{row['reason']} {row['notes']}")[1]
 
 
-def from_guide(heading, at=""):
-    """The last `zonegw server` command under a heading of the guide."""
+def from_guide(heading, at="", point=""):
+    """The last `zonegw server` command of the first block under a heading of the guide."""
     block = next(block for block in blocks_of("one-server.md") if heading in block.headings)
     line = [line for line in block.text.splitlines() if line.startswith("zonegw server ")][-1]
+    line = re.sub(r"--point \S+", f"--point {point}", line)
     return re.sub(r"--at \S+", f"--at {at}", line.removeprefix("zonegw server ").replace("--os-cloud fra", ""))
 
 
@@ -91,7 +92,7 @@ def test_a_local_root_disk_goes_back_to_tuesday_with_the_present_firewall_and_th
     records = user.records()
     addresses = user.server("web")["addresses"]
 
-    rollback = from_guide("Roll back a server", at)
+    rollback = from_guide("Roll back a server", point=user.document("points web")["points"][0]["point"])
     assert user.run(f"{rollback} --dry-run")["web"]["result"] == "ready"
     assert len(user.document(from_guide("List the recovery points"))["points"]) == 1
     row = user.run(rollback)["web"]

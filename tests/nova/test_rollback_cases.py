@@ -267,7 +267,8 @@ def test_with_the_advised_quota_the_undo_and_the_next_nights_work_and_saved_stat
     assert len(expire()) == 1
 
 
-def test_quotas_keys_and_firmware_are_named_by_the_dry_run(user):
+def test_quotas_keys_and_firmware_are_named_by_the_dry_run(members):
+    user = members[0]
     secret = user.add_volume(name="secret")
     server, root = build_on_volume(user, "db", secret)
     barbican = user.cloud.barbicans[user.zone].url
@@ -280,20 +281,21 @@ def test_quotas_keys_and_firmware_are_named_by_the_dry_run(user):
     user.cinder(f"volumes/{root}/action", {"os-set_image_metadata": {"metadata": {"hw_firmware_type": "uefi"}}})
     line = f"rollback db --point {night(user, 'db').id}"
     row = user.run(f"{line} --dry-run", 5)["db"]
-    assert all(text in str(row["notes"]) for text in ("UEFI", "availability zone"))
+    assert all(text in str(row["notes"]) for text in ("UEFI", "availability zone", "need a member's token"))
     assert [(disk["device"], disk["action"]) for disk in row["disks"]] == [("vda", "overwrite"), ("vdb", "keep")]
 
     untouched = actions(user, server)
     admin = user.admin
-    user.ask(f"{barbican}/v1/secrets/{key_id}/acl", {"read": {"project-access": False}}, "PUT")
     user.operator.ask(
         f"{user.nova.url}/os-quota-sets/{user.project}", {"quota_set": {"cores": 0, "force": True}}, "PUT"
     )
     volumes.set_quota(admin, snapshots=0)
     try:
-        for options in ("--dry-run", ""):
-            reason = user.run(f"{line} {options}", 1)["db"]["reason"]
-            assert all(text in reason for text in ("can't read the key", "quota of cores", "quota of snapshots"))
+        reason = user.run(line, 1)["db"]["reason"]  # this grants the member's role
+        assert [text in reason for text in ("quota of cores", "quota of snapshots", "key")] == [True, True, False]
+        user.ask(f"{barbican}/v1/secrets/{key_id}/acl", {"read": {"project-access": False}}, "PUT")
+        reason = user.run(f"{line} --dry-run", 1)["db"]["reason"]
+        assert all(text in reason for text in ("can't read the key", "quota of cores", "quota of snapshots"))
     finally:
         volumes.set_quota(admin, snapshots=10)
         user.cloud.edit_nova(user.zone, f"UPDATE {table} SET encryption_key_id = NULL WHERE id = '{secret}'")
@@ -488,7 +490,7 @@ def test_a_killed_rollback_that_has_changed_no_disk_is_cancelled_by_one_command(
         assert fresh_report(user, "app").wrote > before.wrote
 
 
-def test_a_stop_that_ends_in_error_is_not_reported_as_running_again(user):
+def test_after_a_stop_that_ends_in_error_the_server_really_runs_again(user):
     server = user.build("app")
     point = night(user, "app")
 
@@ -497,8 +499,8 @@ def test_a_stop_that_ends_in_error_is_not_reported_as_running_again(user):
         act(user.operator, server, {"os-resetState": {"state": "error"}})
 
     status, row = stepped(user, f"rollback app --point {point.id}", once_at("os-stop", fail))
-    assert (status, state_of(user, "app")) == (1, ("ERROR", False, []))
-    assert "it is ERROR, although it was ACTIVE" in row["reason"]
+    assert (status, state_of(user, "app")) == (1, RUNNING)
+    assert all(text in row["reason"] for text in ("could not stop it, and it is ERROR", "it is ACTIVE again"))
 
 
 @pytest.mark.parametrize("has_local_root", [True, False])

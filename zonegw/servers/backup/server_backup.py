@@ -52,10 +52,18 @@ _SUSPENDED = "Nova exported its raw disk: if that is in Ceph or LVM, the guest w
 
 
 class ServerBackups:
-    """Backs up the servers of one run, and holds what they share. `deadline_s` is a time of the monotonic clock."""
+    """Backs up the servers of one run, and holds what they share. `deadline_s` is a time of the monotonic clock.
+
+    A process that has other temporary objects passes its `temporaries`, or it would wait for them as for another run's.
+    """
 
     def __init__(
-        self, cloud: Cloud, options: BackupOptions, deadline_s: float, all_series: Iterable[Series] = ()
+        self,
+        cloud: Cloud,
+        options: BackupOptions,
+        deadline_s: float,
+        all_series: Iterable[Series] = (),
+        temporaries: Temporaries | None = None,
     ) -> None:
         self.cloud = cloud
         self.options = options
@@ -67,7 +75,7 @@ class ServerBackups:
         self.backends = Backends(cloud.cinder)
         self.attached = AttachedVolumes(cloud, self.backends, self._gets_backup)
         self.retention = VolumeRetention(cloud, options, all_series)
-        self.temporaries = Temporaries(cloud)
+        self.temporaries = temporaries or Temporaries(cloud)
         self.volumes = VolumeBackups(cloud, self.attached, self.temporaries, options.timeout_s, deadline_s)
 
     def back_up(self, outcome: Outcome) -> None:

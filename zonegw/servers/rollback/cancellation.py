@@ -58,7 +58,7 @@ def describe_status(status: str, former: str) -> str:
     """Return a sentence about the status of a server whose rollback was cancelled. `former` is that from before."""
     if status == former:
         return f"it is {status} again"
-    return f"it is {status}, although it was {former}: see `openstack server event list`, and try a hard reboot"
+    return f"it is {status}, although it was {former}: see `openstack server event list`"
 
 
 class Cancellation:

@@ -6,6 +6,7 @@ from functools import partial
 
 from raftreg.model.recovery_points import backup_claimed_by
 from zonegw.servers.adapters.nova_records import Server
+from zonegw.servers.backup.temporaries import Temporaries
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.log import log
 from zonegw.servers.restore import holds
@@ -60,7 +61,8 @@ class Rollback:
         self._target = plan.target.backup
         self._server = LockedServer(cloud, plan.server, builder.timeout_s)
         self._progress = Progress.from_tags(plan.server.tags) or Progress(plan.server.status, self._target.id)
-        self._trials = Trials(cloud, plan.server.id, builder.timeout_s, display)
+        self._temporaries = Temporaries(cloud)
+        self._trials = Trials(cloud, self._temporaries, plan.server.id, builder.timeout_s, display)
         hold = hold_of(cloud, plan.server.id, plan.history.backups)
         saved = plan.images_of_points([self._progress.undo, self._progress.saved])
         self._states = States(cloud, hold, (backup.id for backup in plan.images), (backup.id for backup in saved))
@@ -68,6 +70,11 @@ class Rollback:
         self._has_all_disks = False
         plan.outcome.disks = effects.list_disks(plan)
         plan.outcome.image = self._target.id if plan.has_local_root else None
+
+    @property
+    def _is_undo(self) -> bool:
+        """Whether this run undoes an unfinished rollback. It then saves no state of its own, and has no undo."""
+        return self._target.id == self._progress.undo
 
     def list_warnings(self) -> list[str]:
         """Return the side effects that the operator must know before and after the rollback."""
@@ -234,7 +241,7 @@ class Rollback:
         plan = self._plan
         self._display.begin("save its present state")
         boot = last_boot(self._nova.list_actions(plan.server.id))
-        saved = save_state(self._cloud, plan, self._builder.timeout_s)
+        saved = save_state(self._cloud, plan, self._temporaries, self._builder.timeout_s)
         root = saved.backup or ""
         images = {str(row["id"]): str(row["backup"]) for row in saved.volumes if row["backup"]}
         image_ids = list(dict.fromkeys([root, *images.values()]))
@@ -277,6 +284,9 @@ class Rollback:
         server.request(partial(self._nova.rebuild_server, server.id, self._target.id))
         server.await_action("rebuild", "ACTIVE", "SHUTOFF")
         if self._examine_root() is Evidence.REFUTED:
+            with suppress(ServerError):  # its guest may run on disks of different days
+                if server.read().status == "ACTIVE":
+                    server.stop()
             raise ServerError(
                 "Nova reports a successful rebuild, but has kept the old root disk in Ceph, as it does if that has "
                 f"snapshots: list them with `rbd snap ls POOL/{server.id}_disk`, and unprotect and remove them"
@@ -305,10 +315,13 @@ class Rollback:
             outcome.notes += self._describe_server()
         except ServerError as error:
             outcome.notes.append(f"its disks' devices may differ from those shown: {error}")
-        outcome.undo = self._command("rollback", self._progress.undo)
-        outcome.notes.append(f"to undo the rollback: {outcome.undo}")
-        options = "--volumes --omit-free-text" if plan.omits_free_text else "--volumes"
-        outcome.next_step = f"zonegw server backup {self._server.id} {options} --min-age 0 {self._login}".strip()
+        if self._is_undo:
+            outcome.notes.append("its unfinished rollback is undone")
+        else:
+            outcome.undo = self._command("rollback", self._progress.undo)
+            outcome.notes.append(f"to undo the rollback: {outcome.undo}")
+            options = "--volumes --omit-free-text" if plan.omits_free_text else "--volumes"
+            outcome.next_step = f"zonegw server backup {self._server.id} {options} --min-age 0 {self._login}".strip()
         if self._root_evidence is Evidence.MISSING:
             outcome.end(
                 UNVERIFIED,
@@ -340,7 +353,7 @@ class Rollback:
         if self._has_all_disks:
             return ServerError(
                 f"{error}. Its disks are rolled back, but it may still be stopped or locked, and nights skip it: fix "
-                f"that and repeat the command. To undo the rollback: {self._command('rollback', self._progress.undo)}"
+                "that and repeat the command"
             )
         cancel = f"zonegw server rollback {self._server.id} --cancel {self._login}".strip()
         cancellation = Cancellation(self._cloud, self._server, self._progress, self._builder.timeout_s)
@@ -367,19 +380,17 @@ class Rollback:
         return ServerError(f"{error}. No disk was changed, and {describe_status(status, self._progress.status)}")
 
     def _explain_unfinished(self, error: ServerError) -> ServerError:
-        """Stop a guest whose disks may be of different days, and return the error with the ways to its former state."""
-        with suppress(ServerError):
-            if self._server.read().status == "ACTIVE":
-                self._server.stop()
+        """Return the error of a rollback that has changed a disk, with the ways to the server's former state."""
         problem = f"{error}. Its rollback is unfinished, so don't start it"
-        undo_id = self._progress.undo
         try:
             self._states.check_saved()
         except ServerError as second:
             return ServerError(f"{problem}. An undo may be impossible ({second}): repeat the command for advice")
-        self._plan.outcome.undo = self._command("rollback", undo_id)
-        beside = self._command("restore-beside", undo_id)
+        ways = "Fix the cause and repeat the command"
+        if not self._is_undo:
+            self._plan.outcome.undo = self._command("rollback", self._progress.undo)
+            ways += f", or undo it with `{self._plan.outcome.undo}`"
+        beside = self._command("restore-beside", self._progress.undo)
         return ServerError(
-            f"{problem}. Fix the cause and repeat the command, or undo it with `{self._plan.outcome.undo}`. If the "
-            f"undo meets the same refusal, restore its former state as a new server: {beside}"
+            f"{problem}. {ways}. If the refusal lasts, restore its former state as a new server: {beside}"
         )

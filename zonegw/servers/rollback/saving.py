@@ -5,6 +5,7 @@ import time
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.backup.options import BackupOptions, Selection
 from zonegw.servers.backup.server_backup import DONE, RECENT, ServerBackups
+from zonegw.servers.backup.temporaries import Temporaries
 from zonegw.servers.backup.volume_backup import REMOVAL_MAX_S
 from zonegw.servers.errors import ServerError
 from zonegw.servers.jobs import Outcome, poll
@@ -13,7 +14,7 @@ from zonegw.servers.model.retention import KEEP_ALL
 from zonegw.servers.rollback.plan import RollbackPlan
 
 
-def save_state(cloud: Cloud, plan: RollbackPlan, timeout_s: int) -> Outcome:
+def save_state(cloud: Cloud, plan: RollbackPlan, temporaries: Temporaries, timeout_s: int) -> Outcome:
     """Back up all disks of the plan's server, and return the backup's outcome. Raises ServerError."""
     server = plan.server
     deadline_s = timeout_s * (2 + len(plan.volumes))
@@ -28,7 +29,7 @@ def save_state(cloud: Cloud, plan: RollbackPlan, timeout_s: int) -> Outcome:
         volumes=True,
         omits_free_text=plan.omits_free_text,
     )
-    backups = ServerBackups(cloud, options, time.monotonic() + deadline_s)
+    backups = ServerBackups(cloud, options, time.monotonic() + deadline_s, temporaries=temporaries)
     outcome = Outcome(server.id, server.name, "")
     try:
         backups.back_up(outcome)

@@ -111,10 +111,13 @@ class LockedServer:
     def release(self, status: str) -> str:
         """Hand the server back to its tenant: unlocked, in its former `status`, and without the rollback's tags.
 
-        Return its status, which differs from `status` if it is neither running nor stopped.
+        Return its status, which differs from `status` if another client has paused or suspended it.
         """
         server = self.await_idle()
         present = server.status
+        if present == "ERROR":  # Nova changes no tags in that status
+            self.stop()
+            present = "SHUTOFF"
         if server.locked:
             self._nova.unlock_server(self.id)
         if (present, status) == ("SHUTOFF", "ACTIVE"):

@@ -22,13 +22,15 @@ from zonegw.servers.rollback.display import Display
 class Trials:
     """The trial overwrites for one server, in the operator's project. Methods raise ServerError."""
 
-    def __init__(self, cloud: Cloud, server_id: str, timeout_s: int, display: Display) -> None:
+    def __init__(
+        self, cloud: Cloud, temporaries: Temporaries, server_id: str, timeout_s: int, display: Display
+    ) -> None:
         self._cloud = cloud
         self._cinder = cloud.cinder
         self._server_id = server_id
         self._timeout_s = timeout_s
         self._display = display
-        self._temporaries = Temporaries(cloud)
+        self._temporaries = temporaries
         self._tried_gib: dict[tuple[str, str], int] = {}
         """The largest backup that has passed, by volume type and availability zone."""
 

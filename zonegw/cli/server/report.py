@@ -93,6 +93,7 @@ def print_report(
         "volumes": _volumes,
         "ID": lambda outcome: outcome.server,
         "new ID": lambda outcome: outcome.new_server,
+        "--point": lambda outcome: outcome.backup if is_dry and "point" in arguments and not details else None,
     }
     columns = {name: cell for name, cell in columns.items() if any(map(cell, rows))}
     table = PlainTable(*columns)

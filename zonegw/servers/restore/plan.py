@@ -191,7 +191,7 @@ class Plan:
                 if server.name == plan.copy_name and plan.tag not in server.tags:
                     raise ConfigError(f"server {server.id} already has the name {server.name!r}: give another --name")
             self._plan_project(plan.project, [plan], VolumeOffer(self._cloud, plan.project))
-            outcome.notes.append(f"its copy's name is {plan.copy_name!r}, from recovery point {plan.backup.id}")
+            outcome.notes.append(f"its copy's name is {plan.copy_name!r}")
             if outcome.result == EXISTS and (options.network or options.flavor):
                 outcome.notes.append("--network and --flavor don't change an existing copy: give another --name")
             if plan.misses_volume:

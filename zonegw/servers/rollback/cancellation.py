@@ -74,7 +74,7 @@ class Cancellation:
         """Return the titles of the disks that the rollback has begun to overwrite."""
         if not self._progress.undo:
             return []
-        server = self._server.await_idle()
+        server = self._server.read()
         changed = ["root disk"] if self._was_rebuilt(server) else []
         former = self._read_former_volumes(server)
         if former is None:  # without the list, any marked volume of the project may be one of the server's

@@ -9,6 +9,7 @@ from zonegw.servers.adapters.client import Token
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.backup.snapshots import should_use_nova
 from zonegw.servers.backup.volume_backup import quota_needed
+from zonegw.servers.errors import Refused
 from zonegw.servers.restore.quota import reserve
 from zonegw.servers.rollback.plan import RollbackPlan
 
@@ -51,7 +52,12 @@ def _of_images(cloud: Cloud, plan: RollbackPlan, token: Token) -> Iterator[str]:
         roots = (backup for backup in plan.history.backups if backup.is_root and backup.size)
         needs[COUNT] += 1
         needs[SIZE] += math.ceil(next(roots, plan.target.backup).size / _MIB)
-    for name, quota in cloud.gateway.read_quotas(token).items():
+    try:
+        quotas = cloud.gateway.read_quotas(token)
+    except Refused as error:  # Keystone's limits may be unreachable in a partition
+        plan.outcome.notes.append(f"not checked: the project's image quotas ({error})")
+        return
+    for name, quota in quotas.items():
         if name not in needs or quota.limit < 0:
             continue
         free = quota.limit - quota.usage

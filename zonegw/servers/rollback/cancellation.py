@@ -37,7 +37,7 @@ def cancel_rollback(builder: Builder, server: Server, outcome: Outcome, login: s
             raise ServerError("it has no unfinished rollback; to undo a finished one, see `zonegw server points`")
         reason = "its last rollback has left only its hold"
     else:
-        if server.locked and not has_own_lock(cloud, server):
+        if server.locked and not has_own_lock(server):
             raise ServerError("another client has locked it: unlock it if its owner agrees")
         cancellation = Cancellation(cloud, LockedServer(cloud, server, builder.timeout_s), progress, builder.timeout_s)
         if changed := cancellation.list_changed_disks():

@@ -52,13 +52,17 @@ def _token_for_checks(cloud: Cloud, plan: RollbackPlan, *, is_dry: bool) -> Toke
     return None
 
 
-def has_own_lock(cloud: Cloud, server: Server) -> bool:
-    return server.locked_reason == LOCK_REASON or not cloud.nova.supports("2.73")
+def has_own_lock(server: Server) -> bool:
+    """Return whether the lock of a server in an unfinished rollback may be that of the rollback.
+
+    Nova loses a lock's reason if it saves the server at the same time, as during a shelve.
+    """
+    return server.locked_reason in (LOCK_REASON, "")
 
 
 def _of_server(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
     server = plan.server
-    if server.locked and not (server.is_in_rollback and has_own_lock(cloud, server)):
+    if server.locked and not (server.is_in_rollback and has_own_lock(server)):
         yield "it is locked: unlock it if its owner agrees"
     if server.flavor.ephemeral:
         yield "Nova would erase its ephemeral disk, which no backup holds"

@@ -102,7 +102,7 @@ class Rollback:
 
     def run(self) -> None:
         server = self._plan.server
-        has_begun = server.is_in_rollback and (not server.locked or has_own_lock(self._cloud, server))
+        has_begun = server.is_in_rollback and (not server.locked or has_own_lock(server))
         is_checked = False
         try:
             self._states.hold_all(is_quota_exempt=False)

@@ -20,7 +20,7 @@ from ops.cloud.opening import IMAGE
 from ops.cloud.user import until
 from tests.harness.guide import blocks_of
 from tests.harness.nova.marks import NEEDS, TIMEOUT_S
-from tests.harness.nova.operators import act, edit, settled, start, stop
+from tests.harness.nova.operators import act, delete, edit, settled, start, stop
 from tests.nova import rollbacks, volumes
 from tests.nova.projects import tenants
 from tests.nova.rollbacks import (
@@ -105,9 +105,12 @@ def test_the_step_after_a_rollback_deletes_no_night_and_rotation_keeps_the_serve
     assert (row["point"], row["image"]) == (nights[1].id, user.server("web")["image"]["id"])
     assert "ignore_changes = [image_id, image_name]" in str(row["notes"])
 
+    gone = user.build("gone")
+    user.run("backup gone")
+    delete(user, gone)
     (block,) = (block for block in blocks_of("one-server.md") if "--min-age 0" in block.text)
     for printed in (block.text, row["next_step"]):
-        user.run(re.sub(r"zonegw server|--os-cloud \S+", "", printed))
+        assert list(user.run(re.sub(r"zonegw server|--os-cloud \S+", "", printed))) == ["web"]
     assert {point.id for point in nights} < {row["point"] for row in points(user, "web")}
 
     user.run("backup --volumes --min-age 0 --keep 1")
@@ -481,12 +484,13 @@ def test_a_killed_rollback_that_has_changed_no_disk_is_cancelled_by_one_command(
     volumes.write(user, volume)
     records = user.records()
     assert "no unfinished rollback" in user.run("rollback app --cancel", 1)["app"]["reason"]
-    for step in ("reading backup", "next step: save", f"DELETE /servers/{server}/os-volume_attachments"):
+    for step in ("reading backup", "POST /snapshots", f"DELETE /servers/{server}/os-volume_attachments"):
         before = user.report("app")
         stepped(user, f"rollback app --point {point.id}", once_at(step, kill))
         assert holds(user)
         assert user.run("rollback app --cancel")["app"]["result"] == "cancelled"
         assert (user.records(), state_of(user, "app"), holds(user)) == (records, RUNNING, set())
+        assert server not in str(user.operator.cinder("snapshots"))
         assert fresh_report(user, "app").wrote > before.wrote
 
 
@@ -525,7 +529,9 @@ def test_a_rollback_that_release_0_5_0_has_left_unfinished_can_be_undone_and_fin
         assert not holds(user)
         return re.search(r"to undo the rollback: zonegw server (rollback \S+ --at \S+) --os-cloud", "\n".join(log))[1]
 
-    user.run(leave_unfinished())
+    row = user.run(leave_unfinished())["app"]
+    assert [disk["action"] for disk in row["disks"]] == ["keep", "overwrite"][not has_local_root :]
+    assert (row["undo"], "Terraform" in str(row["notes"])) == (None, False)
     assert (volumes.data(user, volume), state_of(user, "app")) == (wednesday, RUNNING)
     assert fresh_report(user, "app").continues(before)
     leave_unfinished()

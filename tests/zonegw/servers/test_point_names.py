@@ -13,11 +13,11 @@ from zonegw.servers.restore.point_names import check_time, resolve_point
 TIMES = st.integers(MONDAY_S, MONDAY_S + 200)
 
 
-def test_any_image_of_a_point_names_its_root_disk_and_its_time():
+def test_only_the_root_disk_of_an_existing_point_names_it():
     backups = [*night(1), *night(0)]
-    for image in ("root 0", "data 0"):
-        options = resolve_point(RestoreOptions("fra", point=image), backups)
-        assert (options.point, options.at_s) == ("root 0", MONDAY_S)
+    assert resolve_point(RestoreOptions("fra", point="root 0"), backups).at_s == MONDAY_S
+    with pytest.raises(ServerError, match=r"only one volume.*--point root 0"):
+        resolve_point(RestoreOptions("fra", point="data 0"), backups)
     with pytest.raises(ServerError, match="may be deleted"):
         resolve_point(RestoreOptions("fra", point="root 2"), backups)
     with pytest.raises(ServerError, match="leave --at out"):

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from zonegw.servers.adapters.cloud import Cloud
     from zonegw.servers.restore.options import NameMap, RestoreOptions
 
+_UUID = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
+
 
 def add_verb(verbs: Commands, name: str, text: str, run: Callable[[argparse.Namespace], int]) -> Callable[..., object]:
     """Add a `zonegw server` subcommand with the shared options, and return its `add_argument` method.
@@ -57,7 +59,7 @@ def add_selection(add: Callable[..., object]) -> None:
 
 def add_one(add: Callable[..., object], noun: str, *, from_any_zone: bool = True) -> None:
     """Add the options of a verb that works on one server or volume."""
-    add("name", metavar=noun.upper(), help=f"the {noun}'s name or ID")
+    add("name", type=_parse_name_or_id, metavar=noun.upper(), help=f"the {noun}'s name or ID")
     add("--project", help=f"the {noun}'s project (name or ID), if its name is not unique")
     if from_any_zone:
         add("--from", dest="zone", metavar="ZONE", help="the zone in which the backups were made; default: this zone")
@@ -93,6 +95,10 @@ def parse_name(text: str) -> str:
     if not (0 < len(text.strip()) <= 255 and text.isprintable() and max(text) <= "\uffff"):
         raise argparse.ArgumentTypeError(f"{text!r:.60} is not a name of 1 to 255 printable characters, without emoji")
     return text.strip()
+
+
+def _parse_name_or_id(text: str) -> str:
+    return text.lower() if _UUID.fullmatch(text) else text
 
 
 def parse_count(text: str) -> int:
@@ -137,6 +143,8 @@ def parse_timeout(text: str) -> int:
 
 
 def parse_time(text: str) -> float:
+    if _UUID.fullmatch(text):
+        raise argparse.ArgumentTypeError("this is an ID, not a time: give it with --point")
     with suppress(ValueError, OverflowError):
         time = datetime.fromisoformat(re.sub(r" ?(UTC|Z)$", "Z", handwritten_files.plain(text).strip().upper()))
         if time.tzinfo is not None:

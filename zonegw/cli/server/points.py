@@ -54,7 +54,7 @@ def _list(arguments: argparse.Namespace) -> int:
     history, _ = find_server_history(cloud, options_for_one(arguments, cloud))
     points = sorted(recovery_points(history.backups), key=lambda point: -point.taken_s)
     rows = [_describe(point, cloud.now_s()) for point in points]
-    columns = ["--at", "--point", "type", "state", "age", "copies"]
+    columns = ["--at", "--point", "state", "type", "age", "copies"]
     if any(row.volumes for row in rows):
         columns.append("volumes")
     table = PlainTable(*columns)
@@ -69,7 +69,7 @@ def _list(arguments: argparse.Namespace) -> int:
             states.append("inherited")
         if row.holds:
             states.append("held")
-        cells = [row.at, row.point, row.type, ", ".join(states), format_age(row.age_s), ", ".join(row.zones)]
+        cells = [row.at, row.point, ", ".join(states), row.type, format_age(row.age_s), ", ".join(row.zones)]
         cells.append(", ".join(saved.values()))
         table.add_row(*cells[: len(columns)])
     project = cloud.keystone.project_name(history.project)

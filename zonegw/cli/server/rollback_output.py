@@ -88,6 +88,7 @@ def describe_choice(plan: RollbackPlan, warnings: Sequence[str]) -> Iterator[str
     yield f"rolling back {plan.server.name} to recovery point {root.id} of {format_at(root.taken_s)}"
     for disk in plan.outcome.disks:
         yield f"  {disk.device}: {disk.action} {_title(disk)}"
+    yield from (f"note: {note}" for note in plan.outcome.notes[1:])  # the first has the point's time
     yield from (f"warning: {warning}" for warning in warnings)
 
 

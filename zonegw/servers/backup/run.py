@@ -355,8 +355,11 @@ class BackupRun:
         volumes |= {
             (finding.project, finding.server) for finding in previous.values() if finding.selection == OF_VOLUME
         }
+        chosen = {outcome.server for outcome in self.outcomes}
         for key in sorted({*self._series, *reported, *just_deleted} - volumes):
             project, server_id = key
+            if self._selection.servers and server_id not in chosen:
+                continue
             series = current.get(key, Series(project, server_id, []))
             name = series.name() or (previous[server_id].name if server_id in previous else "")
             outcome = just_deleted.get(key) or Outcome(server_id, name, self._cloud.keystone.project_name(project))

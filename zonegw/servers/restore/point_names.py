@@ -1,6 +1,6 @@
 """Resolves --point, and refuses a value of --at that would silently select another point than the operator means.
 
-A recovery point's ID is that of the backup of its root disk. The ID of any of its other images names it too.
+A recovery point's ID is that of the backup of its root disk.
 """
 
 from collections.abc import Iterable, Sequence
@@ -21,7 +21,7 @@ def point_option(root: recovery_points.Backup) -> str:
 
 
 def resolve_point(options: RestoreOptions, backups: Sequence[Backup]) -> RestoreOptions:
-    """Return the options with the ID and the time of the point that --point names among `backups`, if it is given.
+    """Return the options with the time of the point that --point names among `backups`, if it is given.
 
     Raises ServerError if there is no such point, or --at has another time.
     """
@@ -30,12 +30,18 @@ def resolve_point(options: RestoreOptions, backups: Sequence[Backup]) -> Restore
     named = next((backup for backup in backups if backup.id == options.point), None)
     if named is None:
         raise ServerError(
-            f"it has no recovery point {options.point}, which may be deleted: choose one from `zonegw server points`"
+            f"it has no recovery point {options.point}, which may be deleted or another server's: choose one from "
+            "`zonegw server points`"
         )
     root = next((backup for backup in backups if backup.is_root and backup.shares_point_with(named)), named)
+    if root is not named:
+        raise ServerError(
+            f"{named.id} is the backup of only one volume: use `zonegw server restore-volume`, or for all disks "
+            f"--point {root.id}"
+        )
     if options.at_s not in (None, int(root.taken_s)):
         raise ServerError(f"its recovery point {root.id} is of {format_at(root.taken_s)}: leave --at out")
-    return replace(options, point=root.id, at_s=int(root.taken_s))
+    return replace(options, at_s=int(root.taken_s))
 
 
 def check_time(at_s: float, usable: Sequence[Backup], deleted: Iterable[DeletedPoint], *, is_strict: bool) -> None:

@@ -6,6 +6,7 @@ It overwrites nothing, so it needs neither the chosen recovery point nor the ste
 from raftreg.service.human_values import listed
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import Server
+from zonegw.servers.backup.temporaries import RELEASE_MAX_S, Temporaries
 from zonegw.servers.errors import ServerError
 from zonegw.servers.jobs import Outcome
 from zonegw.servers.model.backups import is_nova_id
@@ -51,7 +52,20 @@ def cancel_rollback(builder: Builder, server: Server, outcome: Outcome, login: s
             reason += f", and {describe_status(cancellation.run(outcome.notes), progress.status)}"
     if not is_dry:
         outcome.notes += hold.release()
+        if server.has_volumes:
+            outcome.notes += _remove_temporaries(cloud, server.id)
     outcome.end(READY if is_dry else CANCELLED, reason)
+
+
+def _remove_temporaries(cloud: Cloud, server_id: str) -> list[str]:
+    """Delete the temporary objects of a killed run, and return a note on each of the server's that is still there."""
+    try:
+        left = Temporaries(cloud).remove_abandoned(RELEASE_MAX_S)
+    except ServerError as error:
+        return [f"temporary snapshots and volumes may be left until its next backup: {error}"]
+    return [
+        f"the {temporary.title} is left until its next backup" for temporary in left if temporary.server == server_id
+    ]
 
 
 def describe_status(status: str, former: str) -> str:
@@ -120,6 +134,7 @@ class Cancellation:
         if former is None:
             notes.append("its saved state is deleted, so check that it has all its volumes")
             return
+        notes.append(f"its saved state {self._progress.undo} stays, until `zonegw server saved-states` expires it")
         for volume_id in self._attachments.list_ids() - {volume.id for volume in former}:
             record = self._cloud.cinder.get_volume(volume_id)
             if record.user_id == self._cloud.user and SOURCE in record.metadata:

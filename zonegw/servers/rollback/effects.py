@@ -1,6 +1,7 @@
 """Describes what a rollback changes: the server's disks and image, and the side effects that need a warning."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from dataclasses import replace
 from itertools import product
 from string import ascii_lowercase
 
@@ -16,14 +17,18 @@ DETACH = "detach"
 KEEP = "keep"
 
 
-def list_disks(plan: RollbackPlan) -> list[Disk]:
-    """Return a row for each disk that the server has or gets, with the predicted device of each new volume."""
+def list_disks(plan: RollbackPlan, untouched: Collection[str | None]) -> list[Disk]:
+    """Return a row for each disk that the server has or gets, with the predicted device of each new volume.
+
+    `untouched` are the IDs of the volumes that already have the chosen state. None stands for a local root disk.
+    """
     server = plan.server
     disks = []
     if plan.has_local_root:
-        root_device = server.root_device.removeprefix("/dev/")
-        disks.append(Disk(root_device, None, "root disk", server.flavor.disk, REBUILD, plan.target.backup.id))
-    backups = {overwrite.volume.id: overwrite.source.backup.id for overwrite in plan.overwrites}
+        root = Disk(server.root_device.removeprefix("/dev/"), None, "root disk", server.flavor.disk, KEEP, None)
+        disks.append(root if None in untouched else replace(root, action=REBUILD, backup=plan.target.backup.id))
+    overwrites = (overwrite for overwrite in plan.overwrites if overwrite.volume.id not in untouched)
+    backups = {overwrite.volume.id: overwrite.source.backup.id for overwrite in overwrites}
     for volume in plan.volumes:
         action = DETACH if volume in plan.removals else KEEP
         if volume.id in backups:
@@ -44,7 +49,7 @@ def _free_devices(plan: RollbackPlan) -> Iterator[str]:
     yield from free[1:] if plan.server.flavor.swap else free
 
 
-def complete_disks(cloud: Cloud, plan: RollbackPlan, root: Evidence) -> None:
+def complete_disks(cloud: Cloud, plan: RollbackPlan, root: Evidence | None) -> None:
     """Enter the real devices, the IDs of new volumes and the evidence into the rows of a finished rollback."""
     attached = cloud.nova.list_attachments(plan.server.id)
     devices = {attachment.volume_id: attachment.device.removeprefix("/dev/") for attachment in attached}
@@ -53,11 +58,10 @@ def complete_disks(cloud: Cloud, plan: RollbackPlan, root: Evidence) -> None:
         if disk.action == ADD:
             disk.volume = by_backup.get(disk.backup or "")
         disk.device = devices.get(disk.volume or "", disk.device)
-        if disk.action == REBUILD:
+        if disk.action == REBUILD and root:
             disk.evidence = root.value
         elif disk.action in (OVERWRITE, ADD):
-            is_written = by_backup.get(disk.backup or "") == disk.volume
-            disk.evidence = (Evidence.CINDER if is_written else Evidence.UNTOUCHED).value
+            disk.evidence = Evidence.CINDER.value
 
 
 def warn_of_devices(plan: RollbackPlan) -> Iterator[str]:
@@ -75,14 +79,14 @@ def warn_of_devices(plan: RollbackPlan) -> Iterator[str]:
 
 def warn_of_side_effects(plan: RollbackPlan, image_properties: dict[str, str]) -> Iterator[str]:
     """Yield warnings about what changes besides the disks. `image_properties` are those of the server's image."""
-    server = plan.server
-    if plan.has_local_root and not (server.image and server.image.id == plan.target.backup.id):
+    is_rebuilt = any(disk.action == REBUILD for disk in plan.outcome.disks)
+    if is_rebuilt:
         yield (
             f"its image becomes the backup {plan.target.backup.id}. If Terraform or OpenTofu manages it, their next "
             "apply would rebuild it and erase its root disk: first add `lifecycle { ignore_changes = [image_id, "
             "image_name] }` to its resource"
         )
-    if image_properties.get("hw_firmware_type") == "uefi":
+    if image_properties.get("hw_firmware_type") == "uefi" and (is_rebuilt or not plan.has_local_root):
         yield (
             "Nova resets its UEFI variables, and no undo returns them: a guest that needs its own boot entries or "
             "enrolled keys must set them again"

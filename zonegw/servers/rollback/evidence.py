@@ -20,7 +20,6 @@ class Evidence(Enum):
     CLONE = "new clone in Ceph"
     NOVA = "Nova's report"
     CINDER = "Cinder's report"
-    UNTOUCHED = "never changed"
     MISSING = "none"
     REFUTED = "not replaced"
 

@@ -129,9 +129,11 @@ def plan_rollback(cloud: Cloud, server: Server, options: RestoreOptions, outcome
     outcome.age_s = max(0, int(cloud.now_s() - target.backup.taken_s))
     before = _state_before(server, history, target.backup)
     saved = (backup for backup in history.backups if backup.kind == BEFORE_ROLLBACK and not backup.kept)
-    earlier = next((backup for backup in saved if backup.is_root and backup.taken_s > target.backup.taken_s), None)
-    if earlier and not server.is_in_rollback:
-        outcome.notes.append(f"it was rolled back before; its state from before that is `{point_option(earlier)}`")
+    if any(backup.taken_s > target.backup.taken_s for backup in saved) and not server.is_in_rollback:
+        outcome.notes.append(
+            "it was rolled back before, or a rollback was cancelled: this rollback's undo returns to its present "
+            "state, and `zonegw server saved-states` lists the earlier ones"
+        )
     plan = RollbackPlan(server, history, outcome, target, *_read_volumes(cloud, server, before))
     _pair_volumes(plan, before, cloud.user)
     outcome.volumes = [

@@ -35,7 +35,7 @@ from zonegw.servers.rollback.saving import save_state
 from zonegw.servers.rollback.server import LockedServer
 from zonegw.servers.rollback.states import States, hold_of
 from zonegw.servers.rollback.trial import Trials
-from zonegw.servers.rollback.volumes import VolumeChanges
+from zonegw.servers.rollback.volumes import VolumeChanges, is_untouched
 
 ROLLED_BACK = "rolled back"
 UNVERIFIED = "unverified"
@@ -66,15 +66,28 @@ class Rollback:
         hold = hold_of(cloud, plan.server.id, plan.history.backups)
         saved = plan.images_of_points([self._progress.undo, self._progress.saved])
         self._states = States(cloud, hold, (backup.id for backup in plan.images), (backup.id for backup in saved))
-        self._root_evidence = Evidence.UNTOUCHED
+        self._root_evidence: Evidence | None = None
         self._has_all_disks = False
-        plan.outcome.disks = effects.list_disks(plan)
-        plan.outcome.image = self._target.id if plan.has_local_root else None
+        untouched = self._list_untouched()
+        plan.outcome.disks = effects.list_disks(plan, untouched)
+        plan.outcome.image = self._target.id if plan.has_local_root and None not in untouched else None
 
     @property
     def _is_undo(self) -> bool:
         """Whether this run undoes an unfinished rollback. It then saves no state of its own, and has no undo."""
         return self._target.id == self._progress.undo
+
+    def _list_untouched(self) -> list[str | None]:
+        """Return the disks that the undo of an unfinished rollback leaves as they are. None is a local root disk."""
+        if not self._progress.is_undone_by(self._target.id):
+            return []
+        volumes = self._plan.in_cinder.values()
+        untouched: list[str | None] = [volume.id for volume in volumes if is_untouched(volume)]
+        if not any(
+            action.action == "rebuild" for action in actions_since(self._progress.boot, self._server.read_actions())
+        ):
+            untouched.append(None)
+        return untouched
 
     def list_warnings(self) -> list[str]:
         """Return the side effects that the operator must know before and after the rollback."""
@@ -253,7 +266,9 @@ class Rollback:
             raise ServerError("one of its volumes was detached or excluded meanwhile")
         self._verify(image_ids, "its saved state")
         if self._progress.undo:
-            plan.outcome.notes.append(f"its guest ran during the rollback; what it wrote is in backup {root}")
+            plan.outcome.notes.append(
+                f"its guest ran during the rollback; to return to what it wrote: {self._command('rollback', root)}"
+            )
         else:
             self._check_undoable(root, images)
         plan.outcome.notes += [f"its saved state: {note}" for note in saved.notes if "parked" in note]
@@ -336,8 +351,6 @@ class Rollback:
         planned = self._plan.server
         server = self._server.read()
         self._plan.outcome.image = server.image.id if server.image and self._plan.has_local_root else None
-        if self._plan.has_local_root and self._root_evidence is Evidence.UNTOUCHED:
-            return list(effects.warn_of_devices(self._plan))
         warnings = self.list_warnings()
         if planned.availability_zone and server.availability_zone != planned.availability_zone:
             warnings.append(

@@ -25,6 +25,11 @@ from zonegw.servers.rollback.states import States
 _BEGUN = "begun"
 
 
+def is_untouched(volume: CinderVolume) -> bool:
+    """Return whether no unfinished rollback has begun to overwrite the volume."""
+    return ROLLED_BACK not in volume.metadata and volume.status not in ("downloading", "error")
+
+
 class VolumeChanges:
     """Changes the volumes of one plan, once `progress` has their saved state. Methods raise ServerError."""
 
@@ -52,7 +57,7 @@ class VolumeChanges:
 
     def _has_data(self, volume: CinderVolume, source: VolumePlan) -> bool:
         if self._is_undo and ROLLED_BACK not in volume.metadata:
-            return volume.status not in ("downloading", "error")
+            return is_untouched(volume)
         return volume.metadata.get(ROLLED_BACK) == self._saved and volume.image_id == source.backup.id
 
     def _is_done(self, overwrite: Overwrite) -> bool:
@@ -187,12 +192,12 @@ class VolumeChanges:
     def _revert_refused(self, before: CinderVolume, idle_status: str, error: Refused) -> None:
         """Give a volume whose overwrite Cinder has refused a usable status, and its former mark if it is untouched."""
         status = self._cinder.get_volume(before.id).status
-        is_untouched = error.is_definite and ROLLED_BACK not in before.metadata and before.status == idle_status
+        is_intact = error.is_definite and ROLLED_BACK not in before.metadata and before.status == idle_status
         # If Cinder can't look up the image, it leaves the volume `downloading`. With 400, another request may run.
         if error.status in (403, 404, 500) and status == "downloading":
-            status = idle_status if is_untouched else "error"
+            status = idle_status if is_intact else "error"
             self._cinder.reset_status("volume", before.id, status)
-        if is_untouched and status == idle_status:
+        if is_intact and status == idle_status:
             self._cinder.delete_metadata(before.id, ROLLED_BACK, self._server.token)
 
     def _await_download(self, volume: Volume) -> CinderVolume:

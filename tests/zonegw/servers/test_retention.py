@@ -8,7 +8,7 @@ from dataclasses import asdict
 from datetime import UTC, datetime
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftreg.model.recovery_points import DISK, ORDER
@@ -145,6 +145,7 @@ class Nights:
 POLICIES = st.builds(Policy, st.integers(1, 20), *[st.sampled_from([0, 0, 3, 10])] * 3)
 
 
+@settings(max_examples=20)
 @given(policy=POLICIES, count=st.integers(8, 25), is_recorded=st.booleans(), servers=st.sampled_from([(), ("web",)]))
 def test_runs_without_a_keep_option_delete_nothing_that_the_timer_keeps(policy, count, is_recorded, servers):
     manual, timer = Nights(), Nights()

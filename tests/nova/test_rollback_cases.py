@@ -66,6 +66,13 @@ def user(members):
     return members[1]
 
 
+@pytest.fixture
+def release_0_5_0(tmp_path):
+    archive = tmp_path / "old.zip"
+    subprocess.run(["git", "archive", "-o", archive, "d10d4f11", "raftreg", "zonegw"], cwd=ROOT, check=True)
+    return archive
+
+
 def build_on_volume(user, name, *data):
     root = volumes.filled(user, IMAGE)
     disks = [disk(root, boot_index=0), *map(disk, data)]
@@ -270,6 +277,22 @@ def test_with_the_advised_quota_the_undo_and_the_next_nights_work_and_saved_stat
     assert len(expire()) == 1
 
 
+def test_the_gateways_own_quota_is_checked_for_the_saved_state_and_the_next_backup(user):
+    cloud = user.cloud
+    server = user.build("web")
+    line = f"rollback web --point {night(user, 'web').id}"
+    (gateway,) = cloud.gateways(user.zone)
+    with (cloud.cluster.wiring.gateway_dir(gateway) / "zonegw.toml").open("a") as file:
+        file.write(f"\n[quotas.projects.{user.project}]\nimage_count_total = 2\n")
+    cloud.cluster.kill(gateway)
+    cloud.cluster.start_and_wait(gateway, timeout_s=machine.WAIT_MAX_S)
+    assert "too little of the project's quota image_count_total" in str(user.run(f"{line} --dry-run")["web"]["notes"])
+    night(user, "web")
+    untouched = actions(user, server)
+    assert "needs 1 of the quota image_count_total" in user.run(line, 1)["web"]["reason"]
+    assert actions(user, server) == untouched
+
+
 def test_quotas_keys_and_firmware_are_named_by_the_dry_run(members):
     user = members[0]
     secret = user.add_volume(name="secret")
@@ -368,6 +391,17 @@ def test_a_root_disk_that_nova_keeps_in_ceph_is_not_called_rolled_back(members):
     assert point.has_booted(user, "web")
     undo(user, row)
     assert fresh_report(user, "web").continues(before)
+
+
+def test_a_rebuild_in_ceph_without_a_record_of_the_earlier_clones_is_unverified(members, release_0_5_0):
+    user = members[0]
+    user.build("web")
+    point = night(user, "web")
+    line = f"rollback web --at {point.at}"
+    stepped(user, line, once_at("action rebuild", kill), RELEASE=release_0_5_0)
+    row = user.run(line, 5)["web"]
+    assert (row["result"], [disk["evidence"] for disk in row["disks"]]) == ("unverified", ["none"])
+    assert ("Terraform" in str(row["notes"]), state_of(user, "web")) == (True, RUNNING)
 
 
 def test_a_server_with_a_boot_volume_and_a_read_only_volume_is_rolled_back(user):
@@ -508,9 +542,7 @@ def test_after_a_stop_that_ends_in_error_the_server_really_runs_again(user):
 
 
 @pytest.mark.parametrize("has_local_root", [True, False])
-def test_a_rollback_that_release_0_5_0_has_left_unfinished_can_be_undone_and_finished(user, tmp_path, has_local_root):
-    release = tmp_path / "old.zip"
-    subprocess.run(["git", "archive", "-o", release, "d10d4f11", "raftreg", "zonegw"], cwd=ROOT, check=True)
+def test_a_rollback_that_0_5_0_has_left_unfinished_can_be_undone_and_finished(user, release_0_5_0, has_local_root):
     if has_local_root:
         volume = volumes.filled(user)
         user.build("app", block_device_mapping_v2=[disk(volume)])
@@ -525,7 +557,7 @@ def test_a_rollback_that_release_0_5_0_has_left_unfinished_can_be_undone_and_fin
     def leave_unfinished():
         log = []
         observe = once_at("os-reimage", kill)
-        stepped(user, line, lambda text: [log.append(text), observe(text)], RELEASE=release)
+        stepped(user, line, lambda text: [log.append(text), observe(text)], RELEASE=release_0_5_0)
         assert not holds(user)
         return re.search(r"to undo the rollback: zonegw server (rollback \S+ --at \S+) --os-cloud", "\n".join(log))[1]
 

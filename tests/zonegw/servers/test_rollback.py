@@ -5,6 +5,7 @@ from itertools import product
 import pytest
 
 from tests.harness.servers.examples import ID
+from zonegw.servers.adapters.cinder_records import Pool
 from zonegw.servers.adapters.nova_records import Action
 from zonegw.servers.model.description import is_own_tag
 from zonegw.servers.rollback.progress import SHELVED, TAGS_MAX, Progress, Situation, Step, is_expected, next_step
@@ -46,3 +47,16 @@ def test_a_server_that_cannot_be_saved_is_changed_only_if_it_has_not_run_since_i
     actions = [*reversed(later), Action("create", "req-first")]
     progress = Progress("ACTIVE", ID, ID, ID, "first")
     assert is_expected(status, progress, actions, has_local_root=status == "ERROR") == expected
+
+
+@pytest.mark.parametrize(
+    ("capabilities", "expected"),
+    [
+        ({"storage_protocol": "NFS", "vendor_name": "Open Source"}, True),
+        ({"storage_protocol": "NFS", "vendor_name": "NetApp", "netapp_is_flexgroup": "false"}, False),
+        ({"storage_protocol": "NFS", "vendor_name": "NetApp", "netapp_is_flexgroup": "true"}, True),
+        ({"storage_protocol": "ceph", "vendor_name": "Open Source"}, False),
+    ],
+)
+def test_only_an_nfs_pool_whose_snapshots_are_no_file_clones_is_an_obstacle(capabilities, expected):
+    assert Pool("host@backend#pool", capabilities).has_nfs_snapshots == expected

@@ -55,6 +55,8 @@ class Plan:
     """Keystone's default, which hardened clouds turn off. The commands of release 0.3.0 need it."""
     barbicans: bool = False
     """Whether each zone has a Barbican, which its gateways, Nova and Cinder use."""
+    ceph_on_disk: bool = False
+    """Whether Ceph stores its data on disk. In memory, it keeps as much as its volumes have ever taken at once."""
     ovn_zones: tuple[str, ...] = ()
     """The zones whose Neutron uses the ML2/OVN driver, each with its own OVN."""
 
@@ -71,7 +73,10 @@ class Cloud:
         self.base, self.logs, self.clouds_yaml = base, base / "logs", base / "clouds.yaml"
         sockets = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cloud-", dir="/tmp")))
         with_ceph = ZONES if plan.volumes else [HOME] * plan.ceph
-        self.cephs = {zone: stack.enter_context(ceph.running(base / f"ceph-{zone}")) for zone in with_ceph}
+        self.cephs = {
+            zone: stack.enter_context(ceph.running(base / f"ceph-{zone}", on_disk=plan.ceph_on_disk))
+            for zone in with_ceph
+        }
         for cluster in self.cephs.values():
             cluster.start_manager(stack)
         self.ceph = self.cephs[HOME] if plan.ceph else None

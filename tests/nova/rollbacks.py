@@ -140,7 +140,7 @@ def actions(user, server):
 
 
 def clean_up(user):
-    """Delete the project's servers and volumes. An overwritten volume takes its full size, and Ceph is in memory."""
+    """Delete the project's servers and volumes. An overwritten volume takes its full size."""
     for server in user.servers():
         delete(user.operator, server["id"])
     volumes.delete_all(user)

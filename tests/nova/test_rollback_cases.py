@@ -49,7 +49,7 @@ UNMOUNT = "import ctypes, sys; sys.exit(ctypes.CDLL(None).umount2(sys.argv[1].en
 
 @pytest.fixture(scope="module")
 def plan():
-    return Plan(volumes=True, ceph=True, barbicans=True)
+    return Plan(volumes=True, ceph=True, barbicans=True, ceph_on_disk=True)
 
 
 @pytest.fixture
@@ -284,7 +284,7 @@ def test_the_gateways_own_quota_is_checked_for_the_saved_state_and_the_next_back
     (gateway,) = cloud.gateways(user.zone)
     with (cloud.cluster.wiring.gateway_dir(gateway) / "zonegw.toml").open("a") as file:
         file.write(f"\n[quotas.projects.{user.project}]\nimage_count_total = 2\n")
-    cloud.cluster.kill(gateway)
+    cloud.cluster.stop_process(gateway)
     cloud.cluster.start_and_wait(gateway, timeout_s=machine.WAIT_MAX_S)
     assert "too little of the project's quota image_count_total" in str(user.run(f"{line} --dry-run")["web"]["notes"])
     night(user, "web")

@@ -29,7 +29,7 @@ NIGHT_SHARE = 0.08
 
 @pytest.fixture(scope="module")
 def plan():
-    return Plan(volumes=True, networks=False)
+    return Plan(volumes=True, networks=False, ceph_on_disk=True)
 
 
 @pytest.fixture

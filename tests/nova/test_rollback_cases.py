@@ -40,7 +40,7 @@ from tests.nova.rollbacks import (
 )
 from tests.nova.volumes import disk
 
-pytestmark = [NEEDS, pytest.mark.release, pytest.mark.timeout(3 * TIMEOUT_S)]
+pytestmark = [NEEDS, pytest.mark.needs("git", "nsenter"), pytest.mark.release, pytest.mark.timeout(3 * TIMEOUT_S)]
 RUNNING = "ACTIVE", False, []
 SAVED = "its state is saved"
 # The program `umount` fails in Cinder's namespace, whose /proc is of other processes.

@@ -85,7 +85,7 @@ class OtherServer(msgspec.Struct, frozen=True):
 
 
 class DeletedPoint(msgspec.Struct):
-    """A deleted recovery point. `id` is that of its root disk."""
+    """The record by which --at recognises a deleted recovery point. `id` is the ID of its root disk's backup."""
 
     id: str
     taken_us: int
@@ -230,7 +230,7 @@ class Gateway:
         return self._client.find(list[DeletedPoint], "zonegw/v1/deleted-points", "points", query=query) or []
 
     def read_clones(self, image_id: str) -> Clones:
-        """Return what this zone's Ceph shows of a backup. A gateway of release 0.5.0 shows nothing."""
+        """Return a backup's clones in this zone's Ceph. With a gateway of release 0.5.0, they are unknown."""
         return self._client.find(Clones, f"zonegw/v1/backups/{image_id}/clones") or Clones()
 
     def find_refused_size(self, image_id: str) -> RefusedSize | None:

@@ -25,7 +25,7 @@ class Evidence(Enum):
 
 
 def _read_clones(gateway: Gateway, image_id: str) -> Clones:
-    """Return what Ceph shows of the backup; nothing if Ceph or the gateway fails."""
+    """Return the backup's clones in Ceph. They are unknown if Ceph or the gateway fails."""
     with suppress(Refused):
         return gateway.read_clones(image_id)
     return Clones()

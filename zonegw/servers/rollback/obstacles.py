@@ -102,7 +102,7 @@ def _of_root_disk(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
 
 
 def _of_raw_disk(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
-    """Yield what Nova would refuse in the chosen root disk, or in the latest, which the saved state will resemble."""
+    """Yield why Nova would refuse the rebuild or its undo. The latest backup stands for the state to be saved."""
     if not plan.has_local_root or plan.target.backup.is_of_volume:
         return
     target = plan.target.backup

@@ -190,7 +190,7 @@ class VolumeChanges:
         return volume
 
     def _revert_refused(self, before: CinderVolume, idle_status: str, error: Refused) -> None:
-        """Give a volume whose overwrite Cinder has refused a usable status, and its former mark if it is untouched."""
+        """Clean up after Cinder has refused an overwrite, so that the rollback can be repeated or cancelled."""
         status = self._cinder.get_volume(before.id).status
         is_intact = error.is_definite and ROLLED_BACK not in before.metadata and before.status == idle_status
         # If Cinder can't look up the image, it leaves the volume `downloading`. With 400, another request may run.

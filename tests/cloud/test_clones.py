@@ -14,6 +14,7 @@ from tests.harness.first_cluster import GATEWAYS, small_cluster
 from tests.harness.gateway import FORMATS, until
 from tests.harness.guide import Guide
 from tests.harness.web_source import web_source
+from zonegw.raw_disks import HEAD_BYTES
 
 __all__ = ["cluster", "service"]  # fixtures
 
@@ -77,7 +78,7 @@ async def test_servers_and_volumes_are_clones_and_outlive_their_images(
         second = await to_thread(boot, nova, made)
         assert await to_thread(cinder.volume_from, second, made["id"])
         await ams.seen(made, os_hash_value=SHA512, checksum=hashlib.md5(DISK).hexdigest(), size=len(DISK))
-        assert sum(read) == len(DISK), "once, for its hashes"
+        assert sum(read) == HEAD_BYTES + len(DISK), "its start, for Nova's inspection, and once for its hashes"
 
         assert [await ams.status("DELETE", image["self"], user="root") for image in (base, made)] == [204, 204]
         if is_cut_off:

@@ -9,7 +9,7 @@ override PYTHON =
 endif
 GO = @RAFTREG_SETUP_PYTHON='$(PYTHON)' /bin/sh ops/dev/start.sh
 
-.PHONY: help run cloud test test-all test-versions coverage check docs sim chaos bench soak backup-load package up down deps lock clean
+.PHONY: help run cloud test test-all test-versions coverage check docs sim chaos defects bench soak backup-load package up down deps lock clean
 
 help:
 	@echo 'make run       demonstration: a registry and two zones, with failures and recovery (one minute)'
@@ -24,6 +24,7 @@ help:
 	@echo 'make docs      build the manual as a site with search and the full reference, in .run/docs/site'
 	@echo 'make sim       random faults on simulated clusters: SEEDS=50 BASE=0 PEERS=3|5; GROUPS=1: on the gateways of a zone'
 	@echo 'make chaos     faults on a real cluster under load, whose history is checked: TIME=60 SEED= FAULTS=kill,pause WORKLOAD=register,set; GROUPS=1: three gateways in fra; LINK=dsl|mobile|satellite|intercontinental: fra on such a link (as root); WORKLOAD=night: hundreds of transfers at once'
+	@echo 'make defects   seeded defects in a copy of the product, which make chaos must catch (about an hour); ARGS=--list describes them; ARGS=--help'
 	@echo 'make bench     speed against an earlier release, etcd, Glance and restic (65 minutes; QUICK=1: 15 minutes); ARGS=--help lists the parts'
 	@echo 'make soak      long measured runs: kills, restarts, a million images and others (ARGS: which ones; ARGS=--help lists them)'
 	@echo 'make backup-load  daily backups of many servers, with outages (ARGS=--help lists the options)'
@@ -61,6 +62,9 @@ sim:
 
 chaos:
 	$(GO) chaos $(if $(TIME),--time $(TIME)) $(if $(SEED),--seed $(SEED)) $(if $(FAULTS),--faults $(FAULTS)) $(if $(WORKLOAD),--workload $(WORKLOAD)) $(if $(GROUPS),--groups fra) $(if $(LINK),--link $(LINK)) $(ARGS)
+
+defects:
+	$(GO) defects $(ARGS)
 
 bench:
 	$(GO) bench $(ARGS) $(if $(QUICK),--quick)

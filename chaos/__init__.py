@@ -2,6 +2,8 @@
 
 night         the "busy night": hundreds of concurrent transfers at a group whose leader fails
 dedup         deduplicated and replicated backups: a run with its own cluster, clients and faults
+defects       seeded defects of the product, and the command that shows which run catches each
+publish       prints the results of a run, and writes its report
 scenarios     one run of the suite: cluster, clients, faults, healing, checks
 faults        ways to break a running cluster
 workloads     clients that send requests during the faults

@@ -1,10 +1,12 @@
 """`make chaos TIME=60 SEED= FAULTS= WORKLOAD= GROUPS= LINK=`: break a real cluster under load, heal and check it.
 
-FAULTS and WORKLOAD are comma-separated lists; the default is everything that can run. The last line is the verdict.
+FAULTS and WORKLOAD are comma-separated lists. A default run has neither: it exercises a failover, a lost quorum, a
+partitioned zone and a killed gateway under all workloads, and then random faults. The last line is the verdict.
 WORKLOAD=night is a run of its own: hundreds of transfers at once at three gateways, whose leader fails.
 So is WORKLOAD=dedup: kills, power loss and partitions while backups are deduplicated, replicated and collected.
 LINK puts the last zone behind a packet-level link, on which it must catch up in time. That needs root.
-Exit status: 0 no violation, 1 violations or undecided checks, 2 wrong usage, 3 the run could not be completed.
+Exit status: 0 no violation, 1 violations or undecided checks, 2 wrong usage, 3 the run could not be completed,
+4 a default run is inconclusive, because it missed a core situation or guarantee.
 """
 
 from __future__ import annotations
@@ -12,13 +14,10 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
-import os
-import platform
 import secrets
 import signal
 import sys
 import time
-from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -26,10 +25,7 @@ from pathlib import Path
 from rich.console import Console
 from rich.progress import BarColumn, Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
 
-from chaos.checker.results import PASS, overall
-from chaos.checker.validators.catch_up import describe
-from chaos.checker.validators.night import figures
-from chaos.checkout import RUN_DIR, commit
+from chaos.checkout import RUN_DIR
 from chaos.cluster import environment
 from chaos.cluster.state_file import ClusterError
 from chaos.cluster.under_test import ClusterUnderTest, Shape
@@ -42,16 +38,14 @@ from chaos.faults.known import FAULTS, faults
 from chaos.names import UnknownName, select_by_name
 from chaos.night import scenario as night
 from chaos.night.cluster import SHAPE
-from chaos.report.page import Facts, page, table
-from chaos.scenarios import Plan, RunResult, run, tidy
+from chaos.publish import publish
+from chaos.scenarios import Plan, RunResult, check_incomplete, run
 from chaos.workloads.known import WORKLOADS, workloads
 from chaos.workloads.restricted import Restricted
 from raftreg.cli.connection import count
 
 DEFAULT_TIME_S = 60.0
-REPORT_FILE = "report.html"
-KEPT = 0
-BROKEN = 1
+_DEFAULT_SHAPE = "--peers 3 --observers 1 --zones ams,fra"
 USAGE = 2
 NOT_MADE = 3
 
@@ -72,9 +66,11 @@ def main(arguments: Sequence[str]) -> int:
             ran = asyncio.run(_with_progress(plan, load))
     except (ClusterError, TimeoutError, asyncio.CancelledError) as error:
         print(f"the chaos run could not be completed: {type(error).__name__} {error}")
+        if not isinstance(error, asyncio.CancelledError) and (violated := check_incomplete(plan)):
+            return publish(violated, command_of(plan, load))
         print(f"verdict: none; to repeat: {command_of(plan, load)}")
         return NOT_MADE
-    return _print_results(ran, command_of(plan, load))
+    return publish(ran, command_of(plan, load))
 
 
 def _parse_plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
@@ -158,6 +154,7 @@ def _parse_plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
         workloads=() if is_night or is_dedup else workloads(_split_names(options.workload)),
         shape=Shape(options.peers, options.observers, tuple(zones), tuple(groups), options.cut_off, options.link),
         each_once=options.each_once,
+        is_default=not (options.faults or options.workload or options.cut_off or options.link),
     )
     if options.restricted:
         if is_night or is_dedup or len(zones) < 2:
@@ -216,49 +213,6 @@ async def _with_progress(plan: Plan, load: night.Load | None) -> RunResult:
         )
 
 
-def _print_results(ran: RunResult, command: str) -> int:
-    """Print the results, write the HTML report and clean up the run's directory. Return the exit status."""
-    acknowledged = sum(operation.acknowledged for operation in ran.operations)
-    print(f"{len(ran.operations)} operations, {acknowledged} acknowledged; {len(ran.faults)} faults; {ran.proxy}")
-    for reason in dict.fromkeys(ran.left_out.values()):
-        names = [name for name, why in ran.left_out.items() if why == reason]
-        print(f"faults left out because {reason}: {', '.join(names)}")
-    Console().print(table(ran.checks))
-    for check in ran.checks:
-        for sentence in [*(violation.sentence for violation in check.shown), *check.unknown]:
-            print(f"{check.name}: {sentence}")
-    measured = figures(ran.operations, ran.evidence.night) if ran.evidence.night else {}
-    for catch_up in ran.evidence.catch_ups:
-        measured[f"link {ran.plan.shape.link}"] = describe(catch_up)
-    for subject, text in measured.items():
-        print(f"{subject}: {text}")
-    report = ran.plan.directory / REPORT_FILE
-    report.write_text(page(ran.checks, ran.operations, _facts(ran, command, measured)), encoding="utf-8")
-    print(f"report: {report}")
-    tidy(ran)
-    result = overall(ran.checks)
-    if result != PASS:
-        print(f"to repeat: {command}")
-    print(f"verdict: {result}")
-    return KEPT if result == PASS else BROKEN
-
-
-def _facts(ran: RunResult, command: str, measured: dict[str, str]) -> Facts:
-    shape = ran.plan.shape
-    details = {
-        "cluster": f"{shape.peers} peers, {shape.observers} observers, zones {', '.join(shape.zones)}",
-        "zones with three gateways": ", ".join(shape.groups) or "none",
-        "links through": ran.proxy,
-        "workloads": ", ".join(workload.name for workload in ran.plan.workloads) or night.NAME,
-        **measured,
-        "faults": ", ".join(f"{name} {count}" for name, count in Counter(fault.name for fault in ran.faults).items()),
-        "left out": "; ".join(f"{name}: {reason}" for name, reason in ran.left_out.items()) or "nothing",
-        "Python": platform.python_version(),
-        "machine": f"{platform.system()} {platform.release()}, {os.cpu_count()} cores",
-    }
-    return Facts(ran.plan.seed, command, commit(), ran.plan.directory.name.split("-")[0], details)
-
-
 def command_of(plan: Plan, load: night.Load | None = None) -> str:
     """Return the command that repeats a run: the same faults in the same order, and the same choices of the clients."""
     named = ",".join(fault.name for fault in plan.faults)
@@ -275,7 +229,9 @@ def command_of(plan: Plan, load: night.Load | None = None) -> str:
     if Dedup in plan.workloads:
         shape = ""
     shape += " --each-once" if plan.each_once else ""
-    return f'make chaos TIME={plan.time_s:g} SEED={plan.seed} FAULTS={named} WORKLOAD={work} ARGS="{shape}"'
+    chosen = "" if plan.is_default else f" FAULTS={named} WORKLOAD={work}"
+    options = "" if shape == _DEFAULT_SHAPE else f' ARGS="{shape}"'
+    return f"make chaos TIME={plan.time_s:g} SEED={plan.seed}{chosen}{options}"
 
 
 if __name__ == "__main__":

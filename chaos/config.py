@@ -22,6 +22,8 @@ FLAP_CUTS_MAX = 10_000
 # One event is a line of a few hundred bytes; a run of the demo has a few thousand.
 HISTORY_EVENTS_MAX = 5_000_000
 HISTORY_LINE_BYTES_MAX = 1024 * 1024
+# The start of an error message says enough to understand a failed request.
+HISTORY_MESSAGE_CHARACTERS_MAX = 200
 # All violations are counted, but only as many descriptions are kept as fit on a screen.
 PROBLEMS_SHOWN_MAX = 20
 # The size limit of the linearizability search for one image. Twelve clients whose writes return no version make 2^12
@@ -47,7 +49,7 @@ CLAIM_ROUNDING_S = 0.001
 # A report stays below a few megabytes, however long the run was.
 REPORT_BUCKETS_MAX = 240
 REPORT_BUCKET_MIN_S = 0.1
-REPORT_CLIENTS_MAX = 40
+REPORT_CLIENTS_MAX = 64
 REPORT_FAULTS_MAX = 200
 REPORT_VIOLATIONS_MAX = 5
 REPORT_VALUE_CHARACTERS_MAX = 400
@@ -81,6 +83,8 @@ FAULT_CLOCK_OFFSETS_S = (-3600, -30, 30, 3600)
 FAULT_CLOCK_AHEAD_DAYS = (2, 30, 400)
 # Enough space for a run's LMDB environment. The disk's image file only grows by what is written.
 SMALL_DISK_BYTES = 1024 * 1024 * 1024
+# Enough space for the image data of a long run too.
+POWER_LOSS_DISK_BYTES = 8 * 1024 * 1024 * 1024
 # Enough to test whether a small disk can be mounted.
 SMALL_DISK_BYTES_MIN = 8 * 1024 * 1024
 # Free space on a "full" disk: half of what peers and gateways keep free (limits.disk_reserve_bytes), or none.
@@ -90,6 +94,10 @@ BANDWIDTH_KIB_PER_S_MIN = 1
 BANDWIDTH_KIB_PER_S_MAX = 1024 * 1024
 # Even on a busy machine, a cluster recovers much sooner. A cluster that takes longer is reported.
 RECOVERY_MAX_S = 60.0
+# The share of a default run's time that random faults get at least, however long the core situations took.
+RANDOM_FAULTS_SHARE_MIN = 1 / 3
+# After a violation, zones get only this long to drain, because the run has failed anyway.
+DRAIN_AFTER_VIOLATION_MAX_S = 20.0
 # Time for the end of a run: the last fault heals, clients end, queues drain, states are read and compared.
 GRACE_S = 480.0
 # The part of GRACE_S in which zones drain their queues. Writes of one image are sent in separate batches.
@@ -98,6 +106,8 @@ DRAIN_MAX_S = 180.0
 BACKLOG_BACKUPS = 300
 # The most time that these backups may add to a run. The checker's limit is lower.
 BACKLOG_MAX_S = 900.0
+# The most time that the core situations may add to a run. They take about 25 s on two idle cores.
+CORE_MAX_S = 300.0
 # One round of all faults takes up to ten minutes on two idle cores.
 ROUND_MAX_S = 1200.0
 # The interval for polling the status of a cluster's processes.

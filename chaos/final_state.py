@@ -51,7 +51,7 @@ async def read(site: RunContext, troubles: list[str]) -> Evidence:
 
 
 async def _read_group(site: RunContext, zone: str, registry: Sequence[Image]) -> GroupEvidence:
-    """Read a group's final state: its files and parked writes, and what each gateway serves without the balancer."""
+    """Read a group's final state: its files, and what each gateway serves without the balancer."""
     cluster = site.cluster
     group = site.cluster.groups[zone]
     evidence: GroupEvidence = {
@@ -61,7 +61,6 @@ async def _read_group(site: RunContext, zone: str, registry: Sequence[Image]) ->
         "downloads": {},
         "sessions_lost": 0,
         "files": await asyncio.to_thread(_settled_files, group, zone, registry, cluster.shared_dir),
-        "parked": await asyncio.to_thread(cluster.parked_at, group.gateway),
     }
 
     async def read_gateway(peer: str) -> None:

@@ -16,10 +16,19 @@ from typing import Any
 
 from chaos import backlog, config, final_state
 from chaos.checker import history
-from chaos.checker.checks import EVIDENCE_FILE, FINAL_STATE, HISTORY_FILE, Evidence, check_run
-from chaos.checker.history import History, Operation
-from chaos.checker.results import PASS, Check, overall
+from chaos.checker.checks import (
+    FINAL_STATE,
+    HISTORY_FILE,
+    Evidence,
+    check_history,
+    check_run,
+    verdict_of,
+)
+from chaos.checker.history import FAULTS_PROCESS, History, Operation
+from chaos.checker.results import FAIL, PASS, Check, overall
 from chaos.checker.validators.catch_up import CatchUp
+from chaos.checker.validators.milestones import EXERCISED
+from chaos.checker.verdict import Verdict
 from chaos.cluster.processes import ProcessError
 from chaos.cluster.state_file import ClusterError
 from chaos.cluster.under_test import ClusterUnderTest, Shape
@@ -27,6 +36,7 @@ from chaos.cluster.wan.profiles import FAST
 from chaos.cluster.wan.zone import RemoteZone
 from chaos.faults.fault import Fault
 from chaos.faults.sequence import FaultSequence, HealingFailed, Injected
+from chaos.faults.situations import CORE_SITUATIONS
 from chaos.workloads import nova_backups
 from chaos.workloads.images_api import ImagesApiError
 from chaos.workloads.nova_backups import NovaBackup
@@ -34,13 +44,17 @@ from chaos.workloads.workload import RunContext, Workload
 from raftreg.errors import RegistryError
 
 FAULTS_FILE = "faults.jsonl"
+CLUSTER_DIRECTORY = "cluster"
+LOGS_DIRECTORY = "logs"
+_RANDOM_FAULTS = "random faults"
 
 
 @dataclass
 class Plan:
     """The parameters of a chaos run. Faults are injected for `time_s`.
 
-    With `each_once`, faults continue for up to ROUND_MAX_S more until each was injected.
+    With `each_once`, faults continue for up to ROUND_MAX_S more until each was injected. A run that `is_default` has
+    all faults and workloads, and begins with the core situations.
     """
 
     directory: Path
@@ -50,12 +64,20 @@ class Plan:
     workloads: Sequence[type[Workload]]
     shape: Shape = field(default_factory=Shape)
     each_once: bool = False
+    is_default: bool = False
 
     @property
     def longest_s(self) -> float:
         """The time limit of the run, without starting and stopping the cluster."""
         backlog_s = config.BACKLOG_MAX_S if self.shape.link else 0.0
-        return self.time_s + config.GRACE_S + backlog_s + (config.ROUND_MAX_S if self.each_once else 0.0)
+        round_s = config.ROUND_MAX_S if self.each_once else 0.0
+        core_s = config.CORE_MAX_S if self.is_default else 0.0
+        return self.time_s + config.GRACE_S + backlog_s + round_s + core_s
+
+    @property
+    def situations(self) -> list[str]:
+        """The names of the situations that the run must exercise."""
+        return [*(situation.name for situation in CORE_SITUATIONS), _RANDOM_FAULTS] if self.is_default else []
 
 
 @dataclass
@@ -69,6 +91,10 @@ class RunResult:
     checks: list[Check]
     evidence: Evidence
     left_out: dict[str, str]
+
+    @property
+    def verdict(self) -> Verdict:
+        return verdict_of(self.checks, self.operations, self.evidence)
 
 
 ProgressCallback = Callable[[str, float], None]
@@ -89,7 +115,7 @@ async def run(
     block = config.ID_BLOCK_CUT_OFF if plan.shape.cut_off else config.ID_BLOCK
     limits = {"id_block_min": block, "runway_h": config.ID_RUNWAY_H, "deletions_look_s": config.DELETIONS_POLL_S}
     cluster = made_by(
-        plan.directory / "cluster",
+        plan.directory / CLUSTER_DIRECTORY,
         replace(plan.shape, by_name=any(fault.needs_names for fault in plan.faults)),
         gateway_limits=limits,
         wan_seed=plan.seed,
@@ -107,11 +133,26 @@ async def run(
         await asyncio.to_thread(cluster.stop)
 
 
+def check_incomplete(plan: Plan) -> RunResult | None:
+    """Check the history of a run that could not be completed. Return its result if it has a violation.
+
+    The parked writes are unknown, so the check of clients' own writes is left out.
+    """
+    path = plan.directory / HISTORY_FILE
+    if not path.exists():
+        return None
+    operations = history.read(path)
+    checks = [replace(check, is_partial=True) for check in check_history(operations, None)]
+    if overall(checks) != FAIL:
+        return None
+    return RunResult(plan, "a proxy", operations, [], checks, Evidence(situations=plan.situations), {})
+
+
 def tidy(ran: RunResult) -> None:
     """Clean up after a run: move the logs to the run's directory, and delete the cluster's data if the run passed."""
-    base = ran.plan.directory / "cluster"
-    (base / "logs").rename(ran.plan.directory / "logs")
-    if overall(ran.checks) == PASS:
+    base = ran.plan.directory / CLUSTER_DIRECTORY
+    (base / LOGS_DIRECTORY).rename(ran.plan.directory / LOGS_DIRECTORY)
+    if ran.verdict.result == PASS:
         shutil.rmtree(base)
 
 
@@ -128,32 +169,31 @@ async def _run(plan: Plan, cluster: ClusterUnderTest, report_progress: ProgressC
         report_progress(activity, plan.time_s - max(0.0, until - time.monotonic()))
 
     sequence = FaultSequence(site, fitting, plan.directory / FAULTS_FILE, progress)
-    troubles = await _run_clients(
-        site, workloads, sequence.run(until, each_once=plan.each_once, cut_off=plan.shape.cut_off)
-    )
+    troubles = await _run_clients(site, workloads, _inject_faults(plan, site, sequence, until))
     report_progress("draining", plan.time_s)
     troubles += sequence.troubles
     troubles += await asyncio.to_thread(cluster.heal_all)
     backups: list[NovaBackup] = []
     catch_ups: list[CatchUp] = []
-    if plan.shape.link:
-        report_progress(f"catching up on the link {plan.shape.link}", plan.time_s)
-        backups = nova_backups.generate(config.BACKLOG_BACKUPS, site.chance("backlog"))
-        zone = RemoteZone(cluster, plan.shape.zones[-1])
-        await record_failure("the backlog", _catch_up(zone, backups, catch_ups), troubles)
-    troubles += await asyncio.to_thread(cluster.settle, config.DRAIN_MAX_S)
-    for workload in workloads:
-        report_progress(f"finishing the workload {workload.name}", plan.time_s)
-        await record_failure(f"finishing the workload {workload.name}", workload.finish(site), troubles)
-    if not troubles:  # the end of a workload may have written
-        troubles += await asyncio.to_thread(cluster.settle, config.DRAIN_MAX_S)
+    if sequence.is_stopped:
+        is_settled = not await asyncio.to_thread(cluster.settle, config.DRAIN_AFTER_VIOLATION_MAX_S)
+    else:
+        if plan.shape.link:
+            report_progress(f"catching up on the link {plan.shape.link}", plan.time_s)
+            backups = nova_backups.generate(config.BACKLOG_BACKUPS, site.chance("backlog"))
+            zone = RemoteZone(cluster, plan.shape.zones[-1])
+            await record_failure("the backlog", _catch_up(zone, backups, catch_ups), troubles)
+        is_settled = await _finish(site, workloads, troubles, lambda activity: report_progress(activity, plan.time_s))
     report_progress("reading the final state", plan.time_s)
     with contextlib.closing(site.history):
+        lagging = [] if is_settled else await asyncio.to_thread(cluster.lagging)
         evidence = await read_evidence(site, troubles)
         evidence.known += [backup.uuid for backup in backups]
         evidence.catch_ups = catch_ups
+        evidence.lagging = lagging
+        evidence.situations = plan.situations
         site.history.ok(site.history.invoke("suite", FINAL_STATE))
-        for workload in workloads:
+        for workload in workloads if is_settled and not sequence.is_stopped else ():
             report_progress(f"the destructive phase of {workload.name}", plan.time_s)
             await record_failure(f"the destructive phase of {workload.name}", workload.destroy(site), evidence.troubles)
     evidence.save(plan.directory)
@@ -162,6 +202,42 @@ async def _run(plan: Plan, cluster: ClusterUnderTest, report_progress: ProgressC
     checks = await asyncio.to_thread(check_run, operations, evidence)
     intermediaries = " and ".join([cluster.proxy, *{group.balancer.kind for group in cluster.groups.values()}])
     return RunResult(plan, intermediaries, operations, sequence.injected, checks, evidence, left_out)
+
+
+async def _inject_faults(plan: Plan, site: RunContext, sequence: FaultSequence, until: float) -> None:
+    """Inject the run's faults. A default run begins with the core situations, and ends if they show a violation."""
+    if plan.is_default:
+        await sequence.run_situations(CORE_SITUATIONS)
+        if sequence.is_stopped or await asyncio.to_thread(_has_violation, site):
+            sequence.stop()
+            return
+        until = max(until, time.monotonic() + config.RANDOM_FAULTS_SHARE_MIN * plan.time_s)
+    await sequence.run(until, each_once=plan.each_once, cut_off=plan.shape.cut_off)
+    if plan.is_default and not sequence.is_stopped:
+        site.history.ok(site.history.invoke(FAULTS_PROCESS, EXERCISED, situation=_RANDOM_FAULTS))
+
+
+def _has_violation(site: RunContext) -> bool:
+    """Return whether the history so far shows a violation."""
+    operations = history.read(site.history.path)
+    return overall(check_history(operations, site.cluster.parked())) == FAIL
+
+
+async def _finish(
+    site: RunContext, workloads: Sequence[Workload], troubles: list[str], progress: Callable[[str], None]
+) -> bool:
+    """Wait until the zones have drained, and run the workloads' final requests. Return whether the cluster has
+    settled, and add to `troubles` what has failed.
+    """
+    unsettled = await asyncio.to_thread(site.cluster.settle, config.DRAIN_MAX_S)
+    if not unsettled:
+        for workload in workloads:
+            progress(f"finishing the workload {workload.name}")
+            await record_failure(f"finishing the workload {workload.name}", workload.finish(site), troubles)
+        # The end of a workload may have written.
+        unsettled = await asyncio.to_thread(site.cluster.settle, config.DRAIN_MAX_S)
+    troubles += unsettled
+    return not unsettled
 
 
 async def _catch_up(zone: RemoteZone, backups: Sequence[NovaBackup], catch_ups: list[CatchUp]) -> None:
@@ -240,6 +316,3 @@ def fitting_faults(plan: Plan, cluster: ClusterUnderTest) -> tuple[list[type[Fau
         else:
             left_out[kind.name] = reason
     return fitting, left_out
-
-
-__all__ = ["EVIDENCE_FILE", "FAULTS_FILE", "HISTORY_FILE", "Plan", "RunResult", "fitting_faults", "run", "tidy"]

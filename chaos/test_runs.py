@@ -74,7 +74,7 @@ def test_a_fault_heals_what_it_broke(request: pytest.FixtureRequest, kind: type[
 @pytest.mark.parametrize("names", GROUPS, ids="+".join)
 @ON_A_CLUSTER
 @pytest.mark.release
-def test_every_basic_fault_once_leaves_all_promises_kept(tmp_path: Path, names: tuple[str, ...]) -> None:
+def test_every_basic_fault_once_violates_no_guarantee(tmp_path: Path, names: tuple[str, ...]) -> None:
     seed = int(os.environ.get("SEED") or 1)
     plan = Plan(tmp_path / "run", seed, 1.0, faults(BASIC), workloads(names), each_once=True)
     ran = asyncio.run(run(plan))
@@ -102,7 +102,7 @@ def test_a_group_that_is_cut_off_loses_nothing_with_its_leaders(tmp_path: Path) 
     broken = [violation.sentence for check in ran.checks for violation in check.shown]
     assert overall(ran.checks) == PASS, f"seed {seed}: {broken}"
     assert {fault.name for fault in ran.faults} == set(names)
-    assert all(check.verified for check in ran.checks if check.promise == "data")
+    assert all(check.verified for check in ran.checks if check.guarantee == "P10")
     done = {operation.asked.get("staged", operation.kind) for operation in ran.operations if operation.acknowledged}
     assert done >= {"create", "upload", "stage", "import", "update", "delete", "download"}
 

@@ -5,7 +5,7 @@ The input is a history, the registry's images and the zones' listings. These kin
 
     create    uuid, gateway -> number              an image was created (`write`: a register, see models)
     upload    uuid, sha512, size                   its data were stored
-    download  uuid -> sha512, size                 its data were read
+    download  uuid, final -> sha512, size          its data were read; `final`: after healing and draining
     update    uuid, set: {attribute: value} -> version
     delete    uuid
     allocate  -> first, last                       image numbers without an image
@@ -85,9 +85,11 @@ def _check_presence(
         result.unknown += bool(history.possible("create")) and not history.created
         result.in_registry += history.created and history.uuid in rows
         if history.must_exist and history.uuid not in rows and history.uuid not in parked_creates:
-            result.reject("lost", f"lost: image {history.uuid} was acknowledged, but the registry does not have it")
+            sentence = f"lost: image {history.uuid} was acknowledged, but the registry does not have it at the end"
+            result.reject_lost(sentence, history.acknowledged("create")[0])
         if history.acknowledged("delete") and history.uuid in rows and history.uuid not in parked_deletes:
-            result.reject("other", f"not deleted: image {history.uuid} exists after its acknowledged deletion")
+            sentence = f"not deleted: the registry has image {history.uuid} after its acknowledged deletion"
+            result.reject_lost(sentence, history.acknowledged("delete")[0])
 
 
 def _check_phantoms(
@@ -98,7 +100,8 @@ def _check_phantoms(
         history = histories.get(uuid)
         if history is None or not (history.possible("create") or history.possible("write")):
             reason = "no client created it" if history is None else "its create was refused"
-            result.reject("phantoms", f"phantom: image {uuid} is in the registry, but {reason}")
+            refused = history.by_kind.get("create", []) if history else []
+            result.reject("phantoms", f"phantom: image {uuid} is in the registry, but {reason}", *refused[:1])
 
 
 def _check_zone(
@@ -122,7 +125,11 @@ def _check_zone(
     for history in histories.values():
         is_global = history.uuid in rows or history.uuid not in parked_creates
         if history.must_exist and is_global and history.uuid not in listed:
-            result.reject("missing_in_zones", f"image {history.uuid} was acknowledged, but {zone} does not list it")
+            at_registry = "has" if history.uuid in rows else "lacks"
+            sentence = (
+                f"image {history.uuid} was acknowledged, but {zone} does not list it; the registry {at_registry} it"
+            )
+            result.reject("missing_in_zones", sentence, history.acknowledged("create")[0])
         elif (
             history.uuid in listed
             and history.uuid in rows
@@ -130,6 +137,5 @@ def _check_zone(
         ):
             in_zone = number_of(listed[history.uuid])
             in_registry = number_of(rows[history.uuid])
-            result.reject(
-                "other", f"image {history.uuid} is number {in_zone} in {zone} and {in_registry} in the registry"
-            )
+            sentence = f"image {history.uuid} is number {in_zone} in {zone} and {in_registry} in the registry"
+            result.reject("renumbered", sentence, *history.acknowledged("create"))

@@ -15,11 +15,13 @@ modules of the checker list those that they use.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import threading
 import time
-from collections.abc import Iterable
+from collections import deque
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -31,6 +33,10 @@ OK = "ok"
 FAIL = "fail"
 INFO = "info"
 COMPLETIONS = (OK, FAIL, INFO)
+
+# The process of all operations that record faults, and the kind of those that describe one step of a fault.
+FAULTS_PROCESS = "faults"
+STEP = "step"
 
 
 class BadHistory(Exception):
@@ -62,6 +68,18 @@ class Operation:
         """Whether the operation succeeded or may have succeeded."""
         return self.outcome != FAIL
 
+    @property
+    def ended(self) -> float:
+        """When the client learned the outcome or gave up; the time of invocation if neither is known."""
+        if self.outcome == INFO:
+            return float(self.answered.get("gave_up", self.invoked))
+        return self.completed
+
+    @property
+    def is_at_zone(self) -> bool:
+        """Whether the request went to a zone's Images API, and not directly to the registry."""
+        return "gateway" in self.asked or self.kind == "upload"
+
     def precedes(self, other: Operation) -> bool:
         """Return whether this operation completed before `other` was invoked."""
         return self.completed < other.invoked
@@ -80,14 +98,15 @@ class History:
         self._lock = threading.Lock()
         self._events = 0
         self._last = 0
-        self._open: set[int] = set()
+        self._open: dict[int, Operation] = {}
+        self._watchers: list[deque[Operation]] = []
 
     def invoke(self, process: str, kind: str, **values: Any) -> int:
         """Record the beginning of an operation; returns its number."""
         with self._lock:
             self._last += 1
-            self._open.add(self._last)
-            self._write({"type": INVOKE, "operation": self._last, "process": process, "kind": kind, "values": values})
+            event = {"type": INVOKE, "operation": self._last, "process": process, "kind": kind, "values": values}
+            self._open[self._last] = Operation(self._last, process, kind, self._write(event), values)
             return self._last
 
     def ok(self, operation: int, **values: Any) -> None:
@@ -102,6 +121,18 @@ class History:
         """Record that the operation's outcome is unknown: it may have taken effect."""
         self._complete(INFO, operation, values)
 
+    @contextlib.contextmanager
+    def watching(self) -> Iterator[deque[Operation]]:
+        """Yield a queue to which each operation is appended that completes during the block."""
+        completed = deque[Operation]()
+        with self._lock:
+            self._watchers.append(completed)
+        try:
+            yield completed
+        finally:
+            with self._lock:
+                self._watchers = [watcher for watcher in self._watchers if watcher is not completed]
+
     def close(self) -> None:
         """Sync and close the file. Open operations keep an unknown outcome."""
         with self._lock:
@@ -112,14 +143,20 @@ class History:
         with self._lock:
             if operation not in self._open:
                 raise BadHistory(f"operation {operation} was not invoked, or is already completed")
-            self._open.remove(operation)
-            self._write({"type": kind, "operation": operation, "values": values})
+            completed = self._open.pop(operation)
+            completed_at = self._write({"type": kind, "operation": operation, "values": values})
+            _set_outcome(completed, kind, values, completed_at)
+            for watcher in self._watchers:
+                watcher.append(completed)
 
-    def _write(self, event: dict[str, Any]) -> None:
+    def _write(self, event: dict[str, Any]) -> float:
+        """Write an event with the current time, and return that time."""
         self._events += 1
         if self._events > config.HISTORY_EVENTS_MAX:
             raise BadHistory(f"{self.path} has {config.HISTORY_EVENTS_MAX} events, which is the limit; start a new one")
-        self._file.write(json.dumps(event | {"time": time.monotonic()}).encode() + b"\n")
+        now = time.monotonic()
+        self._file.write(json.dumps(event | {"time": now}).encode() + b"\n")
+        return now
 
 
 def read(path: Path) -> list[Operation]:
@@ -159,8 +196,11 @@ def _add_event(event: dict[str, Any], operations: dict[int, Operation], done: se
     if number not in operations or number in done:
         raise BadHistory(f"operation {number} is completed without an invocation, or twice")
     done.add(number)
-    operation = operations[number]
-    operation.outcome = kind
+    _set_outcome(operations[number], kind, values, float(event["time"]))
+
+
+def _set_outcome(operation: Operation, outcome: str, values: dict[str, Any], at: float) -> None:
+    operation.outcome = outcome
     operation.answered = values
-    if kind != INFO:
-        operation.completed = float(event["time"])
+    if outcome != INFO:
+        operation.completed = at

@@ -29,14 +29,17 @@ from chaos.checker.models import Model, State
 LINEARIZABLE = "linearizable"
 VIOLATION = "violation"
 UNKNOWN = "unknown"
+# Values that only describe how a request went.
+_WITHOUT_EFFECT = ("peer", "gave_up", "message")
 
 
 @dataclass(frozen=True)
 class Finding:
     """The result of the linearizability check for one key, such as an image.
 
-    For a violation, `operations` ends with the operation whose response can't be explained, after concurrent and recent
-    operations as context. `states` are the states that were possible before that operation.
+    For a violation, `operations` ends with the operation whose response can't be explained. If `is_pair`, one other
+    operation contradicts it. Otherwise the others are the concurrent and recent operations, and `states` are the states
+    that were possible before the last one.
     """
 
     key: Hashable
@@ -44,6 +47,7 @@ class Finding:
     checked: int
     operations: Sequence[Operation] = ()
     states: Sequence[State] = ()
+    is_pair: bool = False
 
     def sentence(self) -> str:
         """Describe the finding in one sentence for the report."""
@@ -55,11 +59,17 @@ class Finding:
                 "use fewer clients"
             )
         last = self.operations[-1]
+        if self.is_pair:
+            other = self.operations[0]
+            order = "the earlier" if other.precedes(last) else "the concurrent"
+            return f"{self.key}: {_describe(last)}, which contradicts {order} {_describe(other)}"
         possible = " or ".join(str(state) for state in self.states[: config.STATES_SHOWN_MAX])
-        return (
-            f"{self.key}: {last.kind} (operation {last.number} of {last.process}) returned {last.answered}, "
-            f"but only {possible} was possible before it"
-        )
+        return f"{self.key}: {_describe(last)}, but only {possible} was possible before it"
+
+
+def _describe(operation: Operation) -> str:
+    shown = {name: value for name, value in operation.answered.items() if name != "committed"}
+    return f"{operation.kind} (operation {operation.number} of {operation.process}) that returned {shown}"
 
 
 @dataclass
@@ -98,8 +108,33 @@ def check_one(key: Hashable, operations: Sequence[Operation], model: Model) -> F
             if search.exhausted:
                 return Finding(key, UNKNOWN, len(relevant))
             window = [originals[shown.number] for shown in (*search.window(operation), operation)]
-            return Finding(key, VIOLATION, len(relevant), window, search.states())
+            pair = _find_pair(window, relevant, model)
+            return Finding(key, VIOLATION, len(relevant), pair or window, search.states(), is_pair=bool(pair))
     return Finding(key, LINEARIZABLE, len(relevant))
+
+
+def _find_pair(suspects: Sequence[Operation], operations: Sequence[Operation], model: Model) -> list[Operation]:
+    """Return an operation and one of the `suspects` whose responses contradict each other, whatever else has happened.
+
+    The result is empty if no two operations do. Later suspects are tried first, and writes before reads.
+    """
+    acknowledged = [operation for operation in operations if operation.acknowledged]
+    acknowledged.sort(key=lambda operation: (model.reads(operation), operation.completed))
+    for suspect in reversed(suspects):
+        if not suspect.acknowledged:
+            continue
+        for other in acknowledged:
+            if other is suspect or not _rules_out(other, suspect, model):
+                continue
+            if other.precedes(suspect) or (not suspect.precedes(other) and _rules_out(suspect, other, model)):
+                return [other, suspect]
+    return []
+
+
+def _rules_out(first: Operation, second: Operation, model: Model) -> bool:
+    """Return whether the response of `second` is impossible at any time after `first` has taken effect."""
+    state = model.state_after(first)
+    return state is not None and model.excluded(state, second)
 
 
 def _events(operations: Iterable[Operation]) -> Iterable[tuple[float, bool, int, Operation]]:
@@ -118,7 +153,11 @@ def _effect(operation: Operation) -> str:
 
     The search treats operations of unknown outcome with equal keys as interchangeable.
     """
-    return repr((operation.kind, sorted(operation.asked.items()), sorted(operation.answered.items())))
+    asked, answered = (
+        sorted((name, value) for name, value in values.items() if name not in _WITHOUT_EFFECT)
+        for values in (operation.asked, operation.answered)
+    )
+    return repr((operation.kind, asked, answered))
 
 
 Configuration = tuple[Any, int]

@@ -42,6 +42,12 @@ class Model(Protocol):
         """
         ...
 
+    def state_after(self, operation: Operation) -> State | None:
+        """Return the state after an acknowledged operation, as far as `excluded` needs it; None if its response doesn't
+        show that.
+        """
+        ...
+
     def reads(self, operation: Operation) -> bool:
         """Return whether the operation never changes the state."""
         ...
@@ -94,6 +100,10 @@ class Register:
             return version is not None and version < state.version
         base_is_outdated = operation.kind == "cas" and operation.asked["base"] < state.version
         return base_is_outdated or (version is not None and version <= state.version)
+
+    def state_after(self, operation: Operation) -> Value | None:
+        version = operation.answered.get("version")
+        return None if version is None else Value(version, operation.value("value"))
 
     def learn(self, operations: Sequence[Operation]) -> list[Operation]:
         writers = Counter(operation.asked.get("value") for operation in operations if operation.kind != "read")
@@ -170,6 +180,12 @@ class ImageLifecycle:
             return True
         return version is not None and version <= state.version
 
+    def state_after(self, operation: Operation) -> Image | None:
+        if operation.kind == "delete":
+            return Image("deleted")
+        version = operation.answered.get("version")
+        return None if version is None else Image("present", version)
+
     def learn(self, operations: Sequence[Operation]) -> list[Operation]:
         seen = set(_values(operation.answered.get("attributes") for operation in operations))
         return [
@@ -231,6 +247,9 @@ class IdAllocation:
 
     def excluded(self, state: int, operation: Operation) -> bool:
         return bool(operation.answered["first"] <= state)
+
+    def state_after(self, operation: Operation) -> int:
+        return int(operation.answered["last"])
 
     def learn(self, operations: Sequence[Operation]) -> list[Operation]:
         return list(operations)

@@ -169,13 +169,20 @@ class ClusterUnderTest(Cluster):
         self.links.heal(self.links.broken())
         for link in self.wan.values():
             link.heal()
-        names = [*self.servers, *(group.balancer.process.name for group in self.groups.values())]
-        down = [name for name in names if not self.processes[name].running]
+        down = self.ended()
         problems = [f"{name} was down without a fault: {self.processes[name].ending()}" for name in down]
-        for name in names:
+        for name in self._servers_and_balancers:
             self.resume(name)
         self.restart(*down)
         return problems
+
+    @property
+    def _servers_and_balancers(self) -> list[str]:
+        return [*self.servers, *(group.balancer.process.name for group in self.groups.values())]
+
+    def ended(self) -> list[str]:
+        """Return the names of the peers, gateways and balancers that are not running."""
+        return [name for name in self._servers_and_balancers if not self.processes[name].running]
 
     def is_healthy(self) -> bool:
         """Return whether all processes are ready. Gateways may still have pending writes."""
@@ -199,15 +206,21 @@ class ClusterUnderTest(Cluster):
         """
         if not all(map(self.is_ready, self.servers)) or not all(group.is_healthy() for group in self.groups.values()):
             return False
+        return not self.lagging()
+
+    def lagging(self) -> list[str]:
+        """Return the gateways that have pending writes, lack the registry's newest revision, or don't respond."""
         leader = self.leader()
         head = self.query_peer(leader) if leader else None
-        statuses = [self.gateway_status(gateway) for gateway in self.gateway_processes]
-        return head is not None and all(
-            status is not None
-            and status["queue_depth"] == 0
-            and status["feed_position"] == f"{head['epoch']}.{head['revision']}"
-            for status in statuses
-        )
+        if head is None:
+            return self.gateway_processes
+        settled = (0, f"{head['epoch']}.{head['revision']}")
+        statuses = {gateway: self.gateway_status(gateway) for gateway in self.gateway_processes}
+        return [
+            gateway
+            for gateway, status in statuses.items()
+            if status is None or (status["queue_depth"], status["feed_position"]) != settled
+        ]
 
     def settle(self, timeout_s: float) -> list[str]:
         """Wait until all processes are ready and all zones are drained and current.

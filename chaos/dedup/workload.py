@@ -187,12 +187,12 @@ async def _delete(zone: ZoneClient, uuid: str) -> None:
     await zone.record_request("delete", {"uuid": uuid}, "DELETE", f"/v2/images/{uuid}")
 
 
-async def _wait_settled(site: RunContext, promise: str, find_violations: Callable[[], Awaitable[list[str]]]) -> None:
-    """Poll `find_violations` until it returns no violation of `promise`, and record the result in the history.
+async def _wait_settled(site: RunContext, condition: str, find_violations: Callable[[], Awaitable[list[str]]]) -> None:
+    """Poll `find_violations` until it returns no violation of `condition`, and record the result in the history.
 
     After _SETTLE_MAX_S, the remaining violations are recorded.
     """
-    operation = site.history.invoke(_READER, SETTLED, promise=promise)
+    operation = site.history.invoke(_READER, SETTLED, condition=condition)
     end = time.monotonic() + _SETTLE_MAX_S
     while (violations := await find_violations()) and time.monotonic() < end:  # noqa: ASYNC110 - other processes
         await asyncio.sleep(config.FILES_POLL_S)

@@ -1,7 +1,10 @@
 """Ways to break a running cluster. `known` lists them by name.
 
-fault             the interface: `why_unavailable`, `aim`, `inject`, `observe`, `heal`
+fault             the interface: `why_unavailable`, `aim`, `inject`, `observe`, `heal`, `observe_healed`
 sequence          injects the faults of one run, in the order of `schedule`
+situations        the core situations, with which each default run begins
+milestones        waits until clients or the cluster have reached a goal
+power_loss        all processes lose their unsynced writes
 kill              SIGKILL, also under a measured load
 pause             SIGSTOP
 partition         links that are cut

@@ -25,7 +25,12 @@ class Disturbance(Fault):
         description, self._parameters = self._choose(chance)
         # A slow disk can cost a gateway its leadership, and with it the requests under way.
         down = cluster.affected_by(self._victim) if self._victim in cluster.wiring.group_peers else ()
-        return Aim(f"{self._victim}: {description}", down=down)
+        return Aim(f"{self._victim}: {description}", down=down, clock=self._clock)
+
+    @property
+    def _clock(self) -> tuple[str, int] | None:
+        ahead_s = self._parameters.get("clock_ahead_s")
+        return (self._victim, ahead_s) if ahead_s else None
 
     @abstractmethod
     def _choose(self, chance: random.Random) -> tuple[str, dict[str, Any]]:
@@ -71,7 +76,7 @@ class ClockAhead(Disturbance):
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
         self._victim = cluster.wait_leader()
         description, self._parameters = self._choose(chance)
-        return Aim(f"leader {self._victim}: {description}")
+        return Aim(f"leader {self._victim}: {description}", clock=self._clock)
 
     def _choose(self, chance: random.Random) -> tuple[str, dict[str, Any]]:
         days = chance.choice(config.FAULT_CLOCK_AHEAD_DAYS)

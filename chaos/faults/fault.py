@@ -7,17 +7,22 @@ from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from typing import ClassVar
 
+from chaos.checker.history import FAULTS_PROCESS, STEP
 from chaos.cluster.under_test import ClusterUnderTest
 from chaos.workloads.workload import RunContext
 
 
 @dataclass(frozen=True)
 class Aim:
-    """The target of a fault: a description, the processes and groups that fail, the zones that will be isolated."""
+    """The target of a fault: a description, the processes and groups that fail, the zones that will be isolated.
+
+    `clock` is a process whose wall clock the fault shifts, and the offset in seconds.
+    """
 
     target: str
     down: tuple[str, ...] = ()
     cut: tuple[str, ...] = ()
+    clock: tuple[str, int] | None = None
 
 
 class Fault(ABC):
@@ -60,6 +65,15 @@ class Fault(ABC):
     @abstractmethod
     def heal(self, cluster: ClusterUnderTest) -> None:
         """Remove the fault from the cluster. This is also called after a failed `inject`."""
+
+    async def observe_healed(self, site: RunContext) -> None:
+        """Record in the history how the cluster behaves after `heal`. The next fault waits until this returns."""
+        return
+
+
+def record_step(site: RunContext, text: str) -> None:
+    """Record for the report what a fault with several steps has just done."""
+    site.history.ok(site.history.invoke(FAULTS_PROCESS, STEP, text=text))
 
 
 class OfOneProcess(Fault):

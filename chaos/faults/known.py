@@ -15,6 +15,7 @@ from chaos.faults.overload import Overload
 from chaos.faults.partition import LeaderAlone, MajorityRing, OneWay, ZoneAlone, ZoneFromPeer
 from chaos.faults.pause import Pause
 from chaos.faults.poisoned_message import PoisonedMessage
+from chaos.faults.power_loss import PowerLoss
 from chaos.faults.rebuilds import Restore, VoterChange
 from chaos.faults.rolled_back_zone import RolledBackZone
 from chaos.faults.slow_links import Bandwidth, FarPeer, FarZone, Flapping
@@ -34,6 +35,7 @@ _ALL: tuple[type[Fault], ...] = (
     Bandwidth,
     Flapping,
     RestartAll,
+    PowerLoss,
     Stop,
     Transfer,
     BackupUnderLoad,

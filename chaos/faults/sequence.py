@@ -12,16 +12,17 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from chaos import config
+from chaos.checker.history import FAULTS_PROCESS
+from chaos.checker.validators.milestones import EXERCISED, RECOVERY
+from chaos.checker.validators.offline import FAULT
 from chaos.cluster.links import LinkError
 from chaos.cluster.processes import ProcessError, wait_until
 from chaos.cluster.state_file import ClusterError
 from chaos.faults import schedule
 from chaos.faults.fault import Aim, Fault
+from chaos.faults.milestones import MilestoneMissed
 from chaos.faults.schedule import Step
 from chaos.workloads.workload import RunContext
-
-PROCESS = "faults"
-KIND = "fault"
 
 
 class HealingFailed(ClusterError):
@@ -45,7 +46,8 @@ class Injected:
 class FaultSequence:
     """The driver that injects and heals a run's faults, in the order that the seed determines.
 
-    `injected` and the file at `path` record the faults, and `troubles` describes failed injections and recoveries.
+    `injected` and the file at `path` record the faults, and `troubles` describes failed injections. The sequence
+    stops when the cluster misses a milestone, or doesn't recover.
     """
 
     def __init__(
@@ -56,7 +58,28 @@ class FaultSequence:
         self._kinds = {kind.name: kind for kind in kinds}
         self.injected: list[Injected] = []
         self.troubles: list[str] = []
+        self.is_stopped = False
         self._progress = progress
+
+    def stop(self) -> None:
+        """Inject no further fault. The run can no longer pass, and more faults would only obscure the reason."""
+        self.is_stopped = True
+
+    async def run_situations(self, situations: Sequence[type[Fault]]) -> None:
+        """Inject each of the faults for as long as it observes the cluster, and record those that reached their
+        milestones. Raises HealingFailed.
+        """
+        history = self._site.history
+        for kind in situations:
+            await asyncio.sleep(config.CALM_MIN_S)
+            fault = kind()
+            aim = await asyncio.to_thread(fault.aim, self._site.cluster, self._site.chance(kind.name))
+            troubles_before = len(self.troubles)
+            await self._run_faults([(fault, aim)], lasts_s=0.0)
+            if self.is_stopped:
+                return
+            if len(self.troubles) == troubles_before:
+                history.ok(history.invoke(FAULTS_PROCESS, EXERCISED, situation=kind.name))
 
     async def run(self, until: float, *, each_once: bool = False, cut_off: str | None = None) -> None:
         """Inject faults until `until`, a time of the monotonic clock. The last one is healed before this returns.
@@ -69,7 +92,7 @@ class FaultSequence:
         cluster = self._site.cluster
         history = self._site.history
         await asyncio.to_thread(cluster.keep_partitioned, cut_off)
-        cut = history.invoke(PROCESS, KIND, name="cut-off", detail=f"zone {cut_off}", down=(), cut=(cut_off,))
+        cut = history.invoke(FAULTS_PROCESS, FAULT, name="cut-off", detail=f"zone {cut_off}", down=(), cut=(cut_off,))
         await self._run_steps(until, each_once)
         history.ok(cut)
         return await asyncio.to_thread(cluster.keep_partitioned, None)
@@ -85,27 +108,41 @@ class FaultSequence:
             await _sleep_until(min(end, time.monotonic() + step.calm_s))
             if time.monotonic() >= end:
                 return
-            await self._run_step(step, until)
+            aimed = await self._choose_targets(step)
+            await self._run_faults(aimed, min(step.lasts_s, max(until - time.monotonic(), config.FAULT_MIN_S)))
+            if self.is_stopped:
+                return
         # Without any fault, clients work all the same.
         await _sleep_until(until)
 
-    async def _run_step(self, step: Step, until: float) -> None:
-        aimed = await self._choose_targets(step)
+    async def _run_faults(self, aimed: Sequence[tuple[Fault, Aim]], lasts_s: float) -> None:
+        """Inject the faults together, keep them for at least `lasts_s`, heal them, and wait for the recovery."""
+        faults = [fault for fault, _ in aimed]
+        names = ", ".join(fault.name for fault in faults)
         records: list[Injected] = []
         with contextlib.ExitStack() as open_operations:
             try:
                 for fault, aim in aimed:
                     records.append(await self._inject(fault, aim, open_operations))
                 self._progress(", ".join(f"{record.name}: {record.target}" for record in records))
-                end = min(max(until, time.monotonic() + config.FAULT_MIN_S), time.monotonic() + step.lasts_s)
-                for fault, _ in aimed:
+                end = time.monotonic() + lasts_s
+                for fault in faults:
                     await fault.observe(self._site)
                 await _sleep_until(end)
-                await asyncio.sleep(max(fault.longer_s for fault, _ in aimed))
+                await asyncio.sleep(max(fault.longer_s for fault in faults))
+            except MilestoneMissed:
+                self.stop()
             except (LinkError, ProcessError, ClusterError) as error:
-                self.troubles.append(f"step {step.number} ({', '.join(step.faults)}): {error}")
-        await self._heal([fault for fault, _ in aimed])
-        await self._wait_recovered(step, records)
+                self.troubles.append(f"injecting {names} failed: {error}")
+        await self._heal(faults)
+        healed = time.monotonic()
+        try:
+            for fault in faults:
+                await fault.observe_healed(self._site)
+        except MilestoneMissed:
+            self.stop()
+        has_recovered = not self.is_stopped and await self._wait_recovered(names)
+        self._save(records, healed, time.monotonic() if has_recovered else None)
 
     async def _choose_targets(self, step: Step) -> list[tuple[Fault, Aim]]:
         """Create the step's faults and choose their targets. Skip a fault that would take down the same process as
@@ -140,7 +177,7 @@ class FaultSequence:
     def _record(self, fault: Fault, aim: Aim, began: float, open_operations: contextlib.ExitStack) -> None:
         history = self._site.history
         fields = {"name": fault.name, "detail": aim.target, "began": began, "down": aim.down, "cut": aim.cut}
-        operation = history.invoke(PROCESS, KIND, **fields)
+        operation = history.invoke(FAULTS_PROCESS, FAULT, **fields, clock=aim.clock)
         open_operations.callback(history.ok, operation)
 
     async def _heal(self, faults: Sequence[Fault]) -> None:
@@ -149,7 +186,7 @@ class FaultSequence:
         """
         self._progress("healing")
         history = self._site.history
-        healing = history.invoke(PROCESS, "healing", names=[fault.name for fault in faults])
+        healing = history.invoke(FAULTS_PROCESS, "healing", names=[fault.name for fault in faults])
         failures = []
         for fault in reversed(faults):
             try:
@@ -160,26 +197,37 @@ class FaultSequence:
             raise HealingFailed("; ".join([*failures, *(f"before that: {trouble}" for trouble in self.troubles)]))
         history.ok(healing)
 
-    async def _wait_recovered(self, step: Step, records: Sequence[Injected]) -> None:
-        healed = time.monotonic()
-        cluster = self._site.cluster
-        is_healthy = await asyncio.to_thread(wait_until, cluster.is_healthy, config.RECOVERY_MAX_S, config.POLL_S)
-        for record in records:
-            record.healed = healed
-            record.recovered = time.monotonic() if is_healthy else None
-            with self._path.open("a", encoding="utf-8") as file:
-                file.write(json.dumps(asdict(record)) + "\n")
-        if not is_healthy:
-            await asyncio.to_thread(self._report_unrecovered, step)
+    async def _wait_recovered(self, after: str) -> bool:
+        """Wait until all processes are ready after the named faults, record the outcome, and return it."""
+        history = self._site.history
+        recovery = history.invoke(FAULTS_PROCESS, RECOVERY, after=after)
+        problem = await asyncio.to_thread(self._find_unrecovered)
+        if problem is None:
+            history.ok(recovery)
+        else:
+            history.fail(recovery, problem=f"after {after} was healed, {problem}")
+            self.stop()
+        return problem is None
 
-    def _report_unrecovered(self, step: Step) -> None:
-        """Record which processes have not recovered, and heal all links and processes so that the run can continue."""
+    def _find_unrecovered(self) -> str | None:
+        """Wait until the cluster is healthy. Return why it isn't, if a process ends or RECOVERY_MAX_S passes."""
         cluster = self._site.cluster
-        not_ready = cluster.not_ready()
-        after = f"{config.RECOVERY_MAX_S:.0f} s after {', '.join(step.faults)}"
-        names = ", ".join(not_ready) or "none now, but they were never all ready at once"
-        self.troubles.append(f"{after}, these processes are not ready: {names}")
-        self.troubles += cluster.heal_all()
+        is_decided = wait_until(
+            lambda: bool(cluster.ended()) or cluster.is_healthy(), config.RECOVERY_MAX_S, config.POLL_S
+        )
+        if ended := cluster.ended():
+            return "; ".join(cluster.processes[name].ending() for name in ended)
+        if is_decided:
+            return None
+        names = ", ".join(cluster.not_ready()) or "none now, but they were never all ready at once"
+        return f"these processes were not ready within {config.RECOVERY_MAX_S:.0f} s: {names}"
+
+    def _save(self, records: Sequence[Injected], healed: float, recovered: float | None) -> None:
+        with self._path.open("a", encoding="utf-8") as file:
+            for record in records:
+                record.healed = healed
+                record.recovered = recovered
+                file.write(json.dumps(asdict(record)) + "\n")
 
 
 async def _sleep_until(moment: float) -> None:

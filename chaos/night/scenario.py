@@ -11,13 +11,14 @@ from dataclasses import dataclass
 from chaos import config
 from chaos.checker import history
 from chaos.checker.checks import HISTORY_FILE, check_run
-from chaos.checker.history import History
+from chaos.checker.history import FAULTS_PROCESS, History
+from chaos.checker.validators.offline import FAULT
 from chaos.cluster.cluster import started
 from chaos.cluster.groups.balancer import NO_HAPROXY, haproxy
 from chaos.cluster.state_file import ClusterError
 from chaos.faults.fault import Fault
 from chaos.faults.group import KillLeader, PauseLeader, TransferLeadership
-from chaos.faults.sequence import KIND, PROCESS, Injected
+from chaos.faults.sequence import Injected
 from chaos.night.clients import Upload, download
 from chaos.night.cluster import GATEWAY, REMOTE_GATEWAY, ZONE, NightCluster
 from chaos.scenarios import Plan, ProgressCallback, RunResult, read_evidence, record_failure
@@ -178,7 +179,7 @@ class _Night:
         self._injected.append(Injected(fault.name, aim.target, time.monotonic()))
         killed = aim.target if isinstance(fault, KillLeader) else None
         number = recorder.invoke(
-            PROCESS, KIND, name=fault.name, detail=aim.target, down=aim.down, cut=(), killed=killed
+            FAULTS_PROCESS, FAULT, name=fault.name, detail=aim.target, down=aim.down, cut=(), killed=killed
         )
         begin.set()
         try:

@@ -5,29 +5,40 @@ The charts of a whole run draw time buckets, so they don't grow with the operati
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from html import escape
 from itertools import groupby
 
 from chaos.checker.history import Operation
-from chaos.report.figures import OUTCOMES, Bucket, FaultFigures, Span, ended
+from chaos.report.explanations import Explanation
+from chaos.report.figures import OUTCOMES, Bucket, FaultFigures, Span
+from chaos.report.timeline import Tenure, Timeline
 
 WIDTH = 1000
-LEFT = 110
-RIGHT = 10
+LEFT = 130
+RIGHT = 20
 ROW = 14
 CHART = 120
 AXIS = 22
-TICKS = 8
+TICKS_MAX = 12
+LANE = 20
+# The width of a character in a label, and the time around the operations of a violation.
+CHARACTER = 6
+MARGIN_MIN_S = 0.5
 
 Point = tuple[float, float]
 
 
 class Scale:
-    """Converts a time of the history's clock to an x coordinate."""
+    """Converts a time of the history's clock to an x coordinate.
 
-    def __init__(self, over: Span) -> None:
+    The chart shows the time `over`. Its labels count from `zero`, by default from the start of that time.
+    """
+
+    def __init__(self, over: Span, zero: float | None = None) -> None:
         self.over = over
+        self.zero = over.start if zero is None else zero
 
     def __call__(self, moment: float) -> float:
         share = (moment - self.over.start) / max(self.over.end - self.over.start, 1e-9)
@@ -64,17 +75,66 @@ def _shades(scale: Scale, faults: Sequence[FaultFigures], height: float) -> list
             f"{fault.name} {fault.detail}, {fault.ended - fault.began:.1f} s",
         )
         for fault in faults
+        if fault.began <= scale.over.end and fault.ended >= scale.over.start
     ]
 
 
 def _axis(scale: Scale, y: float) -> list[str]:
-    over = scale.over
-    marks = [over.start + (over.end - over.start) * tick / TICKS for tick in range(TICKS + 1)]
-    return [
-        f'<line x1="{scale(mark):.1f}" y1="0" x2="{scale(mark):.1f}" y2="{y:.1f}" class="grid" />'
-        + _text(scale(mark), y + 14, f"{mark - over.start:.0f} s", "tick")
-        for mark in marks
-    ]
+    """Draw grid lines at round times, with labels in seconds since the start of the run."""
+    first = scale.over.start - scale.zero
+    last = scale.over.end - scale.zero
+    least_s = max(last - first, 1e-3) / TICKS_MAX
+    unit_s = 10.0 ** math.floor(math.log10(least_s))
+    step_s = next(factor * unit_s for factor in (1, 2, 5, 10) if factor * unit_s >= least_s)
+    parts = []
+    for tick in range(math.ceil(first / step_s), math.floor(last / step_s) + 1):
+        x = scale(scale.zero + tick * step_s)
+        parts.append(f'<line x1="{x:.1f}" y1="0" x2="{x:.1f}" y2="{y:.1f}" class="grid" />')
+        parts.append(_text(x, y + 14, f"{tick * step_s:g} s", "tick"))
+    return parts
+
+
+def _bar(scale: Scale, y: float, times: tuple[float, float], css: str, label: str, title: str) -> list[str]:
+    """Draw a bar in a lane, with its label if that fits. A bar outside of the chart's time is left out."""
+    began, ended = times
+    if began > scale.over.end or ended < scale.over.start:
+        return []
+    width = scale(ended) - scale(began)
+    bar = _rect(scale(began), y + 2, max(width, 2.0), LANE - 4, css, title)
+    return [bar, _text(scale(began) + 3, y + 14, label, "inside")] if width > CHARACTER * len(label) + 3 else [bar]
+
+
+def _lanes(scale: Scale, run: Timeline) -> tuple[list[str], float]:
+    """Draw a lane for the faults, and one for each Raft cluster's leaders. Return the lanes and their height."""
+    parts = [_text(LEFT - 6, 14, "faults", "name")]
+    for fault in run.faults:
+        parts += _bar(scale, 0, (fault.began, fault.ended), "band", fault.name, f"{fault.name}: {fault.detail}")
+    for step in run.steps:
+        if scale.over.start <= step.time <= scale.over.end:
+            parts.append(_rect(scale(step.time), LANE - 6, 2, 6, "step", f"{run.format(step.time)}: {step.text}"))
+    by_cluster: dict[str, list[Tenure]] = {}
+    for tenure in run.tenures:
+        by_cluster.setdefault(tenure.cluster, []).append(tenure)
+    for lane, (cluster, tenures) in enumerate(by_cluster.items(), 1):
+        parts.append(_text(LEFT - 6, lane * LANE + 14, f"{cluster}'s leader", "name"))
+        for tenure in tenures:
+            title = f"{tenure.label}, elected at {run.format(tenure.began)}"
+            parts += _bar(scale, lane * LANE, (tenure.began, tenure.ended), "leader", tenure.leader, title)
+    return parts, LANE * (1 + len(by_cluster))
+
+
+def overview(run: Timeline, explanations: Sequence[Explanation]) -> str:
+    """Draw the faults, leaders and violations of a whole run. Each violation links to its explanation."""
+    scale = Scale(run.span)
+    lanes, y = _lanes(scale, run)
+    parts = [*_shades(scale, run.faults, y + LANE), *_axis(scale, y + LANE), *lanes]
+    parts.append(_text(LEFT - 6, y + 14, "violations", "name"))
+    for number, explanation in reversed(list(enumerate(explanations, 1))):
+        if explanation.moment is not None:
+            title = f"{run.format(explanation.moment)}: {explanation.check.guarantee}, {explanation.check.name}"
+            mark = _rect(scale(explanation.moment) - 2, y + 2, 4, LANE - 4, "info", title)
+            parts.append(f'<a href="#violation-{number}">{mark}</a>')
+    return _svg(y + LANE + AXIS, "faults, leaders and violations through time", parts)
 
 
 def timeline(rows: dict[str, list[str | None]], over: Span, faults: Sequence[FaultFigures]) -> str:
@@ -153,18 +213,17 @@ def _line(points: Sequence[Point], css: str) -> str:
     return f'<polyline points="{path}" class="{css}" />'
 
 
-def window(operations: Sequence[Operation]) -> str:
-    """Draw the operations that show a violation as SVG bars on their own time axis."""
+def window(operations: Sequence[Operation], run: Timeline) -> str:
+    """Draw the operations of a violation below the faults and leaders of their time, on a part of the run's axis."""
     start = min(operation.invoked for operation in operations)
-    end = max(max(ended(operation), operation.invoked) for operation in operations)
-    over = Span(start, max(end, start + 1e-3), 1)
-    scale = Scale(over)
-    height = ROW * len(operations)
-    parts = []
+    end = max(operation.ended for operation in operations)
+    margin_s = max(MARGIN_MIN_S, (end - start) / 4)
+    scale = Scale(Span(max(run.span.start, start - margin_s), end + margin_s, 1), zero=run.span.start)
+    lanes, top = _lanes(scale, run)
+    height = top + LANE * len(operations)
+    parts = [*_shades(scale, run.faults, height), *_axis(scale, height), *lanes]
     for position, operation in enumerate(operations):
-        y = ROW * position
-        x = scale(operation.invoked)
-        width = scale(max(ended(operation), operation.invoked)) - scale(operation.invoked)
-        parts.append(_text(LEFT - 6, y + 11, f"{operation.number} {operation.kind}", "name"))
-        parts.append(_rect(x, y + 2, max(width, 2.0), ROW - 4, operation.outcome, operation.process))
-    return _svg(height + 4, "the operations around the violation", parts)
+        y = top + LANE * position
+        parts.append(_text(LEFT - 6, y + 14, f"{operation.number} {operation.kind}", "name"))
+        parts += _bar(scale, y, (operation.invoked, operation.ended), operation.outcome, "", operation.process)
+    return _svg(height + AXIS, "the operations of the violation", parts)

@@ -13,24 +13,16 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 
 from chaos import config
-from chaos.checker.history import FAIL, INFO, OK, Operation
+from chaos.checker.history import FAIL, FAULTS_PROCESS, INFO, OK, Operation
 from chaos.checker.validators.availability import EXPECTATION, PROBE
 from chaos.checker.validators.offline import FAULT
 
 OUTCOMES = (OK, FAIL, INFO)
-HEALING = "healing"
 
 
 def is_request(operation: Operation) -> bool:
     """Return whether the report counts the operation as a client request: faults, probes and changefeed reads don't."""
-    return operation.kind not in (FAULT, HEALING, EXPECTATION, PROBE, "feed")
-
-
-def ended(operation: Operation) -> float:
-    """Return when the operation's client learned its outcome or gave up; the time of invocation if neither is known."""
-    if operation.outcome == INFO:
-        return float(operation.answered.get("gave_up", operation.invoked))
-    return operation.completed
+    return operation.process != FAULTS_PROCESS and operation.kind not in (EXPECTATION, PROBE, "feed")
 
 
 def target(operation: Operation) -> str:
@@ -76,7 +68,7 @@ def span(operations: Sequence[Operation]) -> Span:
     charts.
     """
     start = min((operation.invoked for operation in operations), default=0.0)
-    end = max((ended(operation) for operation in operations if is_request(operation)), default=start + 1.0)
+    end = max((operation.ended for operation in operations if is_request(operation)), default=start + 1.0)
     wanted = int((end - start) / config.REPORT_BUCKET_MIN_S)
     return Span(start, end, min(config.REPORT_BUCKETS_MAX, max(1, wanted)))
 
@@ -85,7 +77,7 @@ def buckets(operations: Iterable[Operation], over: Span) -> list[Bucket]:
     """Group the client requests into buckets by the time at which they ended."""
     result = [Bucket() for _ in range(over.buckets)]
     for operation in filter(is_request, operations):
-        bucket = result[over.bucket(ended(operation))]
+        bucket = result[over.bucket(operation.ended)]
         bucket.counts[operation.outcome] += 1
         if operation.acknowledged:
             bucket.latencies.append(operation.completed - operation.invoked)
@@ -104,7 +96,7 @@ def by_client(operations: Iterable[Operation], over: Span) -> dict[str, list[str
         if name not in rows and len(rows) >= config.REPORT_CLIENTS_MAX:
             name = "(others)"
         row = rows.setdefault(name, [None] * over.buckets)
-        for position in range(over.bucket(operation.invoked), over.bucket(ended(operation)) + 1):
+        for position in range(over.bucket(operation.invoked), over.bucket(operation.ended) + 1):
             row[position] = _worse(row[position], operation.outcome)
     return rows
 
@@ -134,7 +126,7 @@ class FaultFigures:
 def faults(operations: Sequence[Operation]) -> list[FaultFigures]:
     """Return the effect on clients of each of the history's first REPORT_FAULTS_MAX faults, in order."""
     requests = [operation for operation in operations if is_request(operation)]
-    last = max((ended(operation) for operation in requests), default=0.0)
+    last = max((operation.ended for operation in requests), default=0.0)
     acknowledged: dict[str, list[Operation]] = defaultdict(list)
     for request in requests:
         if request.acknowledged:
@@ -152,7 +144,7 @@ def _fault(
     until = min(fault.completed, last)
     counts = dict.fromkeys(OUTCOMES, 0)
     for request in requests:
-        if began <= ended(request) <= until:
+        if began <= request.ended <= until:
             counts[request.outcome] += 1
     pauses = {
         name: _longest_pause([operation.completed for operation in successes], began, until)

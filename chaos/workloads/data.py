@@ -1,11 +1,14 @@
-"""The data workload: uploads images in their home zone, downloads them there and elsewhere, and records the hashes."""
+"""The data workload: uploads images in their home zone, downloads them there and elsewhere, and records the hashes.
+
+Some images have runs of zeros, as disks do. Some uploads break off, and must not leave an active image.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
 import random
-from collections.abc import Coroutine, Sequence
+from collections.abc import AsyncIterator, Coroutine, Sequence
 from typing import Any, ClassVar
 
 import aiohttp
@@ -18,6 +21,9 @@ from chaos.workloads.workload import RunContext, Workload, new_uuid
 
 BYTES_MIN = 1
 BYTES_MAX = 256 * 1024
+# The shares of images whose data are followed by zeros, and of uploads that break off.
+_SPARSE = 0.25
+_BROKEN_OFF = 0.1
 
 
 class Data(Workload):
@@ -52,17 +58,42 @@ class Data(Workload):
         await create(zone, new_uuid(chance), created)
         for uuid in created:
             data = chance.randbytes(chance.randint(BYTES_MIN, BYTES_MAX))
-            if await upload(zone, uuid, data):
+            if chance.random() < _SPARSE:
+                data += bytes(chance.randint(BYTES_MIN, BYTES_MAX))
+            if chance.random() < _BROKEN_OFF:
+                await _break_off_upload(zone, uuid, data)
+            elif await upload(zone, uuid, data):
                 stored.append(uuid)
 
     async def finish(self, site: RunContext) -> None:
-        """Download every uploaded image once more, in another zone than its home if the cluster has one."""
+        """Download every uploaded image once more, in another zone than its home if the cluster has one.
+
+        It stops at the first image that stays unreadable, which the checker reports.
+        """
         gateways = site.cluster.gateways
         for index, home in enumerate(gateways):
             async with ZoneClient(site.cluster, gateways[index - 1], site.history, "data-reader") as remote:
                 for uuid in self._stored.get(home, ()):
-                    await wait_readable(remote, uuid)
+                    try:
+                        await wait_readable(remote, uuid)
+                    except TimeoutError:
+                        await download(remote, uuid, promised=False, final=True)
+                        return
                     await download(remote, uuid, promised=False)
+
+
+async def _break_off_upload(zone: ZoneClient, uuid: str, data: bytes) -> None:
+    """Announce all of an image's data, send the first half, and close the connection."""
+
+    async def first_half() -> AsyncIterator[bytes]:
+        yield data[: len(data) // 2]
+        await asyncio.sleep(config.CLIENT_PACE_S)
+        raise ConnectionAbortedError
+
+    request_values = {"uuid": uuid, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data), "broken_off": True}
+    headers = {**OCTETS, "Content-Length": str(len(data))}
+    path = f"/v2/images/{uuid}/file"
+    await zone.record_request("upload", request_values, "PUT", path, promised=False, data=first_half(), headers=headers)
 
 
 async def upload(zone: ZoneClient, uuid: str, data: bytes) -> bool:
@@ -74,14 +105,15 @@ async def upload(zone: ZoneClient, uuid: str, data: bytes) -> bool:
     )
 
 
-async def download(zone: ZoneClient, uuid: str, *, promised: bool = True) -> ApiResponse | None:
+async def download(zone: ZoneClient, uuid: str, *, promised: bool = True, final: bool = False) -> ApiResponse | None:
     """Download an image's data, and record their hash. Returns None unless the status is 200.
 
     A zone that doesn't know of the data yet returns 204. `promised`: the request must succeed even in a partitioned
-    zone.
+    zone. `final`: if it fails, the data count as lost.
     """
+    request_values: Values = {"uuid": uuid, "final": True} if final else {"uuid": uuid}
     path = f"/v2/images/{uuid}/file"
-    return await zone.record_request("download", {"uuid": uuid}, "GET", path, _checksum, good=(200,), promised=promised)
+    return await zone.record_request("download", request_values, "GET", path, _checksum, good=(200,), promised=promised)
 
 
 async def wait_readable(zone: ZoneClient, uuid: str) -> None:

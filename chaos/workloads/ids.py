@@ -34,8 +34,7 @@ class Ids(Workload):
     name: ClassVar[str] = "ids"
 
     def clients(self, site: RunContext) -> Sequence[Coroutine[Any, Any, None]]:
-        bound = [site.client(name) for name in site.cluster.peers]
-        with_keys = [self._client(site, number, client) for number, client in enumerate([*bound, site.client()])]
+        with_keys = [self._client(site, number, peer) for number, peer in enumerate([*site.cluster.peers, None])]
         return [*with_keys, self._tasks(site), self._threads(site)]
 
     async def _tasks(self, site: RunContext) -> None:
@@ -46,7 +45,7 @@ class Ids(Workload):
         chance = site.chance(process)
         while await site.pace():
             for client in chance.choices(clients, k=BURST_CALLS):
-                call = _allocate(client, None, chance.randint(1, NUMBERS_AT_ONCE_MAX))
+                call = allocate(client, None, chance.randint(1, NUMBERS_AT_ONCE_MAX))
                 timeout_s = chance.uniform(0, CANCEL_MAX_S) if chance.random() < CANCELLED else None
                 with suppress(TimeoutError):
                     async with asyncio.timeout(timeout_s):
@@ -62,16 +61,16 @@ class Ids(Workload):
         with ThreadPoolExecutor(THREADS) as pool, SyncClient(urls, ssl=tls, deadline_s=config.REQUEST_MAX_S) as client:
             await asyncio.gather(*(work(f"ids-thread-{number}") for number in range(THREADS)))
 
-    async def _client(self, site: RunContext, number: int, client: Client) -> None:
+    async def _client(self, site: RunContext, number: int, peer: str | None) -> None:
         process = f"ids-{number}"
         chance = site.chance(process)
-        async with client:
-            registry = RegistryClient(client, site.history, process)
+        async with site.client(peer) as client:
+            registry = RegistryClient(client, site.history, process, peer)
             while await site.pace():
                 key = new_key()
                 count = chance.randint(1, NUMBERS_AT_ONCE_MAX)
                 for _ in range(2 if chance.random() < REPEATED else 1):
-                    await registry.record_call("allocate", {"key": key}, _allocate(client, key, count))
+                    await registry.record_call("allocate", {"key": key}, allocate(client, key, count))
 
 
 def _blocking_burst(site: RunContext, process: str, client: SyncClient) -> None:
@@ -86,6 +85,7 @@ def _blocking_burst(site: RunContext, process: str, client: SyncClient) -> None:
         site.history.ok(operation, first=first, last=last)
 
 
-async def _allocate(client: Client, key: str | None, count: int) -> Values:
+async def allocate(client: Client, key: str | None, count: int) -> Values:
+    """Allocate IDs, and return their range as values for the history."""
     first, last = await client.allocate_ids(count, key=key)
     return {"first": first, "last": last}

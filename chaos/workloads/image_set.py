@@ -12,6 +12,8 @@ from chaos.workloads.recording import Values, ZoneClient
 from chaos.workloads.workload import RunContext, Workload, new_uuid
 
 CLIENTS_PER_ZONE = 2
+# A list must also have the images that are still in the write queue.
+_RECENT_IMAGES = 3
 
 
 class ImageSet(Workload):
@@ -35,8 +37,10 @@ class ImageSet(Workload):
         drawn = chance.random()
         if drawn < 0.6 or not created:
             await create(zone, new_uuid(chance), created)
-        elif drawn < 0.9:
+        elif drawn < 0.8:
             await show(zone, chance.choice(created))
+        elif drawn < 0.9:
+            await _find_by_name(zone, chance.choice(created[-_RECENT_IMAGES:]))
         else:
             await zone.record_request(
                 "list", {}, "GET", "/v2/images?limit=20", lambda response: {"count": _count(response)}
@@ -53,6 +57,15 @@ async def create(zone: ZoneClient, uuid: str, created: list[str]) -> None:
 async def show(zone: ZoneClient, uuid: str) -> ApiResponse | None:
     """Get an image's metadata and record the read. A 404 counts as a success; a failed request returns None."""
     return await zone.record_request("get", {"uuid": uuid}, "GET", f"/v2/images/{uuid}", shown, good=(200, 404))
+
+
+async def _find_by_name(zone: ZoneClient, uuid: str) -> None:
+    """Look for an image in a list that is filtered by its name, and record that as a read of the image."""
+    request_values = {"uuid": uuid, "in_list": True}
+    query = {"name": f"image {uuid}"}
+    await zone.record_request(
+        "get", request_values, "GET", "/v2/images", lambda response: {"found": _count(response) > 0}, params=query
+    )
 
 
 def number(response: ApiResponse) -> Values:

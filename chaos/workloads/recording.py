@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
@@ -69,41 +70,49 @@ class ZoneClient(ImagesApi):
             return None
         if response.status not in good:
             record = self._history.info if response.is_indefinite else self._history.fail
-            record(operation, code=response.status, gave_up=time.monotonic())
+            message = _shorten(response.body.decode(errors="replace"))
+            record(operation, code=response.status, message=message, gave_up=time.monotonic(), **_context(response))
             return None
-        self._history.ok(operation, **values(response), **_freshness(response))
+        self._history.ok(operation, **values(response), **_context(response))
         return response
 
 
-def _freshness(response: ApiResponse) -> Values:
-    """Extract the gateway's state, revision and staleness from the response headers."""
-    freshness: Values = {
+def _context(response: ApiResponse) -> Values:
+    """Extract the request's ID and the gateway's state, revision and staleness from the response headers."""
+    context: Values = {
         "state": response.headers.get("X-Zonegw-State"),
         "revision": response.headers.get("X-Zonegw-Revision"),
     }
-    try:
-        freshness["staleness_s"] = float(response.headers.get("X-Zonegw-Staleness", "unknown"))
-    except ValueError:
-        return freshness
-    return freshness
+    with contextlib.suppress(ValueError):
+        context["staleness_s"] = float(response.headers.get("X-Zonegw-Staleness", "unknown"))
+    context["request_id"] = response.headers.get("X-Openstack-Request-Id")
+    return context
+
+
+def _shorten(message: str) -> str:
+    return " ".join(message.split())[: config.HISTORY_MESSAGE_CHARACTERS_MAX]
 
 
 class RegistryClient:
-    """A wrapper that records the calls of a registry client in the history."""
+    """A wrapper that records the calls of a registry client in the history.
 
-    def __init__(self, client: Client, history: History, process: str) -> None:
+    `peer` is the only voter or observer that the client knows, if any.
+    """
+
+    def __init__(self, client: Client, history: History, process: str, peer: str | None = None) -> None:
+        self._where = {"peer": peer} if peer else {}
         self.client = client
         self.process = process
         self._history = history
 
     async def record_call(self, kind: str, request_values: Values, call: Awaitable[Values]) -> Values | None:
         """Await a call and record it as an operation; returns its values if it was acknowledged."""
-        operation = self._history.invoke(self.process, kind, **request_values)
+        operation = self._history.invoke(self.process, kind, **request_values, **self._where)
         try:
             response_values = await call
         except errors.RegistryError as error:
             record = self._history.fail if error.definite else self._history.info
-            record(operation, code=error.code)
+            record(operation, code=error.code, message=_shorten(error.message), gave_up=time.monotonic())
             return None
         except asyncio.CancelledError:
             self._history.info(operation, code="cancelled")

@@ -2,7 +2,7 @@
 
 A client reads a register, and then usually replaces the value with a unique one by compare-and-set. Each voter has a
 client that knows only that voter, so that a peer which wrongly believes that it is the leader gets requests too.
-Clients of observers only read.
+Clients of observers only read. Each voter and observer also has a client whose reads have a bounded staleness.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ from raftreg.state.schema import Image
 
 REGISTERS = 2
 FREE_CLIENTS = 2
+# Two heartbeats: a healthy follower serves such reads from its own state, and a partitioned one soon can't.
+MAX_STALENESS_S = 0.2
 
 
 class Register(Workload):
@@ -40,23 +42,29 @@ class Register(Workload):
                 await registry.record_call("write", request_values, _create(client, uuid, value))
 
     def clients(self, site: RunContext) -> Sequence[Coroutine[Any, Any, None]]:
-        bound = [site.client(name) for name in site.cluster.peers]
-        free = [site.client() for _ in range(FREE_CLIENTS)]
-        readers = [site.client(name) for name in site.cluster.observers]
-        return [
-            self._client(site, number, client, reads_only=client in readers)
-            for number, client in enumerate([*bound, *free, *readers])
-        ]
+        cluster = site.cluster
+        peers = [*cluster.peers, *[None] * FREE_CLIENTS, *cluster.observers]
+        linearizable = [self._client(site, f"register-{number}", peer) for number, peer in enumerate(peers)]
+        return [*linearizable, *(self._read_bounded(site, peer) for peer in cluster.voters_and_observers)]
 
-    async def _client(self, site: RunContext, number: int, client: Client, *, reads_only: bool) -> None:
-        process = f"register-{number}"
+    async def _client(self, site: RunContext, process: str, peer: str | None) -> None:
         chance = site.chance(process)
-        async with client:
-            registry = RegistryClient(client, site.history, process)
+        async with site.client(peer) as client:
+            registry = RegistryClient(client, site.history, process, peer)
             while await site.pace():
-                await self._step(registry, chance, reads_only)
+                await self._step(registry, chance, reads_only=peer in site.cluster.observers)
 
-    async def _step(self, registry: RegistryClient, chance: random.Random, reads_only: bool) -> None:
+    async def _read_bounded(self, site: RunContext, peer: str) -> None:
+        process = f"register-bounded-{peer}"
+        chance = site.chance(process)
+        async with site.client(peer) as client:
+            registry = RegistryClient(client, site.history, process, peer)
+            while await site.pace():
+                uuid = chance.choice(self._registers)
+                request_values = {"uuid": uuid, "max_staleness_s": MAX_STALENESS_S}
+                await registry.record_call("read", request_values, _read(client, uuid, MAX_STALENESS_S))
+
+    async def _step(self, registry: RegistryClient, chance: random.Random, *, reads_only: bool) -> None:
         uuid = chance.choice(self._registers)
         client = registry.client
         seen = await registry.record_call("read", {"uuid": uuid}, _read(client, uuid))
@@ -76,8 +84,11 @@ async def _create(client: Client, uuid: str, value: str) -> Values:
     return _written(image, value)
 
 
-async def _read(client: Client, uuid: str) -> Values:
-    image = await client.get_image(uuid)
+async def _read(client: Client, uuid: str, max_staleness_s: float | None = None) -> Values:
+    if max_staleness_s is None:
+        image = await client.get_image(uuid)
+    else:
+        image = await client.get_image(uuid, consistency="bounded", max_staleness=max_staleness_s)
     return {"version": image["version"], "value": image["name"]}
 
 

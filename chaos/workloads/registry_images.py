@@ -32,10 +32,10 @@ class RegistryImages(Workload):
 
     async def _pair(self, site: RunContext, number: int) -> None:
         chance = site.chance(f"images-{number}")
-        peers = site.cluster.peers
-        async with site.client() as free, site.client(peers[number % len(peers)]) as bound:
+        peer = site.cluster.peers[number % len(site.cluster.peers)]
+        async with site.client() as free, site.client(peer) as bound:
             creator = RegistryClient(free, site.history, f"images-{number}-free")
-            other = RegistryClient(bound, site.history, f"images-{number}-bound")
+            other = RegistryClient(bound, site.history, f"images-{number}-bound", peer)
             while await site.pace():
                 await self._life(site, creator, other, chance)
 

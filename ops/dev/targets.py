@@ -56,6 +56,7 @@ TARGETS = {
     "check": Target("ops.dev.check", many_files=False),
     "sim": Target("chaos.simulation"),
     "chaos": Target("chaos"),
+    "defects": Target("chaos.defects"),
     "bench": Target("ops.bench"),
     "soak": Target("ops.soak"),
     "backup-load": Target("ops.backup_load.__main__"),

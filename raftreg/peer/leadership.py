@@ -24,6 +24,7 @@ from raftreg import errors
 from raftreg.config import Limits
 from raftreg.peer.stuck import reaches_majority, why_no_leader
 from raftreg.raft.node import RaftNode
+from raftreg.service.logs import STATE_CHANGE
 
 logger = logging.getLogger(__name__)
 
@@ -157,7 +158,8 @@ class Leadership:
 
     def _notify(self, leader: str | None) -> None:
         self.version += 1
-        logger.info("term %d: %s", self._raft.term, f"{leader} leads" if leader else "no leader is known")
+        state = f"{leader} leads" if leader else "no leader is known"
+        logger.info("term %d: %s", self._raft.term, state, extra=STATE_CHANGE)
         if leader is not None:
             self._leaderless_since = None
         elif self._leaderless_since is None:

@@ -34,7 +34,7 @@ IN_TIME = CatchUp(zone="fra", link=SATELLITE, backlog=BACKLOG, took_s=12, last_s
 )
 def test_only_a_zone_that_delivers_its_backlog_in_time_passes(tmp_path, changes, result, sentence):
     Evidence(catch_ups=[IN_TIME | changes]).save(tmp_path)
-    (check,) = (check for check in check_run([], Evidence.load(tmp_path)) if check.promise == "P13")
+    (check,) = (check for check in check_run([], Evidence.load(tmp_path)) if check.guarantee == "P13")
     assert check.result == result
     assert all(sentence in violation.sentence for violation in check.shown)
 
@@ -90,4 +90,4 @@ async def test_a_zone_catches_up_on_a_satellite_link(tmp_path):
     ran = await run(plan)
     violations = [violation.sentence for check in ran.checks for violation in check.shown]
     assert overall(ran.checks) == PASS, f"{violations}; to repeat: {command_of(plan)}"
-    assert [check.result for check in ran.checks if check.promise == "P13"] == [PASS]
+    assert [check.result for check in ran.checks if check.guarantee == "P13"] == [PASS]

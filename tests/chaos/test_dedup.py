@@ -27,7 +27,7 @@ def test_a_backup_that_one_zone_does_not_serve_and_a_left_over_pack_are_found(do
     history.add("upload", INFO, uuid="unknown").add("upload", uuid="deleted").add("delete", INFO, uuid="deleted")
     history.add(ALONE, gateways=["fra", "ams"]).add("download", uuid="kept", gateway="fra")
     history.add("download", download, uuid="kept", gateway="ams").add("delete", uuid="kept")
-    history.add(SETTLED, promise="empty", answered={"exceptions": left})
+    history.add(SETTLED, condition="empty", answered={"exceptions": left})
     assert [check.result for check in check_dedup(history.operations, histories(history.operations))] == results
 
 

@@ -46,4 +46,7 @@ def _check_expectation(check: Check, expectation: Operation, all_probes: Sequenc
     pause_s = longest_pause_s(began, [probe.completed for probe in probes if probe.acknowledged], ended)
     outcomes = Counter(probe.outcome for probe in probes)
     sentence = f"{subject}: no success for {pause_s:.1f} s, and the limit is {allowed_s:g} s; probes: {dict(outcomes)}"
-    check.verify(pause_s <= allowed_s, sentence, expectation.number)
+    if pause_s <= allowed_s:
+        check.accept(*(probe.number for probe in probes))
+    else:
+        check.reject(sentence, expectation.number)

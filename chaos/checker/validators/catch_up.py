@@ -1,4 +1,4 @@
-"""Checks promise P13: a connected zone catches up within a time that depends on its link and its backlog."""
+"""Checks guarantee P13: a connected zone catches up within a time that depends on its link and its backlog."""
 
 from __future__ import annotations
 

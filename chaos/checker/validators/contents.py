@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from typing import Any
 
@@ -25,12 +26,16 @@ def check_updates(result: Result, history: ImageHistory, row: Image | None) -> N
                     "out_of_order",
                     f"image {history.uuid}: version {before.answered['version']} was acknowledged before version "
                     f"{after.answered['version']} was requested",
+                    before,
+                    after,
                 )
     if row is None:
         return
-    newest = max((operation.answered["version"] for operation in versioned), default=0)
-    if row.get("version", newest) < newest:
-        result.reject("lost", f"image {history.uuid} is at version {row['version']}, but {newest} was acknowledged")
+    newest = max(versioned, key=lambda update: update.answered["version"], default=None)
+    if newest is not None and row.get("version", math.inf) < (version := newest.answered["version"]):
+        result.reject_lost(
+            f"image {history.uuid} is at version {row['version']}, but {version} was acknowledged", newest
+        )
     _check_last_values(result, history, row)
 
 
@@ -46,9 +51,12 @@ def _check_last_values(result: Result, history: ImageHistory, row: Image) -> Non
         ]
         actual = _attribute(row, attribute)
         if acknowledged and actual not in allowed:
-            result.reject(
-                "lost", f"image {history.uuid}: {attribute} is {actual!r}, but the last write was one of {allowed}"
+            sentence = (
+                f"image {history.uuid}: the registry ends with {attribute} {actual!r}, "
+                f"but the last write was one of {allowed}"
             )
+            overwritten = [update for update, value in attribute_writes if value == actual]
+            result.reject_lost(sentence, acknowledged[-1], *overwritten[-1:])
 
 
 def _attribute(row: Image, name: str) -> Any:
@@ -57,24 +65,32 @@ def _attribute(row: Image, name: str) -> Any:
 
 
 def check_data(result: Result, history: ImageHistory, row: Image | None) -> None:
-    """Check that the downloads of an image with uploads match one of them. If an upload was acknowledged and the
-    registry still has the image (`row`), it must be active with an upload's hash.
+    """Check that an image's downloads, and its hash in the registry's final `row`, match one of its uploads.
+
+    If an upload was acknowledged and the registry still has the image, the image must be active and readable.
     """
-    stored = {upload.value("sha512") for upload in history.possible("upload")}
-    for download in history.acknowledged("download"):
-        if not stored or download.value("sha512") in stored:
-            result.checksums_verified += bool(stored)
-        else:
-            result.reject(
-                "checksums_wrong", f"image {history.uuid}: operation {download.number} read data that match no upload"
-            )
-    if row is None or not history.acknowledged("upload"):
+    uploads = history.possible("upload")
+    if not uploads:
         return
-    if row.get("status") != "active":
-        result.reject(
-            "lost", f"lost data: the upload of image {history.uuid} was acknowledged, but it is {row.get('status')}"
-        )
-    elif row.get("os_hash_value") not in stored:
-        result.reject("checksums_wrong", f"image {history.uuid}: the sha512 in the registry matches no upload")
-    else:
+    stored = {upload.value("sha512") for upload in uploads}
+    for download in history.acknowledged("download"):
+        if download.value("sha512") in stored:
+            result.checksums_verified += 1
+        else:
+            sentence = f"image {history.uuid}: a download returned data that match no upload"
+            result.reject("checksums_wrong", sentence, uploads[-1], download)
+    if row is None:
+        return
+    is_active = row.get("status") == "active"
+    if is_active and row.get("os_hash_value") in stored:
         result.checksums_verified += 1
+    elif is_active:
+        sentence = f"image {history.uuid} is active with {row.get('size')} bytes, whose sha512 matches no upload"
+        result.reject("checksums_wrong", sentence, uploads[-1])
+    for upload in history.acknowledged("upload")[-1:]:
+        lost = f"lost data: the upload of image {history.uuid} was acknowledged"
+        if not is_active:
+            result.reject_lost(f"{lost}, but it is {row.get('status')} in the registry at the end", upload)
+        for download in history.by_kind.get("download", ()):
+            if download.asked.get("final") and not download.acknowledged:
+                result.reject_lost(f"{lost}, but its data can't be read at the end", upload, download)

@@ -23,14 +23,14 @@ def check_dedup(operations: Sequence[Operation], histories: Mapping[str, ImageHi
     """
     checks = [_check_served_locally(operation, histories) for operation in operations if operation.kind == ALONE]
     for wait in (operation for operation in operations if operation.kind == SETTLED and operation.acknowledged):
-        check = Check(wait.asked["promise"], "data")
+        check = Check(wait.asked["condition"], "P10")
         checks.append(check)
         check.verify(not wait.answered["exceptions"], "; ".join(wait.answered["exceptions"]), wait.number)
     return checks
 
 
 def _check_served_locally(alone: Operation, histories: Mapping[str, ImageHistory]) -> Check:
-    check = Check("each zone serves every acknowledged backup by itself", "data")
+    check = Check("each zone serves every acknowledged backup by itself", "P10")
     for history in histories.values():
         if history.acknowledged("upload") and all(
             delete.number > alone.number for delete in history.possible("delete")

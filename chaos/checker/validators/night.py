@@ -45,7 +45,7 @@ def check_night(operations: Sequence[Operation], night: NightEvidence) -> list[C
     uploads = _uploads(operations, night)
     for request in (operation for operation in operations if operation.kind in _REQUESTS):
         if request.acknowledged:
-            served.verified += 1
+            served.accept(request.number)
         elif not _is_excused(request, faults, night):
             gateway = night["sent_to"].get(request.asked["uuid"], request.value("gateway"))
             sentence = (
@@ -74,7 +74,7 @@ def check_night(operations: Sequence[Operation], night: NightEvidence) -> list[C
         else:
             memory.unknown.append(f"the memory of {name} was not measured, which needs Linux")
 
-    direct = Check("uploads to a shared store pass no second gateway", "data")
+    direct = Check("uploads to a shared store pass no second gateway", "P10")
     if (between := night["bytes_between_gateways"]) is not None:
         # Zero bytes mean that the wrong links were measured, because followers must talk to the leader.
         limit = MESSAGES_MAX_BYTES * len(uploads)

@@ -1,4 +1,4 @@
-"""Checks promise P6: a partitioned zone serves requests for its own images, and in time.
+"""Checks guarantee P6: a partitioned zone serves requests for its own images, and in time.
 
 The history contains the faults too. The `fault` operation of a partition lasts from when the links are cut until
 healing begins. A fault's values are the partitioned zones (`cut`), the processes that are `down`, and when the
@@ -20,7 +20,7 @@ PROMISED = ("create", "upload", "update", "delete", "get", "download", "list", "
 
 def check_partitioned_zones(operations: Iterable[Operation]) -> Check:
     """Check that partitioned zones served the requests in PROMISED in time, except while their gateway was down."""
-    check = Check("isolated zones serve requests", "P6")
+    check = Check("partitioned zones serve requests", "P6")
     all_operations = list(operations)
     faults = [operation for operation in all_operations if operation.kind == FAULT]
     cuts = [fault for fault in faults if fault.asked.get("cut")]
@@ -35,7 +35,7 @@ def _is_partitioned(operation: Operation, cuts: Iterable[Operation]) -> bool:
     """Return whether the zone was isolated during the whole operation."""
     zone = operation.value("zone")
     return any(
-        zone in cut.asked["cut"] and cut.invoked < operation.invoked and _ended(operation) < cut.completed
+        zone in cut.asked["cut"] and cut.invoked < operation.invoked and _gave_up(operation) < cut.completed
         for cut in cuts
     )
 
@@ -45,25 +45,25 @@ def _is_down(operation: Operation, stops: Iterable[Operation]) -> bool:
     gateway = operation.value("gateway")
     return any(
         gateway in stop.asked["down"]
-        and stop.asked.get("began", stop.invoked) <= _ended(operation)
+        and stop.asked.get("began", stop.invoked) <= _gave_up(operation)
         and operation.invoked <= stop.completed + config.START_MAX_S
         for stop in stops
     )
 
 
-def _ended(operation: Operation) -> float:
-    """Return the time at which the client learned the operation's outcome or stopped waiting for it."""
+def _gave_up(operation: Operation) -> float:
+    """Return the time at which the client learned the outcome or stopped waiting for it; infinite if it still waits."""
     return float(operation.answered.get("gave_up", operation.completed))
 
 
 def _check_response(check: Check, operation: Operation) -> None:
-    request = f"{operation.kind} (operation {operation.number}) in {operation.value('zone')}, which was partitioned"
-    took = _ended(operation) - operation.invoked
+    request = f"zone {operation.value('zone')} was partitioned, and must still serve this {operation.kind}"
+    took = _gave_up(operation) - operation.invoked
     if not operation.acknowledged:
         refused = operation.answered.get("code", "no response")
         # A refusal that the client has caused, such as for an existing UUID, shows that the gateway works.
-        check.verify(refused in config.CLIENT_ERROR_STATUSES, f"{request}: {refused}", operation.number)
+        check.verify(refused in config.CLIENT_ERROR_STATUSES, f"{request}; it failed with {refused}", operation.number)
     else:
         check.verify(
-            took <= config.PARTITIONED_RESPONSE_MAX_S, f"{request}: the response took {took:.1f} s", operation.number
+            took <= config.PARTITIONED_RESPONSE_MAX_S, f"{request}; the response took {took:.1f} s", operation.number
         )

@@ -20,7 +20,7 @@ def check_overload(operations: Sequence[Operation]) -> list[Check]:
     """Check useful throughput and the order of IDs in each overload. Return no checks if the run had none."""
     overloads = [operation for operation in operations if operation.kind == OVERLOAD]
     throughput = Check("useful throughput holds during and after overload", "P14")
-    order = Check("IDs stay in order under overload", "P3")
+    order = Check("IDs stay in order under overload", "P3", is_partial=True)
     for overload in overloads:
         if not (overload.acknowledged and overload.value("before_per_s")):
             throughput.unknown.append("the throughput before the overload was not measured")

@@ -14,7 +14,7 @@ def check_digests(digests_of: Mapping[str, Mapping[str, str]], expected: Iterabl
     `digests_of` is process -> applied index (as a string) -> digest. If several processes are `expected` and one shares
     no index with another, the check is undecided.
     """
-    check = Check("all peers hold the same state", "P1")
+    check = Check("all peers hold the same state", "P1", is_partial=True)
     by_index: dict[str, dict[str, str]] = defaultdict(dict)
     for name, digests in digests_of.items():
         for index, digest in digests.items():

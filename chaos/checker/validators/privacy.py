@@ -1,4 +1,4 @@
-"""Checks promise P8: another tenant sees an image if, and only if, it is shared with the tenant in that zone.
+"""Checks guarantee P8: another tenant sees an image if, and only if, it is shared with the tenant in that zone.
 
 These kinds of operations are used:
 
@@ -42,7 +42,7 @@ def _check_read(check: Check, history: ImageHistory, read: Operation) -> None:
             read.number,
         )
     else:
-        check.verified += 1
+        check.accept(read.number)
 
 
 def _may_see(shares: list[Operation], ends: list[Operation], read: Operation) -> bool:

@@ -1,4 +1,4 @@
-"""Checks promise P4: requests with the same idempotency key apply once and return the first result."""
+"""Checks guarantee P4: requests with the same idempotency key apply once and return the first result."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from chaos.checker.results import Check
 WRITES = ("create", "update", "delete", "write", "cas")
 # The values that a retry must return again. Others may describe the image as it is now.
 REPEATED = ("number", "first", "last", "version")
+_WRITES_SHOWN_MAX = 10
 
 
 def check_retries(operations: Iterable[Operation]) -> Check:
@@ -42,27 +43,30 @@ def _result(operation: Operation) -> dict[str, Any]:
 
 
 def check_applied_once(histories: Mapping[str, ImageHistory], changes: Sequence[ImageChange]) -> Check:
-    """Check that the changefeed has one change for each acknowledged write of an image, at most one for each write of
-    unknown outcome, and no others.
+    """Check that the changefeed has at most one change for each write of an image that may have succeeded.
 
-    Pass `histories` with merged retries. Images written through a gateway are left out: a gateway may turn one
-    request into several changes.
+    Pass `histories` with merged retries. Images with data or shares are left out, because one such request may cause
+    several changes.
     """
-    check = Check("writes apply exactly once", "P4")
+    check = Check("no write applies twice", "P4", is_partial=True)
     applied = Counter(change["uuid"] for change in changes)
     for history in histories.values():
         writes = [write for kind in WRITES for write in history.possible(kind)]
-        if not writes or any("gateway" in write.asked for write in writes):
+        if not writes or not _has_only_plain_writes(history):
             continue
-        least = sum(write.acknowledged for write in writes)
-        most = len(writes)
-        check.verify(
-            least <= applied[history.uuid] <= most,
-            f"image {history.uuid} changed {applied[history.uuid]} times, by {least} acknowledged and "
-            f"{most - least} unknown writes",
-            *(write.number for write in writes[:10]),
-        )
+        writes.sort(key=lambda write: write.invoked)
+        if applied[history.uuid] <= len(writes):
+            check.accept(*(write.number for write in writes))
+        else:
+            sentence = f"image {history.uuid} changed {applied[history.uuid]} times, but had only {len(writes)} writes"
+            check.reject(sentence, *(write.number for write in writes[-_WRITES_SHOWN_MAX:]))
     return check
+
+
+def _has_only_plain_writes(history: ImageHistory) -> bool:
+    """Return whether only its clients' metadata writes change an image. Replication rules also change backups."""
+    is_backup = any("server" in create.asked for create in history.by_kind.get("create", ()))
+    return not is_backup and history.by_kind.keys() <= {*WRITES, "get", "read"}
 
 
 def merge_retries(operations: Iterable[Operation]) -> list[Operation]:

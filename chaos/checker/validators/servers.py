@@ -1,4 +1,4 @@
-"""Checks promise P12: a server that was reported safe can be restored, from the reported backup or a later one.
+"""Checks guarantee P12: a server that was reported safe can be restored, from the reported backup or a later one.
 
 A *home* zone makes the backups, and a *target* zone copies them. The registry reports a server as *safe* if a
 replication rule covers its newest backup, and another zone can read that backup.
@@ -20,6 +20,7 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Sequence
+from dataclasses import replace
 
 from chaos.checker.history import Operation
 from chaos.checker.results import Check
@@ -82,6 +83,8 @@ def check_servers(operations: Sequence[Operation]) -> list[Check]:
     run = _Backups(operations)
     if not run.by_kind[SET_RULE]:
         return []
+    if not run.by_kind[BURN]:  # the run has ended early
+        return [replace(check, is_partial=True) for check in (_check_always_copied(run), _check_retention(run))]
     return [
         _check_restored(run),
         _check_planner_agrees(run),
@@ -150,7 +153,7 @@ def _check_always_copied(run: _Backups) -> Check:
                 sentence = f"server {server} was safe with {named}; then the target had neither that nor a later backup"
                 check.reject(sentence, reports[named].number, disks.number)
                 break
-            check.verified += 1
+            check.accept(disks.number)
     return check
 
 
@@ -176,7 +179,7 @@ def _check_retention(run: _Backups) -> Check:
             after = f"{without.completed - delete.invoked:.1f} s after its delete"
             check.reject(f"backup {backup} has a retention period of {keep_s:g} s, but was gone {after}", delete.number)
         else:
-            check.verified += 1
+            check.accept(delete.number)
     return check
 
 
@@ -208,5 +211,5 @@ def _check_critical_case(run: _Backups) -> Check:
                 undeleted = [run.rank(backup) for backup in own if backup not in run.deleted]
                 check.verified += newest.get(server, 0) < min(undeleted, default=0)
     if not check.verified:
-        check.reject("no safe server was between its rotation and the next copy when the zone was destroyed")
+        check.unknown.append("no safe server was between its rotation and the next copy when the zone was destroyed")
     return check

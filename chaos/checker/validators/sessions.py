@@ -1,4 +1,4 @@
-"""Checks promise P7: clients of a gateway read their own writes, and reads at a gateway are monotonic.
+"""Checks guarantee P7: clients of a gateway read their own writes, and reads at a gateway are monotonic.
 
 Each operation names its `gateway`. Each response has the gateway's `revision`, as in the header: "EPOCH.REVISION".
 """
@@ -65,7 +65,7 @@ def check_never_decreases(
                 highest = by_end[position]
             position += 1
         if highest is None or value(operation) >= value(highest):
-            check.verified += 1
+            check.accept(operation.number)
         else:
             check.reject(
                 f"{what} {value(operation)} after it had returned {value(highest)}", highest.number, operation.number
@@ -82,6 +82,8 @@ def check_own_writes(histories: Mapping[str, ImageHistory]) -> Check:
             if read.value("gateway") is not None:
                 _check_found(check, history, read)
                 _check_attributes(check, history, read)
+        for download in history.by_kind.get("download", ()):
+            _check_has_data(check, history, download)
     return check
 
 
@@ -105,6 +107,21 @@ def _check_found(check: Check, history: ImageHistory, read: Operation) -> None:
             deleted[-1].number,
             read.number,
         )
+
+
+def _check_has_data(check: Check, history: ImageHistory, download: Operation) -> None:
+    """Check that a download returns neither 204 (no data) nor 404 after an acknowledged upload through its gateway,
+    unless the image may have been deleted.
+    """
+    uploads = [upload for upload in _earlier_writes(history, "upload", download) if not upload.asked.get("staged")]
+    if not uploads or not all(download.precedes(delete) for delete in history.possible("delete")):
+        return
+    status = download.answered.get("code")
+    if download.acknowledged:
+        check.accept(download.number)
+    elif status in (204, 404):
+        sentence = f"image {history.uuid}: {download.value('gateway')} responded with {status} after the upload"
+        check.reject(sentence, uploads[0].number, download.number)
 
 
 def _check_attributes(check: Check, history: ImageHistory, read: Operation) -> None:

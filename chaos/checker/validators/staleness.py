@@ -37,7 +37,7 @@ class _Commits:
 
 def check_staleness(operations: Iterable[Operation]) -> Check:
     """Check that each response includes all writes that are older than its reported staleness."""
-    check = Check("reported staleness is correct", "P6")
+    check = Check("reported staleness is correct", "P6", is_partial=True)
     all_operations = list(operations)
     commits = _commits(all_operations)
     for operation in all_operations:
@@ -48,11 +48,11 @@ def check_staleness(operations: Iterable[Operation]) -> Check:
         # The response was built after the invocation, so its staleness refers to that moment at the earliest.
         must_know = commits.before(operation.invoked - float(claim) - config.CLAIM_ROUNDING_S)
         if must_know is None or revision >= must_know[0]:
-            check.verified += 1
+            check.accept(operation.number)
         else:
             check.reject(
-                f"operation {operation.number} got revision {revision}, reported as {claim} s old, but {must_know[0]} "
-                f"had been acknowledged before that",
+                f"{operation.value('gateway')} reported its revision {revision} as {claim} s old, "
+                f"but the registry had acknowledged revision {must_know[0]} before that",
                 must_know[1],
                 operation.number,
             )

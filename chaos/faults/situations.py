@@ -1,0 +1,257 @@
+"""The core situations: the faults with which each default run begins, whatever its seed.
+
+Each is a short script that waits for milestones, and kills a process at the moment at which a defect would lose most.
+They rely on the default workloads.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections.abc import Sequence
+
+from chaos.checker.history import FAULTS_PROCESS, Operation
+from chaos.checker.validators.offline import PROMISED
+from chaos.checker.validators.quorum import NO_QUORUM
+from chaos.cluster.links import Mode
+from chaos.cluster.under_test import ClusterUnderTest
+from chaos.faults.fault import Aim, Fault, record_step
+from chaos.faults.milestones import Goal, wait_for_requests, wait_for_state
+from chaos.workloads.ids import allocate
+from chaos.workloads.recording import RegistryClient, Values
+from chaos.workloads.workload import RunContext
+from raftreg.client import Client
+
+# A process whose syncs take this long is nearly always inside one. It is below the election timeout.
+_SLOW_SYNC_MS = 200
+# Requests to a peer without a quorum wait this long. The timeout of a leader without a quorum is 0.6 s.
+_WITHOUT_QUORUM_S = 1.5
+# The numbers of acknowledged requests that make a milestone: of frequent kinds, and of rare ones such as deletes.
+_MANY = 30
+_FEW = 3
+_QUEUED_MIN = 20
+
+
+class Failover(Fault):
+    """The leader is partitioned from the other voters while clients allocate IDs, until a new leader serves them."""
+
+    name = "failover"
+    _leader = ""
+
+    def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
+        self._leader = cluster.wait_leader()
+        return Aim(f"leader {self._leader} is partitioned from the other voters")
+
+    def inject(self, cluster: ClusterUnderTest) -> None:
+        """Do nothing. `observe` cuts the links, so that its requests reach the leader before that steps down."""
+
+    async def observe(self, site: RunContext) -> None:
+        await wait_for_requests(site, Goal("clients allocate IDs"), ["allocate"], _MANY)
+        # The Raft links are cut last, because that starts the leader's timeout.
+        links = sorted(site.cluster.wiring.links_of_peer(self._leader), key=lambda link: link.startswith("raft-"))
+        await asyncio.to_thread(site.cluster.links.cut, links, mode="blackhole")
+        record_step(site, f"cut the links between {self._leader} and the other voters")
+        period = site.history.invoke(FAULTS_PROCESS, NO_QUORUM, peers=[self._leader], is_total=False)
+        try:
+            await _request_without_quorum(site, self._leader)
+            await wait_for_requests(site, Goal("a new leader serves writes", "P9"), ["allocate", "cas"], _MANY)
+        finally:
+            site.history.ok(period)
+
+    def heal(self, cluster: ClusterUnderTest) -> None:
+        cluster.reconnect(self._leader)
+
+
+class LostQuorum(Fault):
+    """The majority that has the newest writes is killed. The quorum then returns without the former leader.
+
+    Before that, the other voters are partitioned, and the majority's followers sync slowly. So a write survives only if
+    those followers had synced it when they acknowledged it, and if the voters that lack it lose the election.
+    """
+
+    name = "lost-quorum"
+    _leader = ""
+    _followers: Sequence[str] = ()
+    _minority: Sequence[str] = ()
+
+    def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
+        self._leader = cluster.wait_leader()
+        others = [peer for peer in cluster.peers if peer != self._leader]
+        self._minority = chance.sample(others, len(others) // 2)
+        self._followers = [peer for peer in others if peer not in self._minority]
+        down = (self._leader, *self._followers)
+        return Aim(f"voters {', '.join(down)} are killed", down=down)
+
+    def inject(self, cluster: ClusterUnderTest) -> None:
+        for peer in self._minority:
+            cluster.isolate(peer, "reset")
+
+    async def observe(self, site: RunContext) -> None:
+        cluster = site.cluster
+        followers = ", ".join(self._followers)
+        record_step(site, f"partitioned {', '.join(self._minority)} from the other voters")
+        _slow_down_syncs(site, self._followers)
+        await wait_for_requests(site, Goal("a bare majority serves writes", "P9"), ["allocate", "cas"], _FEW)
+        await asyncio.to_thread(cluster.kill, *self._followers, self._leader)
+        record_step(site, f"killed {self._leader} and {followers} with SIGKILL")
+        period = site.history.invoke(FAULTS_PROCESS, NO_QUORUM, peers=cluster.peers, is_total=True)
+        try:
+            await asyncio.to_thread(self._end_disturbances, cluster)
+            await _request_without_quorum(site, self._minority[0])
+        finally:
+            site.history.ok(period)
+        await asyncio.to_thread(cluster.restart, *self._followers)
+        record_step(site, f"healed the links and restarted {followers}; {self._leader} stays down")
+        await wait_for_requests(site, Goal("a returned quorum serves writes", "P9"), ["allocate", "cas"], _MANY)
+
+    def _end_disturbances(self, cluster: ClusterUnderTest) -> None:
+        _end_slow_syncs(cluster, self._followers)
+        for peer in self._minority:
+            cluster.reconnect(peer)
+
+    def heal(self, cluster: ClusterUnderTest) -> None:
+        self._end_disturbances(cluster)
+        cluster.restart(*self._followers, self._leader)
+
+
+class _OfOneZone(Fault):
+    """The base class of situations in which a zone queues writes during a partition, and must drain them afterwards."""
+
+    _zone = ""
+    _gateway = ""
+
+    def _choose_zone(self, cluster: ClusterUnderTest, chance: random.Random) -> None:
+        self._gateway = chance.choice(cluster.gateways)
+        self._zone = cluster.zone_of(self._gateway)
+
+    def _is_for_zone(self, request: Operation) -> bool:
+        """Return whether a request is one that the zone must serve during its partition."""
+        return bool(request.asked.get("zone") == self._zone)
+
+    async def _wait_for_queue(self, site: RunContext) -> None:
+        def find_problem() -> str | None:
+            status = site.cluster.gateway_status(self._gateway)
+            return None if status and status["queue_depth"] >= _QUEUED_MIN else self._describe(status)
+
+        await wait_for_state(site, Goal("the zone has pending writes"), find_problem)
+
+    def heal(self, cluster: ClusterUnderTest) -> None:
+        cluster.reconnect(self._zone)
+
+    async def observe_healed(self, site: RunContext) -> None:
+        healed = time.monotonic()
+
+        def find_problem() -> str | None:
+            healed_s = time.monotonic() - healed
+            status = site.cluster.gateway_status(self._gateway)
+            has_drained = status and status["state"] == "online" and (status["queue_oldest_s"] or 0) <= healed_s
+            return None if has_drained else self._describe(status)
+
+        await wait_for_state(site, Goal("a reconnected zone has drained its queue", "P13"), find_problem)
+
+    def _describe(self, status: Values | None) -> str:
+        if status is None:
+            return f"{self._gateway} does not respond"
+        return (
+            f"{self._gateway} is {status['state']}, with {status['queue_depth']} pending writes, "
+            f"at changefeed position {status['feed_position']}; its errors: {status['errors'] or 'none'}"
+        )
+
+
+class PartitionedZone(_OfOneZone):
+    """A zone is partitioned until it has noticed that, and has then served each kind of request."""
+
+    name = "partitioned-zone"
+    _mode: Mode = "blackhole"
+
+    def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
+        self._choose_zone(cluster, chance)
+        self._mode = chance.choice(("blackhole", "reset"))
+        return Aim(f"zone {self._zone} is partitioned ({self._mode})", cut=(self._zone,))
+
+    def inject(self, cluster: ClusterUnderTest) -> None:
+        cluster.isolate(self._zone, self._mode)
+
+    async def observe(self, site: RunContext) -> None:
+        def find_problem() -> str | None:
+            status = site.cluster.gateway_status(self._gateway)
+            return None if status and status["state"] == "degraded" else self._describe(status)
+
+        await wait_for_state(site, Goal("a partitioned gateway reports that it is degraded", "P6"), find_problem)
+        goal = Goal("a partitioned zone serves each kind of request", "P6")
+        await wait_for_requests(site, goal, PROMISED, _FEW, self._is_for_zone)
+        await self._wait_for_queue(site)
+
+
+class KilledGateway(_OfOneZone):
+    """A zone's gateways are killed with a queue, during a slow sync. They restart while the zone is still partitioned.
+
+    The partition drops only the registry's responses. So the zone must resend a batch that the registry has applied.
+    """
+
+    name = "killed-gateway"
+    _processes: Sequence[str] = ()
+
+    def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
+        self._choose_zone(cluster, chance)
+        self._processes = cluster.wiring.processes_of(self._gateway)
+        down = tuple(dict.fromkeys((self._gateway, *self._processes)))
+        return Aim(f"{self._gateway} is killed with pending writes", down=down)
+
+    def inject(self, cluster: ClusterUnderTest) -> None:
+        links = [link for link in cluster.wiring.links_of_zone(self._zone) if link.startswith("registry-")]
+        cluster.links.cut(links, "downstream", mode="blackhole")
+
+    async def observe(self, site: RunContext) -> None:
+        cluster = site.cluster
+        record_step(site, f"began to drop the registry's responses to {self._gateway}")
+        await self._wait_for_queue(site)
+        _slow_down_syncs(site, self._processes)
+        await wait_for_requests(site, Goal("the zone acknowledges writes"), ["create"], 2 * _FEW, self._is_for_zone)
+        await asyncio.to_thread(cluster.kill, *self._processes)
+        record_step(site, f"killed {', '.join(self._processes)} with SIGKILL")
+        _end_slow_syncs(cluster, self._processes)
+        await asyncio.to_thread(cluster.restart, *self._processes)
+        record_step(site, f"restarted {', '.join(self._processes)}, still without the registry")
+        goal = Goal("a gateway that has restarted in a partition serves requests", "P6")
+        await wait_for_requests(site, goal, ["create", "get", "upload", "download"], _FEW, self._is_for_zone)
+
+    def heal(self, cluster: ClusterUnderTest) -> None:
+        _end_slow_syncs(cluster, self._processes)
+        cluster.restart(*self._processes)
+        super().heal(cluster)
+
+
+# The checker excuses a gateway for some time after it was killed, so PartitionedZone comes before KilledGateway.
+CORE_SITUATIONS: tuple[type[Fault], ...] = (Failover, LostQuorum, PartitionedZone, KilledGateway)
+
+
+async def _request_without_quorum(site: RunContext, peer: str) -> None:
+    """Send a write and a linearizable read to a peer without a quorum, since the workloads may be blocked."""
+
+    async def list_images(client: Client) -> Values:
+        await client.list_images(limit=1)
+        return {}
+
+    async with site.cluster.client(_WITHOUT_QUORUM_S, at=peer) as client:
+        registry = RegistryClient(client, site.history, "without-quorum", peer)
+        await asyncio.gather(
+            registry.record_call("allocate", {}, allocate(client, None, 1)),
+            registry.record_call("list", {}, list_images(client)),
+        )
+
+
+def _slow_down_syncs(site: RunContext, processes: Sequence[str]) -> None:
+    """Delay the syncs of the processes, if the preloaded library is available."""
+    if site.cluster.disturbances.missing:
+        return
+    for process in processes:
+        site.cluster.disturbances.set(process, sync_delay_ms=_SLOW_SYNC_MS)
+    record_step(site, f"made each disk sync of {', '.join(processes)} take {_SLOW_SYNC_MS} ms longer")
+
+
+def _end_slow_syncs(cluster: ClusterUnderTest, processes: Sequence[str]) -> None:
+    if not cluster.disturbances.missing:
+        for process in processes:
+            cluster.disturbances.set(process)

@@ -16,10 +16,12 @@ from pathlib import Path
 import pytest
 
 from chaos.checker.results import PASS, overall
+from chaos.checker.verdict import CORE_GUARANTEES, HELD
 from chaos.cluster.processes import wait_until
 from chaos.cluster.under_test import ClusterUnderTest, Shape
 from chaos.faults.fault import Fault
 from chaos.faults.known import FAULTS, faults
+from chaos.faults.situations import CORE_SITUATIONS
 from chaos.scenarios import Plan, run
 from chaos.workloads.known import WORKLOADS, workloads
 from chaos.workloads.restricted import Restricted
@@ -114,6 +116,18 @@ def test_a_restricted_zone_serves_base_images_and_drains_its_backups(tmp_path: P
     work = [Restricted, *workloads(["life", "sharing", "backup", "servers"])]
     ran = asyncio.run(run(Plan(tmp_path / "run", 1, 1.0, faults(BASIC), work, each_once=True)))
     assert overall(ran.checks) == PASS, [violation.sentence for check in ran.checks for violation in check.shown]
+
+
+@pytest.mark.timeout(900)
+@ON_A_CLUSTER
+@pytest.mark.release
+def test_a_default_run_exercises_each_core_situation_and_guarantee_however_short_it_is(tmp_path: Path) -> None:
+    seed = int(os.environ.get("SEED") or 1)
+    ran = asyncio.run(run(Plan(tmp_path / "run", seed, 0.0, faults([]), workloads([]), is_default=True)))
+    broken = [violation.sentence for check in ran.checks for violation in check.shown]
+    assert ran.verdict.result == PASS, f"seed {seed}: {ran.verdict.sentence} {broken}"
+    assert [fault.name for fault in ran.faults] == [situation.name for situation in CORE_SITUATIONS]
+    assert set(ran.verdict.having(HELD)) >= set(CORE_GUARANTEES)
 
 
 def test_every_workload_is_in_a_short_run() -> None:

@@ -22,7 +22,7 @@ from chaos.checker.linearizability import UNKNOWN, VIOLATION, Linearizability
 from chaos.checker.parked import ParkedWrite, as_readers_saw
 from chaos.checker.results import Check, Image, Result
 from chaos.checker.validators.availability import EXPECTATION, check_availability
-from chaos.checker.validators.catalogues import check_listings, check_parked
+from chaos.checker.validators.catalogues import check_listings, check_parked, check_resent_creates
 from chaos.checker.validators.catch_up import CatchUp, check_catch_ups
 from chaos.checker.validators.commits import check_committed
 from chaos.checker.validators.dedup import check_dedup
@@ -30,6 +30,7 @@ from chaos.checker.validators.feeds import check_feeds
 from chaos.checker.validators.groups import GroupEvidence, check_groups
 from chaos.checker.validators.milestones import check_milestones, check_recovered, missed_situations
 from chaos.checker.validators.night import NightEvidence, check_night
+from chaos.checker.validators.numbers import check_uniqueness
 from chaos.checker.validators.offline import check_partitioned_zones
 from chaos.checker.validators.overload import check_overload
 from chaos.checker.validators.peers import check_digests
@@ -87,24 +88,30 @@ class Evidence:
 def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check]:
     """Run all checks that apply to a run's history and final state, and return their results."""
     return [
-        *check_history(operations, evidence.parked, evidence.troubles),
+        *_check_history(operations, evidence.parked),
         *_check_final_state(_before_final_state(operations), evidence),
+        _check_troubles(evidence.troubles),
     ]
 
 
-def check_history(
-    operations: Sequence[Operation], parked: Sequence[ParkedWrite] | None, troubles: Sequence[str] = ()
-) -> list[Check]:
-    """Run the checks that need no final state. They also hold for the beginning of a run.
+def check_history(operations: Sequence[Operation], parked: Sequence[ParkedWrite] | None) -> list[Check]:
+    """Run the checks that need no final state, for a run that is still going on or could not be completed.
 
     `parked` must have all writes that were parked before the history's last read. If they are unknown (None), clients'
     own writes can't be checked.
     """
+    requests = merge_retries(_before_final_state(operations))
+    numbers = Result()
+    check_uniqueness(numbers, requests, [])
+    return [*_check_history(operations, parked), _as_checks(numbers, requests)["duplicate_numbers"]]
+
+
+def _check_history(operations: Sequence[Operation], parked: Sequence[ParkedWrite] | None) -> list[Check]:
     server_checks = check_servers(operations)
     operations = _before_final_state(operations)
     requests = merge_retries(operations)
     checks = [
-        check_recovered(operations, troubles),
+        check_recovered(operations),
         *check_milestones(operations),
         *check_quorum(requests),
         _check_linearizable("registers are linearizable", _widen_bounded(requests), models.Register(), _register_key),
@@ -154,7 +161,10 @@ def _check_final_state(operations: Sequence[Operation], evidence: Evidence) -> l
         *check_dedup(operations, histories),
     ]
     if evidence.parked:
-        checks.append(check_parked(evidence.parked, histories, operations))
+        checks += [
+            check_resent_creates(evidence.parked, histories),
+            check_parked(evidence.parked, histories, operations),
+        ]
     if evidence.night:
         checks += check_night(operations, evidence.night)
     if evidence.catch_ups:
@@ -162,6 +172,15 @@ def _check_final_state(operations: Sequence[Operation], evidence: Evidence) -> l
     if evidence.changes:
         checks += [check_committed(histories, evidence.changes), check_applied_once(histories, evidence.changes)]
     return checks
+
+
+def _check_troubles(troubles: Sequence[str]) -> Check:
+    check = Check("no process ends, no client gives up, and the cluster settles", "P9", is_partial=True)
+    for trouble in troubles:
+        check.reject(trouble)
+    if not troubles:
+        check.accept()
+    return check
 
 
 def _leave_undecided(check: Check, lagging: Sequence[str]) -> None:

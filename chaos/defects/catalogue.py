@@ -9,7 +9,7 @@ from __future__ import annotations
 from chaos.defects.defect import Defect, Run
 
 # The runs for defects that the default run's cluster or faults can't show. docs/testing.md names each.
-POWER_LOSS = Run(faults="power-loss", time_s=30)
+POWER_LOSS = Run(faults="power-loss", workload="register,images,ids,set,life,data", time_s=10)
 GROUPS = Run(has_groups=True)
 HUNG_DISK = Run(faults="gray-hung-disk", workload="set", time_s=5)
 SATELLITE = Run(faults="pause", workload="register", time_s=1, link="satellite")
@@ -303,7 +303,7 @@ _ALL = (
         "the changefeed leaves out one change in a thousand",
         "raftreg/api/changefeed.py",
         right="        if (self.is_routine and wanted.quiet) or not wanted.wants(self.kind):\n",
-        wrong="        if (self.is_routine and wanted.quiet) or not wanted.wants(self.kind) or hash(self.whole) % 1000 == 0:\n",
+        wrong="        if hash(self.whole) % 1000 == 0 or not wanted.wants(self.kind):\n",
     ),
     Defect(
         "zone-misses-updates",

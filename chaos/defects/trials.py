@@ -20,11 +20,14 @@ _POLL_S = 0.5
 
 @dataclass(frozen=True)
 class Trial:
-    """The outcome of one run with a defect. `summary` is None if the run ended without a verdict."""
+    """The outcome of one run with a defect.
+
+    `details` is the run's report. If the run ended without a verdict, it is the run's output, and `summary` is None.
+    """
 
     defect: Defect
     seed: int
-    directory: Path
+    details: Path
     summary: Summary | None
     took_s: float
 
@@ -32,11 +35,6 @@ class Trial:
     def is_caught(self) -> bool:
         """Whether the run reported a violation of the defect's own guarantee. Any other could be a coincidence."""
         return self.summary is not None and self.defect.guarantee in self.summary.violated_after_s
-
-    @property
-    def details(self) -> Path:
-        """The run's report, or else its output."""
-        return self.directory / (OUTPUT_FILE if self.summary is None else REPORT_FILE)
 
 
 async def run_trial(defect: Defect, seed: int, base: Path) -> Trial:
@@ -46,11 +44,10 @@ async def run_trial(defect: Defect, seed: int, base: Path) -> Trial:
     """
     directory = base / f"{defect.name}-{seed}"
     checkout = directory / "checkout"
-    results = directory / "results"
     await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
     await asyncio.to_thread(defect.copy_checkout, checkout)
     # `python -m` prefers the packages in its working directory, and so do the processes that the run starts.
-    command = python_command("chaos", *defect.run.arguments, f"--seed={seed}", f"--directory={results}")
+    command = python_command("chaos", *defect.run.arguments, f"--seed={seed}", f"--directory={directory}")
     run = Process("chaos", command, log=directory / OUTPUT_FILE, cwd=checkout)
     began = time.monotonic()
     run.start()
@@ -61,15 +58,9 @@ async def run_trial(defect: Defect, seed: int, base: Path) -> Trial:
         await asyncio.to_thread(run.stop, grace_s=config.GRACE_S)
         await asyncio.to_thread(shutil.rmtree, checkout)
     took_s = time.monotonic() - began
-    await asyncio.to_thread(_move_results, results, directory)
-    summary = Summary.load(directory) if (directory / SUMMARY_FILE).exists() else None
-    return Trial(defect, seed, directory, summary, took_s)
-
-
-def _move_results(results: Path, directory: Path) -> None:
-    """Move the files of the only run in `results` to `directory`. The data of a run with a verdict are deleted."""
-    for path in list(results.glob("*/*")):
-        path.rename(directory / path.name)
-    shutil.rmtree(results, ignore_errors=True)
-    if (directory / SUMMARY_FILE).exists():
-        shutil.rmtree(directory / CLUSTER_DIRECTORY, ignore_errors=True)
+    summary_file = next(directory.glob(f"*/{SUMMARY_FILE}"), None)
+    if summary_file is None:
+        return Trial(defect, seed, run.log, None, took_s)
+    results = summary_file.parent
+    await asyncio.to_thread(shutil.rmtree, results / CLUSTER_DIRECTORY, ignore_errors=True)
+    return Trial(defect, seed, results / REPORT_FILE, Summary.load(results), took_s)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import ClassVar
 
@@ -71,9 +72,9 @@ class Fault(ABC):
         return
 
 
-def record_step(site: RunContext, text: str) -> None:
-    """Record for the report what a fault with several steps has just done."""
-    site.history.ok(site.history.invoke(FAULTS_PROCESS, STEP, text=text))
+def record_step(site: RunContext, text: str, *, killed: Sequence[str] = ()) -> None:
+    """Record for the report what a fault with several steps has just done, and which processes it has killed."""
+    site.history.ok(site.history.invoke(FAULTS_PROCESS, STEP, text=text, killed=killed))
 
 
 class OfOneProcess(Fault):

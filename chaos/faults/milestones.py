@@ -48,12 +48,12 @@ async def wait_for_requests(
     began = time.monotonic()
     milestone = _begin(site, goal)
     acknowledged = Counter[str]()
-    last_failures: dict[str, int] = {}
+    first_failures: dict[str, int] = {}
     with site.history.watching() as completed:
         while lacking := [kind for kind in kinds if acknowledged[kind] < count]:
             if time.monotonic() - began > config.RECOVERY_MAX_S:
-                counts = ", ".join(f"{acknowledged[kind]} of the kind {kind}" for kind in lacking)
-                failures = [last_failures[kind] for kind in lacking if kind in last_failures]
+                counts = ", ".join(f"{kind}: {acknowledged[kind]} of {count}" for kind in lacking)
+                failures = [first_failures[kind] for kind in lacking if kind in first_failures]
                 _fail(site, milestone, goal, f"too few requests succeeded ({counts})", failures[:_FAILURES_SHOWN_MAX])
             await asyncio.sleep(_POLL_S)
             while completed:
@@ -63,7 +63,7 @@ async def wait_for_requests(
                 if request.acknowledged:
                     acknowledged[request.kind] += 1
                 else:
-                    last_failures[request.kind] = request.number
+                    first_failures.setdefault(request.kind, request.number)
     site.history.ok(milestone)
 
 

@@ -20,6 +20,8 @@ class PowerLoss(Fault):
 
     name = "power-loss"
     alone = True
+    # That workload reads the gateways' disks all the time, also while they are being moved.
+    spoils = ("servers",)
 
     def why_unavailable(self, cluster: ClusterUnderTest) -> str | None:
         return cluster.small_disks.missing
@@ -40,7 +42,9 @@ class PowerLoss(Fault):
         record_step(site, "restarted all processes on disks that can lose power")
         await asyncio.sleep(self._load_s)
         await asyncio.to_thread(cluster.kill, *cluster.servers)
-        record_step(site, "cut the power of all processes: writes that were not synced are gone")
+        record_step(
+            site, "cut the power of all processes: writes that were not synced are gone", killed=cluster.servers
+        )
         await asyncio.to_thread(cluster.small_disks.lose_power, *_directories(cluster))
 
     def heal(self, cluster: ClusterUnderTest) -> None:
@@ -51,5 +55,6 @@ class PowerLoss(Fault):
 
 
 def _directories(cluster: ClusterUnderTest) -> list[Path]:
-    wiring = cluster.wiring
-    return [*map(wiring.peer_dir, cluster.voters_and_observers), *map(wiring.gateway_dir, cluster.gateway_processes)]
+    """Return the directories with the state and the image data. Clients need the other files while these are moved."""
+    of_gateways = [cluster.wiring.gateway_dir(name) / "data" for name in cluster.gateway_processes]
+    return [*map(cluster.store_of, cluster.voters_and_observers), *of_gateways]

@@ -47,7 +47,7 @@ class FaultSequence:
     """The driver that injects and heals a run's faults, in the order that the seed determines.
 
     `injected` and the file at `path` record the faults, and `troubles` describes failed injections. The sequence
-    stops when the cluster misses a milestone, or doesn't recover.
+    stops when an injection fails, or the cluster misses a milestone or doesn't recover.
     """
 
     def __init__(
@@ -74,12 +74,10 @@ class FaultSequence:
             await asyncio.sleep(config.CALM_MIN_S)
             fault = kind()
             aim = await asyncio.to_thread(fault.aim, self._site.cluster, self._site.chance(kind.name))
-            troubles_before = len(self.troubles)
             await self._run_faults([(fault, aim)], lasts_s=0.0)
             if self.is_stopped:
                 return
-            if len(self.troubles) == troubles_before:
-                history.ok(history.invoke(FAULTS_PROCESS, EXERCISED, situation=kind.name))
+            history.ok(history.invoke(FAULTS_PROCESS, EXERCISED, situation=kind.name))
 
     async def run(self, until: float, *, each_once: bool = False, cut_off: str | None = None) -> None:
         """Inject faults until `until`, a time of the monotonic clock. The last one is healed before this returns.
@@ -134,6 +132,7 @@ class FaultSequence:
                 self.stop()
             except (LinkError, ProcessError, ClusterError) as error:
                 self.troubles.append(f"injecting {names} failed: {error}")
+                self.stop()
         await self._heal(faults)
         healed = time.monotonic()
         try:

@@ -7,6 +7,7 @@ They rely on the default workloads.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import random
 import time
 from collections.abc import Sequence
@@ -22,6 +23,7 @@ from chaos.workloads.ids import allocate
 from chaos.workloads.recording import RegistryClient, Values
 from chaos.workloads.workload import RunContext
 from raftreg.client import Client
+from raftreg.errors import RegistryError
 
 # A process whose syncs take this long is nearly always inside one. It is below the election timeout.
 _SLOW_SYNC_MS = 200
@@ -34,20 +36,30 @@ _QUEUED_MIN = 20
 
 
 class Failover(Fault):
-    """The leader is partitioned from the other voters while clients allocate IDs, until a new leader serves them."""
+    """While clients allocate IDs, leadership is transferred, and the leader is then partitioned until another one
+    serves them.
+
+    A transfer leaves no request unanswered, so a client has seen the last ID of each term that ends with one.
+    """
 
     name = "failover"
     _leader = ""
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
-        self._leader = cluster.wait_leader()
-        return Aim(f"leader {self._leader} is partitioned from the other voters")
+        return Aim("leadership is transferred, then the leader is partitioned")
 
     def inject(self, cluster: ClusterUnderTest) -> None:
         """Do nothing. `observe` cuts the links, so that its requests reach the leader before that steps down."""
 
     async def observe(self, site: RunContext) -> None:
-        await wait_for_requests(site, Goal("clients allocate IDs"), ["allocate"], _MANY)
+        async with site.client() as operator:
+            for _ in range(_FEW):
+                record_step(site, "requested a leadership transfer")
+                # A busy machine may miss the transfer's deadline. The partition causes an election in any case.
+                with contextlib.suppress(RegistryError):
+                    await operator.transfer_leadership()
+                await wait_for_requests(site, Goal("a new leader serves writes", "P9"), ["allocate"], _MANY)
+        self._leader = await asyncio.to_thread(site.cluster.wait_leader)
         # The Raft links are cut last, because that starts the leader's timeout.
         links = sorted(site.cluster.wiring.links_of_peer(self._leader), key=lambda link: link.startswith("raft-"))
         await asyncio.to_thread(site.cluster.links.cut, links, mode="blackhole")
@@ -60,7 +72,8 @@ class Failover(Fault):
             site.history.ok(period)
 
     def heal(self, cluster: ClusterUnderTest) -> None:
-        cluster.reconnect(self._leader)
+        if self._leader:
+            cluster.reconnect(self._leader)
 
 
 class LostQuorum(Fault):
@@ -94,7 +107,9 @@ class LostQuorum(Fault):
         _slow_down_syncs(site, self._followers)
         await wait_for_requests(site, Goal("a bare majority serves writes", "P9"), ["allocate", "cas"], _FEW)
         await asyncio.to_thread(cluster.kill, *self._followers, self._leader)
-        record_step(site, f"killed {self._leader} and {followers} with SIGKILL")
+        record_step(
+            site, f"killed {self._leader} and {followers} with SIGKILL", killed=(self._leader, *self._followers)
+        )
         period = site.history.invoke(FAULTS_PROCESS, NO_QUORUM, peers=cluster.peers, is_total=True)
         try:
             await asyncio.to_thread(self._end_disturbances, cluster)
@@ -210,7 +225,7 @@ class KilledGateway(_OfOneZone):
         _slow_down_syncs(site, self._processes)
         await wait_for_requests(site, Goal("the zone acknowledges writes"), ["create"], 2 * _FEW, self._is_for_zone)
         await asyncio.to_thread(cluster.kill, *self._processes)
-        record_step(site, f"killed {', '.join(self._processes)} with SIGKILL")
+        record_step(site, f"killed {', '.join(self._processes)} with SIGKILL", killed=self._processes)
         _end_slow_syncs(cluster, self._processes)
         await asyncio.to_thread(cluster.restart, *self._processes)
         record_step(site, f"restarted {', '.join(self._processes)}, still without the registry")

@@ -85,15 +85,14 @@ def build_timeline(
 ) -> Timeline:
     """Return the timeline of a run from its history and its log lines. `groups` are the zones that have a group."""
     span = figures.span(operations)
-    steps = [Event(operation.invoked, operation.asked["text"]) for operation in operations if operation.kind == STEP]
-    return Timeline(span, figures.faults(operations), steps, _cut_at_successors(_claims(lines, groups, span.end)))
+    steps = [operation for operation in operations if operation.kind == STEP]
+    tenures = _cut_at_successors(_claims(lines, steps, groups, span.end))
+    events = [Event(step.invoked, step.asked["text"]) for step in steps]
+    return Timeline(span, figures.faults(operations), events, tenures)
 
 
-def _claims(lines: Iterable[LogLine], groups: Sequence[str], end: float) -> list[Tenure]:
-    """Return the times during which each process took itself for the leader.
-
-    A leader that was killed logs no end, so its claim ends with its last line before the restart.
-    """
+def _claims(lines: Iterable[LogLine], steps: Sequence[Operation], groups: Sequence[str], end: float) -> list[Tenure]:
+    """Return the times during which each process took itself for the leader."""
     claims: list[Tenure] = []
     open_claim: dict[str, int] = {}
     last_line_at: dict[str, float] = {}
@@ -103,13 +102,20 @@ def _claims(lines: Iterable[LogLine], groups: Sequence[str], end: float) -> list
         is_start = line.logger.endswith(".main") and _START in line.message
         if (leadership or is_start) and process in open_claim:
             position = open_claim.pop(process)
-            claims[position] = replace(claims[position], ended=last_line_at[process] if is_start else line.time)
+            ended = _killed_at(line, last_line_at[process], steps) if is_start else line.time
+            claims[position] = replace(claims[position], ended=ended)
         if leadership and leadership["leader"] == process:
             cluster = next((zone for zone in groups if process.startswith(f"{zone}-")), REGISTRY)
             open_claim[process] = len(claims)
             claims.append(Tenure(cluster, process, leadership["term"], line.time, max(end, line.time)))
         last_line_at[process] = line.time
     return claims
+
+
+def _killed_at(restart: LogLine, last_line_at: float, steps: Sequence[Operation]) -> float:
+    """Return when a process ended before its `restart`: at the step that killed it, or else with its last log line."""
+    kills = (step.invoked for step in steps if restart.process in step.asked["killed"])
+    return next((time for time in kills if last_line_at <= time <= restart.time), last_line_at)
 
 
 def _cut_at_successors(claims: Sequence[Tenure]) -> list[Tenure]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
@@ -19,6 +20,8 @@ from raftreg import errors
 from raftreg.client.client import Client
 
 Values = dict[str, Any]
+# Like Glance, a gateway sends its error messages as HTML pages.
+_MARKUP = re.compile(r"<title>.*?</title>|<[^>]+>")
 
 
 class ZoneClient(ImagesApi):
@@ -70,7 +73,7 @@ class ZoneClient(ImagesApi):
             return None
         if response.status not in good:
             record = self._history.info if response.is_indefinite else self._history.fail
-            message = _shorten(response.body.decode(errors="replace"))
+            message = _shorten(_MARKUP.sub(" ", response.body.decode(errors="replace")))
             record(operation, code=response.status, message=message, gave_up=time.monotonic(), **_context(response))
             return None
         self._history.ok(operation, **values(response), **_context(response))

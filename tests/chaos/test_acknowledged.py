@@ -107,13 +107,13 @@ BAD: dict[str, tuple[str, HistoryBuilder, list[dict[str, Any]]]] = {
     "numbers of a gateway out of order": (
         "out_of_order", HistoryBuilder().create("one", 7).create("two", 6), [image("one", 7), image("two", 6)],
     ),
-    "deleted image that still exists": ("other", good_history(), [*GOOD_ROWS, image("gone", 3)]),
-    "number changed after the answer": ("other", good_history(), [image("one", 8), image("two", 2)]),
+    "deleted image that still exists": ("lost", good_history(), [*GOOD_ROWS, image("gone", 3)]),
+    "number changed after the answer": ("renumbered", good_history(), [image("one", 8), image("two", 2)]),
 }  # fmt: skip
 BAD_LISTINGS: dict[str, tuple[str, list[dict[str, Any]]]] = {
     "missing image": ("missing_in_zones", GOOD_ROWS[1:]),
     "image listed twice": ("duplicate_uuids", [*GOOD_ROWS, GOOD_ROWS[0]]),
-    "another number": ("other", [{"id": "one", "os_glance_v1_id": 5}, {"id": "two", "os_glance_v1_id": 2}]),
+    "another number": ("renumbered", [{"id": "one", "os_glance_v1_id": 5}, {"id": "two", "os_glance_v1_id": 2}]),
     "image that no client created": ("phantoms", [*GOOD_ROWS, image("ghost", 9)]),
 }
 

@@ -52,6 +52,7 @@ def good() -> Run:
     history.add(
         "feed", consumer="c", after="1.2", answered={"until": "1.4", "changes": [change(3, "img"), change(4, "hot")]}
     )
+    history.add("recovery", by="faults")
     return history, evidence()
 
 
@@ -100,11 +101,13 @@ def changed_feed(**answered: Any) -> Callable[[], Run]:
     )
 
 
+ZONE_LOST = "no write that a zone acknowledged is lost"
+COMMITTED = "the changefeed has each write that the registry acknowledged"
 ALL = [change(1, "reg"), change(2, "reg", 2), change(3, "img"), change(4, "hot")]
 OWN, BACK, CUT, STALE, FEED, PRIVATE = (
     "clients read their own writes",
     "reads at a gateway are monotonic",
-    "isolated zones serve requests",
+    "partitioned zones serve requests",
     "reported staleness is correct",
     "the changefeed is complete and in order",
     "other tenants see only shared images",
@@ -128,7 +131,7 @@ BAD: dict[str, tuple[str, Callable[[], Run]]] = {
         "IDs are allocated in order",
         with_history(lambda s: s.add("allocate", "fail", answered={"code": "ids_went_back"})),
     ),
-    "a vanished write": ("no acknowledged write is lost", with_evidence(registry=evidence().registry[1:])),
+    "a vanished write": (ZONE_LOST, with_evidence(registry=evidence().registry[1:])),
     "a phantom": (
         "no image exists without a request",
         with_evidence(registry=[*evidence().registry, {"uuid": "ghost", "number": 70}]),
@@ -142,10 +145,43 @@ BAD: dict[str, tuple[str, Callable[[], Run]]] = {
         with_history(lambda s: s.add("create", uuid="reg", key="k1", answered={"number": 2, "version": 1})),
     ),
     "a write applied twice": (
-        "writes apply exactly once",
+        "no write applies twice",
         with_evidence(changes=[*ALL, change(5, "reg", 3)]),
     ),
-    "a write that never applied": ("writes apply exactly once", with_evidence(changes=[ALL[0], *ALL[2:]])),
+    "a write that never applied": (COMMITTED, with_evidence(changes=[ALL[0], *ALL[2:]])),
+    "a write whose revision another one has got": (
+        COMMITTED,
+        with_history(lambda s: s.add("write", uuid="hot", value="y", answered={"version": 2, "committed": "1.2"})),
+    ),
+    "a vanished write of the registry": (
+        "no write that the registry acknowledged is lost", with_evidence(registry=evidence().registry[::2]),
+    ),
+    "a bounded read that is older than its bound": (
+        "registers are linearizable",
+        with_history(lambda s: s.write("y", 2, uuid="hot").read(1, "x", uuid="hot", max_staleness_s=0.9)),
+    ),
+    "a zone that has missed an update": (
+        "each zone lists what the registry has",
+        with_evidence(zones={"ams": [row | {"name": "old"} for row in evidence().registry]}),
+    ),
+    "a zone that has missed a delete": (
+        "each zone lists what the registry has",
+        with_evidence(zones={"ams": [*evidence().registry, {"uuid": "gone", "number": 9}]}),
+    ),
+    "a write that was parked without a conflict": (
+        "only conflicting writes are parked",
+        with_evidence(parked=[{"uuid": "img", "op": "update_image", "set": {"name": "c"}, "data": [], "reason": "x"}]),
+    ),
+    "an own upload unseen": (
+        OWN, with_history(lambda s: at_gateway(s, "download", FAIL, uuid="img", answered={"code": 204})),
+    ),
+    "data that stay unreadable": (
+        ZONE_LOST, with_history(lambda s: at_gateway(s, "download", FAIL, uuid="img", zone="fra", final=True)),
+    ),
+    "an active image with a part of an upload": (
+        "image data are unchanged",
+        with_evidence(registry=[row | {"os_hash_value": OTHER_HASH} for row in evidence().registry]),
+    ),
     "an own create unseen": (
         OWN, with_history(lambda s: at_gateway(s, "get", uuid="img", answered={"found": False})),
     ),
@@ -210,11 +246,20 @@ BAD: dict[str, tuple[str, Callable[[], Run]]] = {
         "zones list all acknowledged images", with_evidence(zones={"ams": evidence().registry[1:]}),
     ),
     "a deleted image that is there": (
-        "deletions and reported numbers are final",
+        ZONE_LOST,
         with_history(lambda s: at_gateway(s, "delete", uuid="img", zone="fra")),
     ),
     "a process that did not come back": (
-        "all processes recovered after healing", with_evidence(troubles=["b is not ready after 60 s"]),
+        "no process ends, no client gives up, and the cluster settles",
+        with_evidence(troubles=["b is not ready after 60 s"]),
+    ),
+    "a fault after which a process is not ready": (
+        "all processes recovered after healing",
+        with_history(lambda s: s.add("recovery", FAIL, by="faults", answered={"problem": "b is not ready"})),
+    ),
+    "a create that was refused for its own UUID": (
+        "a create that a gateway resends gets its first result",
+        with_evidence(parked=[{"uuid": "img", "op": "create_image", "set": {}, "data": [], "reason": "uuid_taken"}]),
     ),
 }  # fmt: skip
 
@@ -233,16 +278,22 @@ def parked(uuid: str, op: str = "update_image", **values: Any) -> ParkedWrite:
     return {"uuid": uuid, "op": op, "set": values, "data": [], "reason": "session_lost"}
 
 
+def roll_back(history: HistoryBuilder) -> None:
+    """Add the fault after which ams-1 may park writes without a conflict."""
+    history.add("fault", by="faults", at=100.0, name="rolled-back-zone", down=["ams-1"])
+
+
 @pytest.mark.parametrize("change_of", [FAIL, INFO])
 def test_a_parked_write_is_neither_lost_nor_unexplained(change_of: str) -> None:
     history, found = good()
     at_gateway(history, "create", uuid="taken", at=60.0, answered={"number": 8})
     at_gateway(history, "update", change_of, uuid="taken", at=62.0, set={"name": "x"})
     found.zones["ams"] = [*found.zones["ams"], {"uuid": "taken", "number": 8}]
-    assert "no acknowledged write is lost" in failing(check_run(history.operations, found))
+    assert ZONE_LOST in failing(check_run(history.operations, found))
     found.parked = [parked("taken", name="x")]
-    assert "no acknowledged write is lost" in failing(check_run(history.operations, found))
+    assert ZONE_LOST in failing(check_run(history.operations, found))
     found.parked.append(parked("taken", "create_image"))
+    roll_back(history)
     assert failing(check_run(history.operations, found)) == {}
 
 
@@ -278,13 +329,16 @@ def test_a_write_that_was_parked_as_a_conflict_is_not_in_the_registry(reason: st
     history, found = good()
     at_gateway(history, "update", uuid="img", at=60.0, set={"name": "x"})
     found.registry = [{**image, "name": "x"} if image["uuid"] == "img" else image for image in found.registry]
+    found.zones = {"ams": found.registry}
     found.parked = [parked("img", name="x") | {"reason": reason}]
+    roll_back(history)
     assert (failing(check_run(history.operations, found)) == {}) == may_be_applied
 
 
 def test_an_own_write_that_was_parked_may_be_unseen_but_its_image_may_not() -> None:
     history, found = good()
     at_gateway(history, "get", uuid="img", answered={"found": True, "attributes": {"name": "older"}})
+    roll_back(history)
     found.parked = [parked("img", name="another")]
     assert OWN in failing(check_run(history.operations, found))
     found.parked = [parked("img", name="c")]
@@ -304,6 +358,29 @@ def test_a_read_that_admits_to_be_older_than_the_write_is_accepted() -> None:
     history, found = good()
     history.add("list", at=50.0, answered={"revision": "1.1", "staleness_s": 47.0})
     assert failing(check_run(history.operations, found)) == {}
+
+
+def test_a_bounded_read_may_miss_a_write_within_its_bound() -> None:
+    history, found = good()
+    history.write("y", 2, uuid="hot").read(1, "x", uuid="hot", max_staleness_s=1.1)
+    found.changes.append(change(5, "hot", 2))
+    assert failing(check_run(history.operations, found)) == {}
+
+
+def test_a_write_in_a_queue_that_has_not_drained_is_undecided_and_not_lost() -> None:
+    history, found = good()
+    at_gateway(history, "create", uuid="pending", answered={"number": 8})
+    found.lagging = ["ams-1"]
+    assert {check.result for check in failing(check_run(history.operations, found)).values()} == {"unknown"}
+
+
+@pytest.mark.parametrize("what", sorted(BAD.keys() - {"a phantom", "digests that differ", "a peer without a digest"}))
+def test_each_violation_names_few_operations(what: str) -> None:
+    name, made = BAD[what]
+    history, found = made()
+    first = failing(check_run(history.operations, found))[name].shown[0]
+    is_without_request = what in ("a process that did not come back", "a zone that has missed a delete")
+    assert len(first.operations) in ((0,) if is_without_request else (1, 2, 3))
 
 
 def test_the_feed_of_a_tenant_has_the_public_images_of_others() -> None:

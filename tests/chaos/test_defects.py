@@ -1,123 +1,114 @@
-"""Each defect that is built into the product must be found by a run of the suite, by a check that is for it.
+"""The catalogue of seeded defects fits the code, and its command reports what the runs have found.
 
-FOUND_WITHIN_S of load and faults are enough. Starting, healing and reading the cluster take additional time.
+`make defects` tries the whole catalogue.
 """
 
 from __future__ import annotations
 
+import ast
 import asyncio
 import itertools
-import random
-from collections.abc import Sequence
-from dataclasses import dataclass
-from functools import partial
+import subprocess
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import pytest
 
+from chaos.__main__ import _parse_plan
 from chaos.checker.results import FAIL, PASS, overall
-from chaos.cluster.under_test import ClusterUnderTest, Shape
-from chaos.faults.fault import Aim, Fault
-from chaos.faults.kill import Kill
-from chaos.faults.partition import LeaderAlone, Partition
+from chaos.checker.verdict import CORE_GUARANTEES, GUARANTEES
+from chaos.checkout import ROOT
+from chaos.cluster.processes import python_command
+from chaos.cluster.under_test import Shape
+from chaos.defects.__main__ import main
+from chaos.defects.catalogue import DEFECTS
+from chaos.defects.defect import DEFAULT_RUN, DefectOutdated, Run
+from chaos.defects.trials import Trial, run_trial
 from chaos.faults.rolled_back_zone import RolledBackZone
+from chaos.publish import Summary
 from chaos.scenarios import Plan, run
 from chaos.workloads.ids import NUMBERS_AT_ONCE_MAX
 from chaos.workloads.known import workloads
 from raftreg.client.shared_allocations import SharedAllocations
-from tests.chaos.defects import DEFECTS
 
 FOUND_WITHIN_S = 20.0
-# On a machine that is busy with other work, the clients may not meet a defect in one run.
-RUNS_MAX = 3
 
 
-class Defective(ClusterUnderTest):
-    """A cluster whose peers, observers and gateways all have one defect."""
-
-    def __init__(self, base: Path, shape: Shape, *, defect: str, **options: Any) -> None:
-        super().__init__(base, shape, **options)
-        self._defect = defect
-
-    def prepare(self) -> None:
-        super().prepare()
-        for name in (*self.voters_and_observers, *self.gateways):
-            python, flag, *rest = self.processes[name].command
-            assert flag == "-m"
-            self.processes[name].command = [python, "-m", "tests.chaos.defects", self._defect, *rest]
+@pytest.mark.parametrize("defect", DEFECTS.values(), ids=DEFECTS.keys())
+def test_a_defect_still_applies_to_the_code(defect):
+    assert defect.file.startswith(("raftreg/", "zonegw/"))
+    changed = defect.changed_source()
+    assert changed != (ROOT / defect.file).read_text()
+    ast.parse(changed)
 
 
-class KillGateway(Kill):
-    """Kills a gateway that is selected at random."""
-
-    name = "kill-gateway"
-
-    def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
-        self._victim = chance.choice(cluster.gateways)
-        return Aim(self._victim, down=(self._victim,))
+@pytest.mark.parametrize("change", [{"right": "no such line"}, {"right": "import"}, {"file": "raftreg/moved.py"}])
+def test_a_defect_whose_place_is_gone_or_ambiguous_says_what_to_do(change):
+    with pytest.raises(DefectOutdated, match=r"adapt the defect in chaos/defects/catalogue\.py"):
+        replace(DEFECTS["key-forgotten"], **change).changed_source()
 
 
-class FeedSourceAlone(Partition):
-    """Isolates a peer that serves a changefeed from the other peers. The zone's writes are then acknowledged by other
-    peers, and its changefeed does not advance. Prefers a follower, because isolating the leader alone causes an
-    election.
-    """
-
-    name = "feed-source-alone"
-
-    def _choose(self, cluster: ClusterUnderTest, chance: random.Random) -> tuple[Aim, Sequence[str]]:
-        statuses = {peer: cluster.query_peer(peer) or {} for peer in cluster.peers}
-        followed = [peer for peer, status in statuses.items() if status.get("feed_consumers")]
-        leader = cluster.wait_leader()
-        one = chance.choice([peer for peer in followed if peer != leader] or followed or cluster.peers)
-        return Aim(f"{one} from the other peers"), cluster.wiring.links_of_peer(one)
+def test_each_checked_guarantee_has_a_defect_and_each_core_guarantee_one_for_the_default_run():
+    assert {defect.guarantee for defect in DEFECTS.values()} == GUARANTEES.keys() - {"P11"}
+    assert {defect.guarantee for defect in DEFECTS.values() if defect.run == DEFAULT_RUN} >= set(CORE_GUARANTEES)
 
 
-@dataclass(frozen=True)
-class Hunt:
-    """How a defect is found: workloads, faults, and the checks of which at least one must fail."""
-
-    workloads: tuple[str, ...]
-    faults: tuple[type[Fault], ...]
-    checks: tuple[str, ...]
+@pytest.mark.parametrize("named", {defect.run: None for defect in DEFECTS.values()}, ids=lambda named: named.command)
+def test_the_manual_names_each_run_and_the_suite_accepts_it(named):
+    assert f"`{named.command}`" in (ROOT / "docs/testing.md").read_text()
+    plan, _ = _parse_plan(named.arguments)
+    assert plan.is_default == (not (named.faults or named.link))
 
 
-HUNTS = {
-    "reads-without-read-index": Hunt(("register",), (LeaderAlone,), ("registers are linearizable",)),
-    "keys-forgotten": Hunt(("ids",), (), ("retries return the first result",)),
-    "feed-skips": Hunt(("set", "feed"), (), ("the changefeed is complete and in order",)),
-    "overlay-dropped-at-ack": Hunt(("life",), (FeedSourceAlone,), ("clients read their own writes",)),
-    # A write that a gateway loses may be missing at the registry, in its zone or for its client.
-    "queue-not-synced": Hunt(
-        ("set", "life"),
-        (KillGateway,),
-        ("no acknowledged write is lost", "zones list all acknowledged images", "clients read their own writes"),
-    ),
-    "blocks-not-fenced": Hunt(("set",), (RolledBackZone,), ("image numbers are unique",)),
-    # The second check sees only a gap that is open when the zone is lost.
-    "last-copies-not-kept": Hunt(
-        ("servers",),
-        (),
-        ("the other zone always has a safe server's backup", "safe servers are restored after the loss of their zone"),
-    ),
-}
+@pytest.mark.parametrize(
+    ("summary", "is_caught"),
+    [
+        (Summary(FAIL, {}, {"P4": 1.5, "P3": 2.0}), True),
+        (Summary(FAIL, {}, {"P4": None}), True),
+        (Summary(FAIL, {}, {"P9": 1.5}), False),
+        (Summary("inconclusive", {}, {}), False),
+        (None, False),
+    ],
+)
+def test_only_a_violation_of_its_own_guarantee_catches_a_defect(summary, is_caught):
+    assert Trial(DEFECTS["key-forgotten"], 1, Path(), summary, 1.0).is_caught == is_caught
 
 
-@pytest.mark.exhaustive
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("defect", HUNTS)
-def test_each_seeded_defect_is_found_by_a_check_that_is_for_it(defect: str, tmp_path: Path) -> None:
-    hunt = HUNTS[defect]
-    for seed in range(1, RUNS_MAX + 1):
-        directory = tmp_path / f"run {seed}"
-        plan = Plan(directory, seed, FOUND_WITHIN_S, hunt.faults, workloads(hunt.workloads), Shape(observers=0))
-        ran = asyncio.run(run(plan, made_by=partial(Defective, defect=defect)))
-        if overall(ran.checks) == FAIL:
-            break
-    broken = {check.name: [violation.sentence for violation in check.shown] for check in ran.checks if check.violations}
-    assert overall(ran.checks) == FAIL
-    assert broken.keys() & set(hunt.checks), broken
+@pytest.mark.parametrize(("name", "advice"), [("nonsense", "key-forgotten"), ("P11", "doesn't check it")])
+def test_an_unknown_defect_is_refused(name, advice, tmp_path, capsys):
+    assert main([name, "--directory", str(tmp_path)]) == 2
+    assert advice in capsys.readouterr().err
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_guarantee_selects_its_defects(capsys):
+    assert main(["--list", "p4"]) == 0
+    listed = [line.split()[0] for line in capsys.readouterr().out.splitlines()[::2]]
+    assert listed == [name for name, defect in DEFECTS.items() if defect.guarantee == "P4"]
+
+
+@pytest.mark.slow
+def test_a_copy_has_the_defect_and_the_checkout_keeps_its_code(tmp_path):
+    defect = DEFECTS["merged-allocations-overlap"]
+    before = (ROOT / defect.file).read_text()
+    defect.copy_checkout(tmp_path)
+    shown = python_command("inspect", "raftreg.peer.submissions")
+    source = subprocess.run(shown, cwd=tmp_path, capture_output=True, text=True, check=True).stdout
+    assert defect.wrong in source
+    assert (ROOT / defect.file).read_text() == before
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+async def test_a_trial_catches_a_defect_in_real_processes_and_explains_it(tmp_path):
+    defect = replace(DEFECTS["key-forgotten"], run=Run(faults="transfer", workload="ids", time_s=1))
+    trial = await run_trial(defect, 1, tmp_path)
+    output = (tmp_path / "key-forgotten-1/output.txt").read_text()
+    assert trial.is_caught, output
+    assert "P4, retries return the first result" in output
+    assert "to repeat: make chaos TIME=1 SEED=1 FAULTS=transfer WORKLOAD=ids\n" in output
+    assert "leader: unknown" not in output
+    assert not {"checkout", "cluster"} & {path.name for path in tmp_path.rglob("*")}
 
 
 @pytest.mark.exhaustive
@@ -152,7 +143,3 @@ def test_a_client_that_joins_a_request_that_was_sent_is_found(tmp_path, monkeypa
     monkeypatch.setattr(SharedAllocations, "allocate", allocate)
     ran = asyncio.run(run(Plan(tmp_path / "run", 1, FOUND_WITHIN_S, (), workloads(("ids",)), Shape(observers=0))))
     assert [check.name for check in ran.checks if check.violations] == ["IDs are allocated in order"]
-
-
-def test_every_defect_is_hunted() -> None:
-    assert HUNTS.keys() == DEFECTS.keys()

@@ -14,9 +14,9 @@ from tests.chaos.history_builder import HistoryBuilder
 
 HASH, PEERS = "5" * 128, ("a", "b", "c")
 ROW = {"uuid": "img", "number": 5, "name": "n", "status": "active", "size": 1, "os_hash_value": HASH}
-SAME, SERVED = "each gateway of a group lists what the registry has", "each gateway of a group serves all image data"
-COPIES, KEPT = "files have their copies, and none is left over", "failovers park no write and lose no session"
-VISIBLE = "uploads can be read through the balancer at once"
+SAME, SERVED = "each zone lists what the registry has", "each gateway of a group serves all image data"
+COPIES, KEPT = "files have their copies, and none is left over", "failovers lose no session"
+VISIBLE, PARKED = "clients read their own writes", "only conflicting writes are parked"
 Change = Callable[[HistoryBuilder, GroupEvidence], object]
 
 
@@ -32,7 +32,7 @@ def results(change: Change) -> dict[str, str]:
     }  # fmt: skip
     change(history, group)
     registered = ROW | {"locations": [{"zone": "fra", "key": "k", "sha512": HASH}]}
-    evidence = Evidence(registry=[registered], groups=[group], parked=group["parked"])
+    evidence = Evidence(registry=[registered], groups=[group], parked=group.pop("parked"))
     return {check.name: check.result for check in check_run(history.operations, evidence)}
 
 
@@ -54,7 +54,7 @@ VIOLATIONS: dict[str, tuple[str, Change]] = {
     "one copy": (COPIES, files(b={})),
     "a damaged third copy": (COPIES, files(c={"k": "other"})),
     "a file without an image": (COPIES, files(c={"left": HASH})),
-    "a parked write": (KEPT, park),
+    "a parked write": (PARKED, park),
     "a lost session": (KEPT, lambda _, group: group.update({"sessions_lost": 1})),
     "no data after an upload": (
         VISIBLE,
@@ -79,7 +79,7 @@ def test_a_write_of_another_zone_is_a_reason_to_park() -> None:
         history.add("update", uuid="img", gateway="ams-1", set={"name": "n"})
         park(history, group)
 
-    assert results(conflict)[KEPT] == PASS
+    assert results(conflict)[PARKED] == PASS
 
 
 def test_only_a_gateway_can_say_that_a_503_had_no_effect() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import random
 from typing import Any
 
 import pytest
@@ -73,13 +74,13 @@ BAD = {
 }
 
 
-def test_a_violation_comes_with_the_smallest_window_and_what_was_possible() -> None:
+def test_a_violation_that_no_pair_shows_comes_with_its_window_and_what_was_possible() -> None:
     history = HistoryBuilder()
     for version in range(1, 40):
         history.write(f"value {version}", version).read(version, f"value {version}")
-    history.read(38, "value 38")
+    history.read(39, "never written")
     found = finding(history)
-    assert [(o.kind, o.value("version")) for o in found.operations] == [("write", 39), ("read", 39), ("read", 38)]
+    assert [o.value("value") for o in found.operations] == ["value 39", "never written"]
     assert "only Value(version=39, value='value 39') was possible" in found.sentence()
 
 
@@ -209,3 +210,23 @@ def test_long_histories_of_a_correct_register_pass_and_one_stale_read_among_them
     operations = register_history(seed, 2000, clients=8)
     assert check_one("image", operations, Register()).result == LINEARIZABLE
     assert check_one("image", with_stale_read(operations), Register()).result == VIOLATION
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_a_stale_read_in_a_long_history_is_reduced_to_the_read_and_the_write_that_it_missed(seed):
+    chance, history = random.Random(seed), HistoryBuilder()
+    for version in range(1, 41):
+        history.write(f"v{version}", version).read(version, f"v{version}")
+    stale = chance.randint(1, 39)
+    history.read(stale, f"v{stale}")
+    (finding,) = check(history.operations, Register(), lambda _: "register").findings
+    missed, read = finding.operations
+    assert (missed.kind, missed.answered["version"], read) == ("write", stale + 1, history.operations[-1])
+
+
+def test_two_concurrent_allocations_that_overlap_are_shown_without_the_others():
+    history = HistoryBuilder()
+    for first, last in ((1, 3), (4, 8), (8, 9), (10, 12)):
+        history.add("allocate", at=1.0, took=last, answered={"first": first, "last": last})
+    (finding,) = check(history.operations, IdAllocation(), lambda _: "IDs").findings
+    assert sorted(operation.number for operation in finding.operations) == [2, 3]

@@ -4,7 +4,7 @@ import pytest
 
 from chaos.checker.checks import FINAL_STATE, Evidence, check_run
 from chaos.checker.history import INFO, OK
-from chaos.checker.results import FAIL, PASS
+from chaos.checker.results import FAIL, PASS, UNKNOWN, overall
 from chaos.checker.validators.servers import (
     BURN,
     BY_UUID,
@@ -17,6 +17,7 @@ from chaos.checker.validators.servers import (
     UNDELETED,
     check_servers,
 )
+from chaos.checker.verdict import HELD, VIOLATED, decide
 from tests.chaos.history_builder import HistoryBuilder
 
 RESTORED, AGREED, ALWAYS, DELAYED, REMOVED, MET = range(6)
@@ -123,9 +124,14 @@ def test_a_copy_that_may_have_been_made_under_a_shorter_delay_may_go(outcome):
     assert not run.given_up().ended().failed
 
 
-def test_a_run_without_a_server_between_rotation_and_copy_fails():
-    assert Run().rotated().burnt("web2").restore("web2", BY_UUID).failed == {MET}
-    assert Run().rule("web", 0).failed == {MET}
+def test_a_run_without_a_server_between_rotation_and_copy_is_undecided():
+    checks = check_servers(Run().rotated().burnt("web2").restore("web2", BY_UUID).operations)
+    assert checks[MET].result == overall(checks) == UNKNOWN
+
+
+def test_a_run_that_ends_before_the_disaster_can_violate_the_guarantee_but_not_show_it():
+    assert decide(check_servers(Run().rotated().operations)).having(HELD) == []
+    assert decide(check_servers(Run().rotated().disks().operations)).having(VIOLATED) == ["P12"]
 
 
 def test_other_checks_end_at_the_final_state_and_a_run_without_servers_has_no_check_of_them():

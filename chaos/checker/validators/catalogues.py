@@ -75,6 +75,19 @@ def check_parked(
     return check
 
 
+def check_resent_creates(parked: Sequence[ParkedWrite], histories: Mapping[str, ImageHistory]) -> Check:
+    """Check that the registry refused no create for its own UUID, as it would if it applied a resent create again."""
+    check = Check("a create that a gateway resends gets its first result", "P4", is_partial=True)
+    for write in parked:
+        creates = [operation for operation in _writes(histories.get(write["uuid"])) if operation.kind == "create"]
+        if write["reason"] == "uuid_taken" and len(creates) == 1:
+            sentence = (
+                f"image {write['uuid']} was created once, but the registry refused that because its UUID is taken"
+            )
+            check.reject(sentence, creates[0].number)
+    return check
+
+
 def _may_be_origin(write: Operation, parked_write: ParkedWrite) -> bool:
     if write.kind == "update":
         return write.asked.get("set") == parked_write["set"]

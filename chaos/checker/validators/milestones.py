@@ -37,17 +37,15 @@ def check_milestones(operations: Sequence[Operation]) -> list[Check]:
     return list(checks.values())
 
 
-def check_recovered(operations: Sequence[Operation], troubles: Sequence[str]) -> Check:
-    """Check that all processes became ready after each fault. `troubles` describe the other failures of the run."""
+def check_recovered(operations: Sequence[Operation]) -> Check:
+    """Check that all processes became ready after each fault."""
     recoveries = [operation for operation in operations if operation.kind == RECOVERY]
-    check = Check("all processes recovered after healing", "P9", is_partial=not recoveries)
+    check = Check("all processes recovered after healing", "P9")
     for recovery in recoveries:
         if recovery.acknowledged:
             check.accept(recovery.number)
         elif recovery.outcome == FAIL:
             check.reject(recovery.answered["problem"], recovery.number)
-    for trouble in troubles:
-        check.reject(trouble)
     return check
 
 

@@ -177,13 +177,15 @@ async def _run(plan: Plan, cluster: ClusterUnderTest, report_progress: ProgressC
     catch_ups: list[CatchUp] = []
     if sequence.is_stopped:
         is_settled = not await asyncio.to_thread(cluster.settle, config.DRAIN_AFTER_VIOLATION_MAX_S)
+        readers = [workload for workload in workloads if workload.finish_only_reads and is_settled]
+        await _finish_each(site, readers, troubles, progress)
     else:
         if plan.shape.link:
             report_progress(f"catching up on the link {plan.shape.link}", plan.time_s)
             backups = nova_backups.generate(config.BACKLOG_BACKUPS, site.chance("backlog"))
             zone = RemoteZone(cluster, plan.shape.zones[-1])
             await record_failure("the backlog", _catch_up(zone, backups, catch_ups), troubles)
-        is_settled = await _finish(site, workloads, troubles, lambda activity: report_progress(activity, plan.time_s))
+        is_settled = await _finish(site, workloads, troubles, progress)
     report_progress("reading the final state", plan.time_s)
     with contextlib.closing(site.history):
         lagging = [] if is_settled else await asyncio.to_thread(cluster.lagging)
@@ -231,13 +233,19 @@ async def _finish(
     """
     unsettled = await asyncio.to_thread(site.cluster.settle, config.DRAIN_MAX_S)
     if not unsettled:
-        for workload in workloads:
-            progress(f"finishing the workload {workload.name}")
-            await record_failure(f"finishing the workload {workload.name}", workload.finish(site), troubles)
+        await _finish_each(site, workloads, troubles, progress)
         # The end of a workload may have written.
         unsettled = await asyncio.to_thread(site.cluster.settle, config.DRAIN_MAX_S)
     troubles += unsettled
     return not unsettled
+
+
+async def _finish_each(
+    site: RunContext, workloads: Sequence[Workload], troubles: list[str], progress: Callable[[str], None]
+) -> None:
+    for workload in workloads:
+        progress(f"finishing the workload {workload.name}")
+        await record_failure(f"finishing the workload {workload.name}", workload.finish(site), troubles)
 
 
 async def _catch_up(zone: RemoteZone, backups: Sequence[NovaBackup], catch_ups: list[CatchUp]) -> None:

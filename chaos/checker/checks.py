@@ -21,7 +21,7 @@ from chaos.checker.image_histories import histories as histories_of
 from chaos.checker.linearizability import UNKNOWN, VIOLATION, Linearizability
 from chaos.checker.parked import ParkedWrite, as_readers_saw
 from chaos.checker.results import Check, Image, Result
-from chaos.checker.validators.availability import EXPECTATION, check_availability
+from chaos.checker.validators.availability import check_availability
 from chaos.checker.validators.catalogues import check_listings, check_parked, check_resent_creates
 from chaos.checker.validators.catch_up import CatchUp, check_catch_ups
 from chaos.checker.validators.commits import check_committed
@@ -122,13 +122,12 @@ def _check_history(operations: Sequence[Operation], parked: Sequence[ParkedWrite
         check_privacy(histories_of(requests)),
         check_partitioned_zones(operations),
         check_staleness(operations),
+        *check_availability(operations),
         *check_overload(operations),
         *server_checks,
     ]
     if parked is not None:
         checks.append(check_own_writes(histories_of(as_readers_saw(requests, parked))))
-    if any(operation.kind == EXPECTATION for operation in operations):
-        checks.append(check_availability(operations))
     return checks
 
 

@@ -159,6 +159,14 @@ _ALL = (
         wrong="                self._lose_session(str(error))\n",
     ),
     Defect(
+        "data-taken-for-zeros",
+        "P5",
+        "a block that ends with zeros is stored as a hole",
+        "zonegw/stores/sparse.py",
+        right="yield piece.startswith(_ZEROS[: len(block)], start), block",
+        wrong="yield not any(block[-512:]), block",
+    ),
+    Defect(
         "upload-not-synced",
         "P5",
         "a gateway acknowledges an upload without syncing its file",
@@ -244,12 +252,12 @@ _ALL = (
         run=HUNG_DISK,
     ),
     Defect(
-        "data-taken-for-zeros",
+        "broken-upload-accepted",
         "P10",
-        "a block that ends with zeros is stored as a hole",
-        "zonegw/stores/sparse.py",
-        right="yield piece.startswith(_ZEROS[: len(block)], start), block",
-        wrong="yield not any(block[-512:]), block",
+        "a gateway takes a broken connection for the end of an upload",
+        "zonegw/api/data_transfer.py",
+        right="            yield piece\n    except TimeoutError:\n",
+        wrong="            yield piece\n    except ConnectionError:\n        return\n    except TimeoutError:\n",
     ),
     Defect(
         "last-copy-released",

@@ -104,7 +104,10 @@ def _explain_one(
     operations = sorted((by_number[n] for n in numbers if n in by_number), key=lambda operation: operation.invoked)
     if not operations:
         return Explanation(check, violation, [], None, [])
-    requests = [operation for operation in operations if operation.process != FAULTS_PROCESS]
+    # The suite's own waits and final reads only confirm what a request had caused.
+    requests = [
+        operation for operation in operations if operation.process != FAULTS_PROCESS and "final" not in operation.asked
+    ]
     moment = max(operation.ended for operation in requests or operations)
     first = operations[0].invoked
     near = [event for event in events if first - _AROUND_S <= event.time <= moment + _AROUND_S]

@@ -28,6 +28,7 @@ _BROKEN_OFF = 0.1
 
 class Data(Workload):
     name: ClassVar[str] = "data"
+    finish_only_reads = True
 
     def __init__(self) -> None:
         self._stored: dict[str, list[str]] = {}
@@ -83,7 +84,7 @@ class Data(Workload):
 
 
 async def _break_off_upload(zone: ZoneClient, uuid: str, data: bytes) -> None:
-    """Announce all of an image's data, send the first half, and close the connection."""
+    """Send the first half of an image's data, in chunks and without a size as Nova does, and close the connection."""
 
     async def first_half() -> AsyncIterator[bytes]:
         yield data[: len(data) // 2]
@@ -91,9 +92,8 @@ async def _break_off_upload(zone: ZoneClient, uuid: str, data: bytes) -> None:
         raise ConnectionAbortedError
 
     request_values = {"uuid": uuid, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data), "broken_off": True}
-    headers = {**OCTETS, "Content-Length": str(len(data))}
     path = f"/v2/images/{uuid}/file"
-    await zone.record_request("upload", request_values, "PUT", path, promised=False, data=first_half(), headers=headers)
+    await zone.record_request("upload", request_values, "PUT", path, promised=False, data=first_half(), headers=OCTETS)
 
 
 async def upload(zone: ZoneClient, uuid: str, data: bytes) -> bool:

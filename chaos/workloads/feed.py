@@ -37,6 +37,7 @@ class Consumer:
 
 class Feed(Workload):
     name: ClassVar[str] = "feed"
+    finish_only_reads = True
 
     def __init__(self) -> None:
         self._consumers: list[Consumer] = []

@@ -46,6 +46,8 @@ class Workload(ABC):
     """A set of clients that send one kind of requests while faults are injected. An object is used for one run."""
 
     name: ClassVar[str]
+    finish_only_reads: ClassVar[bool] = False
+    """Whether `finish` only collects evidence. It then runs even after a violation has stopped the faults."""
 
     async def prepare(self, site: RunContext) -> None:
         """Create what must exist before the first fault."""

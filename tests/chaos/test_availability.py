@@ -13,7 +13,7 @@ import pytest
 
 from chaos.checker import history
 from chaos.checker.checks import Evidence, check_run
-from chaos.checker.results import FAIL, NOTHING, PASS, UNKNOWN, overall
+from chaos.checker.results import FAIL, PASS, UNKNOWN, overall
 from chaos.checker.validators.availability import EXPECTATION, PROBE, check_availability
 from chaos.cluster.disturbances import NAME_IN_DNS, NAME_IN_HOSTS_FILE, Disturbances
 from chaos.cluster.small_disks import SmallDisks
@@ -30,7 +30,7 @@ def during_fault(successes: Iterable[float], *, lasts_s: float = 20, outcome: st
 
 
 def test_pauses_up_to_the_limit_pass() -> None:
-    assert check_availability(during_fault([104, 108, 112, 116]).operations).result == PASS
+    assert check_availability(during_fault([104, 108, 112, 116]).operations)[0].result == PASS
 
 
 @pytest.mark.parametrize(
@@ -44,7 +44,7 @@ def test_pauses_up_to_the_limit_pass() -> None:
 )
 def test_a_longer_pause_fails_the_run(successes: Iterable[float], pause_s: int) -> None:
     operations = during_fault(successes).operations
-    (violation,) = check_availability(operations).shown
+    (violation,) = check_availability(operations)[0].shown
     assert f"gray: writes: no success for {pause_s}.0 s" in violation.sentence
     assert overall(check_run(operations, Evidence())) == FAIL
 
@@ -62,21 +62,21 @@ def test_only_a_timely_success_of_the_service_ends_a_pause(outcome: str, service
     built = during_fault([])
     for moment in range(100, 120):
         built.add(PROBE, outcome, at=moment, took=took_s, service=service)
-    assert check_availability(built.operations).result == FAIL
+    assert check_availability(built.operations)[0].result == FAIL
 
 
 def test_a_slow_leader_that_stays_is_rejected_although_writes_go_on() -> None:
     built = during_fault(range(100, 120))
     built.add(EXPECTATION, at=100, took=20, fault="gray", service="another leader", pause_max_s=15)
     built.add(PROBE, history.FAIL, at=110, service="another leader")
-    check = check_availability(built.operations)
+    (check,) = check_availability(built.operations)
     assert (check.verified, check.violations) == (1, 1)
 
 
 def test_an_observation_that_could_not_have_failed_is_no_pass() -> None:
-    assert check_availability(during_fault([], lasts_s=4).operations).result == UNKNOWN
-    assert check_availability(during_fault([101], outcome=history.INFO).operations).result == UNKNOWN
-    assert check_availability([]).result == NOTHING
+    assert check_availability(during_fault([], lasts_s=4).operations)[0].result == UNKNOWN
+    assert check_availability(during_fault([101], outcome=history.INFO).operations)[0].result == UNKNOWN
+    assert check_availability([]) == []
 
 
 _LOOK_UP = """
@@ -116,3 +116,10 @@ def test_a_read_only_directory_is_writable_after_the_run(tmp_path: Path) -> None
     finally:
         disks.remove_all()
     (tmp_path / "file").touch()
+
+
+def test_a_light_caller_that_is_not_served_during_overload_violates_p14() -> None:
+    operations = during_fault([]).operations
+    for operation in operations:
+        operation.asked["fault"] = "overload"
+    assert [(check.guarantee, check.result) for check in check_availability(operations)] == [("P14", FAIL)]

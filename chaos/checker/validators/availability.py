@@ -11,20 +11,24 @@ from collections.abc import Sequence
 from itertools import pairwise
 
 from chaos.checker.history import Operation
-from chaos.checker.results import Check
+from chaos.checker.results import NOTHING, Check
+from chaos.checker.validators.overload import OVERLOAD
 
 EXPECTATION = "expectation"
 PROBE = "probe"
 
 
-def check_availability(operations: Sequence[Operation]) -> Check:
-    """Check that no probed service paused for longer than allowed during a gray fault (a partial failure)."""
-    check = Check("healthy parts serve while others are impaired", "P9")
+def check_availability(operations: Sequence[Operation]) -> list[Check]:
+    """Check that no probed service paused for longer than allowed, during gray faults (partial failures) and during
+    overload. Returns no check for a kind of fault that the run lacks.
+    """
+    gray = Check("healthy parts serve while others are impaired", "P9")
+    overload = Check("light callers are served during overload", "P14")
     probes = [operation for operation in operations if operation.kind == PROBE]
     for operation in operations:
         if operation.kind == EXPECTATION:
-            _check_expectation(check, operation, probes)
-    return check
+            _check_expectation(overload if operation.asked["fault"] == OVERLOAD else gray, operation, probes)
+    return [check for check in (gray, overload) if check.result != NOTHING]
 
 
 def longest_pause_s(began: float, successes: Sequence[float], ended: float) -> float:

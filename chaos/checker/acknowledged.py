@@ -8,6 +8,7 @@ The input is a history, the registry's images and the zones' listings. These kin
     download  uuid, final -> sha512, size          its data were read; `final`: after healing and draining
     update    uuid, set: {attribute: value} -> version
     delete    uuid
+    share     uuid, tenant                         also `unshare`
     allocate  -> first, last                       image numbers without an image
 """
 
@@ -22,7 +23,7 @@ from chaos.checker.image_histories import histories as histories_of
 from chaos.checker.image_histories import rows as rows_of
 from chaos.checker.parked import ParkedWrite, as_the_registry_saw, images_with
 from chaos.checker.results import Image, Result
-from chaos.checker.validators.contents import check_data, check_updates
+from chaos.checker.validators.contents import check_data, check_members, check_updates
 from chaos.checker.validators.numbers import check_number, check_number_order, check_uniqueness
 
 
@@ -46,7 +47,8 @@ def check_acknowledged(
     parked_creates = {
         uuid for uuid in images_with(parked, "create_image") if not _reached_registry(histories.get(uuid))
     }
-    result.parked = len({write["uuid"] for write in parked})
+    with_parked_writes = {write["uuid"] for write in parked}
+    result.parked = len(with_parked_writes)
     _check_presence(result, histories, rows, parked_creates, images_with(parked, "delete_image"))
     _check_phantoms(result, histories, rows, set(known))
     check_uniqueness(result, all_operations, registry)
@@ -55,6 +57,8 @@ def check_acknowledged(
         check_number(result, history, row)
         check_updates(result, history, row)
         check_data(result, history, row)
+        if history.uuid not in with_parked_writes:  # a parked write doesn't show which member it changes
+            check_members(result, history, row)
     check_number_order(result, all_operations)
     for zone, listing in (zones or {}).items():
         _check_zone(result, zone, histories, rows, listing, parked_creates)

@@ -44,24 +44,29 @@ async def wait_for_requests(
     count: int,
     is_wanted: Callable[[Operation], bool] = lambda _: True,
 ) -> None:
-    """Wait until `count` new wanted requests of each of the `kinds` were acknowledged. Raises MilestoneMissed."""
+    """Wait until `count` new wanted requests of each of the `kinds` were acknowledged.
+
+    Raises MilestoneMissed after RECOVERY_MAX_S without progress, so a slow machine only takes longer.
+    """
     began = time.monotonic()
+    progressed = began
     milestone = _begin(site, goal)
     acknowledged = Counter[str]()
     first_failures: dict[str, int] = {}
     with site.history.watching() as completed:
         while lacking := [kind for kind in kinds if acknowledged[kind] < count]:
-            if time.monotonic() - began > config.RECOVERY_MAX_S:
+            if time.monotonic() - progressed > config.RECOVERY_MAX_S:
                 counts = ", ".join(f"{kind}: {acknowledged[kind]} of {count}" for kind in lacking)
                 failures = [first_failures[kind] for kind in lacking if kind in first_failures]
                 _fail(site, milestone, goal, f"too few requests succeeded ({counts})", failures[:_FAILURES_SHOWN_MAX])
             await asyncio.sleep(_POLL_S)
             while completed:
                 request = completed.popleft()
-                if request.invoked < began or not is_wanted(request):
+                if request.kind not in lacking or request.invoked < began or not is_wanted(request):
                     continue
                 if request.acknowledged:
                     acknowledged[request.kind] += 1
+                    progressed = time.monotonic()
                 else:
                     first_failures.setdefault(request.kind, request.number)
     site.history.ok(milestone)

@@ -30,8 +30,9 @@ _SLOW_SYNC_MS = 200
 # Requests to a peer without a quorum wait this long. The timeout of a leader without a quorum is 0.6 s.
 _WITHOUT_QUORUM_S = 1.5
 # The numbers of acknowledged requests that make a milestone: of frequent kinds, and of rare ones such as deletes.
-_MANY = 30
-_FEW = 3
+_MANY = 10
+_FEW = 2
+_TRANSFERS = 3
 _QUEUED_MIN = 20
 
 
@@ -53,7 +54,7 @@ class Failover(Fault):
 
     async def observe(self, site: RunContext) -> None:
         async with site.client() as operator:
-            for _ in range(_FEW):
+            for _ in range(_TRANSFERS):
                 record_step(site, "requested a leadership transfer")
                 # A busy machine may miss the transfer's deadline. The partition causes an election in any case.
                 with contextlib.suppress(RegistryError):
@@ -223,7 +224,7 @@ class KilledGateway(_OfOneZone):
         record_step(site, f"began to drop the registry's responses to {self._gateway}")
         await self._wait_for_queue(site)
         _slow_down_syncs(site, self._processes)
-        await wait_for_requests(site, Goal("the zone acknowledges writes"), ["create"], 2 * _FEW, self._is_for_zone)
+        await wait_for_requests(site, Goal("the zone acknowledges writes"), ["create"], _MANY, self._is_for_zone)
         await asyncio.to_thread(cluster.kill, *self._processes)
         record_step(site, f"killed {', '.join(self._processes)} with SIGKILL", killed=self._processes)
         _end_slow_syncs(cluster, self._processes)

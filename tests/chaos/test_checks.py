@@ -172,6 +172,9 @@ BAD: dict[str, tuple[str, Callable[[], Run]]] = {
         "only conflicting writes are parked",
         with_evidence(parked=[{"uuid": "img", "op": "update_image", "set": {"name": "c"}, "data": [], "reason": "x"}]),
     ),
+    "a share that the registry lacks": (
+        ZONE_LOST, with_evidence(registry=[row | {"members": {}} for row in evidence().registry]),
+    ),
     "an own upload unseen": (
         OWN, with_history(lambda s: at_gateway(s, "download", FAIL, uuid="img", answered={"code": 204})),
     ),

@@ -64,6 +64,20 @@ def _attribute(row: Image, name: str) -> Any:
     return (row.get("properties") or {}).get(key) if prefix == "properties" and key else row.get(name)
 
 
+def check_members(result: Result, history: ImageHistory, row: Image | None) -> None:
+    """Check that the registry's final `row` has a tenant as a member, or not, as its last share or unshare says."""
+    if row is None or "members" not in row:
+        return
+    writes = [*history.possible("share"), *history.possible("unshare")]
+    for write in writes:
+        tenant = write.asked["tenant"]
+        others = [other for other in writes if other is not write and other.asked["tenant"] == tenant]
+        is_last = write.acknowledged and all(other.precedes(write) for other in others)
+        if is_last and (tenant in row["members"]) != (write.kind == "share"):
+            sentence = f"image {history.uuid}: the registry lacks the acknowledged {write.kind} of tenant {tenant}"
+            result.reject_lost(sentence, write)
+
+
 def check_data(result: Result, history: ImageHistory, row: Image | None) -> None:
     """Check that an image's downloads, and its hash in the registry's final `row`, match one of its uploads.
 

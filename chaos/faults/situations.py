@@ -40,7 +40,8 @@ class Failover(Fault):
     """While clients allocate IDs, leadership is transferred, and the leader is then partitioned until another one
     serves them.
 
-    A transfer leaves no request unanswered, so a client has seen the last ID of each term that ends with one.
+    A transfer leaves no request unanswered, so a client has seen the last ID of each term that ends with one. The
+    partition lasts until the former leader needs a snapshot, so that it gets reads while it lags far behind.
     """
 
     name = "failover"
@@ -69,8 +70,20 @@ class Failover(Fault):
         try:
             await _request_without_quorum(site, self._leader)
             await wait_for_requests(site, Goal("a new leader serves writes", "P9"), ["allocate", "cas"], _MANY)
+            goal = Goal("the new leader has compacted its log")
+            await wait_for_state(site, goal, lambda: self._why_log_suffices(site.cluster))
         finally:
             site.history.ok(period)
+
+    def _why_log_suffices(self, cluster: ClusterUnderTest) -> str | None:
+        """Return why the former leader could still catch up from the log; None once it needs a snapshot."""
+        leader = cluster.leader()
+        former = cluster.query_peer(self._leader)
+        current = cluster.query_peer(leader) if leader else None
+        if former is None or current is None:
+            return "a leader does not respond"
+        is_compacted = current["log_first"] > former["last_index"] + 1
+        return None if is_compacted else f"its log begins at {current['log_first']}"
 
     def heal(self, cluster: ClusterUnderTest) -> None:
         if self._leader:

@@ -270,8 +270,8 @@ def _moves_data(request: Operation) -> bool:
 
 # Counter of `Result` -> the name of its check, its guarantee, and which acknowledged requests test it.
 _COUNTED: dict[str, tuple[str, str, Callable[[Operation], bool]]] = {
-    "lost_by_registry": ("no write that the registry acknowledged is lost", "P1", _is_registry_write),
-    "lost_by_zones": ("no write that a zone acknowledged is lost", "P5", _is_zone_write),
+    "lost_by_registry": ("the final state has each write that the registry acknowledged", "P1", _is_registry_write),
+    "lost_by_zones": ("the final state has each write that a zone acknowledged", "P5", _is_zone_write),
     "missing_in_zones": ("zones list all acknowledged images", "feed", _is_create),
     "duplicate_numbers": ("image numbers are unique", "P3", _returns_numbers),
     "renumbered": ("images keep their numbers", "P3", _is_create),

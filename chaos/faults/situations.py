@@ -108,7 +108,7 @@ class LostQuorum(Fault):
         self._minority = chance.sample(others, len(others) // 2)
         self._followers = [peer for peer in others if peer not in self._minority]
         down = (self._leader, *self._followers)
-        return Aim(f"voters {', '.join(down)} are killed", down=down)
+        return Aim(f"the majority {', '.join(down)} gets slow syncs, and is then killed", down=down)
 
     def inject(self, cluster: ClusterUnderTest) -> None:
         for peer in self._minority:
@@ -226,7 +226,7 @@ class KilledGateway(_OfOneZone):
         self._choose_zone(cluster, chance)
         self._processes = cluster.wiring.processes_of(self._gateway)
         down = tuple(dict.fromkeys((self._gateway, *self._processes)))
-        return Aim(f"{self._gateway} is killed with pending writes", down=down)
+        return Aim(f"{self._gateway} gets no responses from the registry, and is then killed", down=down)
 
     def inject(self, cluster: ClusterUnderTest) -> None:
         links = [link for link in cluster.wiring.links_of_zone(self._zone) if link.startswith("registry-")]

@@ -26,7 +26,7 @@ _AROUND_S = 3.0
 _EVENTS_MAX = 14
 _LINES_OF_EACH_KIND_MAX = 8
 # Loggers whose routine lines are about single images, and say nothing about a process's state.
-_ROUTINE_LOGGERS = ("zonegw.blobs.", "zonegw.copies.", "zonegw.database.id_pool")
+_ROUTINE_LOGGERS = ("zonegw.blobs.", "zonegw.copies.", "zonegw.database.id_pool", "raftreg.raft.scrub")
 
 
 @dataclass
@@ -69,13 +69,18 @@ class Explanation:
         return set(_UUID.findall(" ".join([self.violation.sentence, *values])))
 
     def offer(self, line: LogLine, *, is_mention: bool) -> None:
-        """Keep a log line if it is among the most relevant so far. Errors go before other lines that are as near."""
+        """Keep a log line if it is among the most relevant so far: those near the operations, and unusual ones."""
         distance_s = _distance_s(line.time, self.operations)
         is_error = line.level in ("ERROR", "CRITICAL")
         if is_mention:
-            self._mentions.add(distance_s, line)
+            self._mentions.add(distance_s if _is_ordinary_request(line) else -1.0, line)
         elif distance_s <= _AROUND_S if self.operations else is_error:
             self._state_changes.add(distance_s - _AROUND_S * is_error, line)
+
+
+def _is_ordinary_request(line: LogLine) -> bool:
+    """Return whether a line is about a client's request with a usual result, and not, say, about a parked write."""
+    return line.logger == "request" and " status=" in line.message and "outcome=failed" not in line.message
 
 
 def explain(

@@ -97,7 +97,13 @@ def _guarantees(verdict: Verdict) -> str:
 
 def _checks(checks: Sequence[Check]) -> str:
     rows = (
-        (escape(check.guarantee), escape(check.name), _result(check.result), str(check.verified), str(check.violations))
+        (
+            escape(check.guarantee),
+            escape(f"{check.name} *" if check.is_partial else check.name),
+            _result(check.result),
+            str(check.verified),
+            str(check.violations),
+        )
         for check in sorted(checks, key=lambda check: (len(check.guarantee), check.guarantee))
     )
     return markup.table(("guarantee", "check", "result", "verified cases", "violations"), rows)
@@ -166,6 +172,7 @@ $clients
 $totals
 <h2>Checks</h2>
 $checks
+<p class="soft">* This check can find a violation, but passing it doesn't count as exercising the guarantee.</p>
 <h2>How to repeat the run</h2>
 <pre>$command</pre>
 $facts""")

@@ -66,7 +66,9 @@ class Timeline:
     def describe_faults(self, moment: float) -> str:
         """Return the faults that were in force at a time, or else the last one before it."""
         if current := [fault for fault in self.faults if fault.began <= moment <= fault.ended]:
-            return "; ".join(f"{fault.name} ({fault.detail})" for fault in current)
+            steps = [step.text for step in self.steps if current[0].began <= step.time <= moment]
+            parts = [f"{fault.name} ({fault.detail})" for fault in current]
+            return "; ".join([*parts, *(f"last step: {text}" for text in steps[-1:])])
         if earlier := [fault for fault in self.faults if fault.ended < moment]:
             return f"none; {earlier[-1].name} was healed {moment - earlier[-1].ended:.1f} s earlier"
         return "none so far"
@@ -86,7 +88,9 @@ def build_timeline(
     """Return the timeline of a run from its history and its log lines. `groups` are the zones that have a group."""
     span = figures.span(operations)
     steps = [operation for operation in operations if operation.kind == STEP]
-    tenures = _cut_at_successors(_claims(lines, steps, groups, span.end))
+    claims = _claims(lines, steps, groups, span.end)
+    # Stopping the cluster causes further elections.
+    tenures = _cut_at_successors([claim for claim in claims if claim.began <= span.end])
     events = [Event(step.invoked, step.asked["text"]) for step in steps]
     return Timeline(span, figures.faults(operations), events, tenures)
 

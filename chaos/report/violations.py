@@ -20,6 +20,10 @@ _CONTEXT_LINES = 40
 _QUOTED_CHARACTERS_MAX = 320
 # Fields of the request log that don't help to understand a violation.
 _NOISE = re.compile(r"^request | (?:request_id|client|api|user|project|received_bytes)=\S+")
+_ADVICE = (
+    '<p class="soft">The earliest comes first; later ones are often its consequences. A lost or parked write is placed '
+    "at its acknowledgement, so look for the cause in the events after it.</p>"
+)
 _NOT_IN_XML = re.compile("[\x00-\x08\x0b-\x1f]")
 
 
@@ -31,7 +35,7 @@ def render(checks: Sequence[Check], explanations: Sequence[Explanation], run: Ti
     sections = [_section(numbered, run) for numbered in by_check.values()]
     for check in checks:
         sections += [f"<p>Undecided: {escape(check.name)}: {escape(reason)}</p>" for reason in check.unknown]
-    return f"<h2>Violations</h2>{''.join(sections)}" if explanations else "".join(sections)
+    return f"<h2>Violations</h2>{_ADVICE}{''.join(sections)}" if explanations else "".join(sections)
 
 
 def _section(numbered: Sequence[tuple[int, Explanation]], run: Timeline) -> str:

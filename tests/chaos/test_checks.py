@@ -101,7 +101,7 @@ def changed_feed(**answered: Any) -> Callable[[], Run]:
     )
 
 
-ZONE_LOST = "no write that a zone acknowledged is lost"
+ZONE_LOST = "the final state has each write that a zone acknowledged"
 COMMITTED = "the changefeed has each write that the registry acknowledged"
 ALL = [change(1, "reg"), change(2, "reg", 2), change(3, "img"), change(4, "hot")]
 OWN, BACK, CUT, STALE, FEED, PRIVATE = (
@@ -154,7 +154,8 @@ BAD: dict[str, tuple[str, Callable[[], Run]]] = {
         with_history(lambda s: s.add("write", uuid="hot", value="y", answered={"version": 2, "committed": "1.2"})),
     ),
     "a vanished write of the registry": (
-        "no write that the registry acknowledged is lost", with_evidence(registry=evidence().registry[::2]),
+        "the final state has each write that the registry acknowledged",
+        with_evidence(registry=evidence().registry[::2]),
     ),
     "a bounded read that is older than its bound": (
         "registers are linearizable",

@@ -65,8 +65,8 @@ def check_parked(
         writes = _writes(histories.get(parked_write["uuid"]))
         writers = {write.asked["gateway"] for write in writes if "gateway" in write.asked}
         sentence = (
-            f"{parked_write['op']} of image {parked_write['uuid']} was parked ({parked_write['reason']}), "
-            "although no other zone wrote that image"
+            f"{parked_write['op']} of image {parked_write['uuid']} was parked in the dead-letter queue "
+            f"({parked_write['reason']}), although no other zone wrote that image"
         )
         origin = [write for write in writes if _may_be_origin(write, parked_write)] or writes
         check.verify(

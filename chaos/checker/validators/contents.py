@@ -55,7 +55,9 @@ def _check_last_values(result: Result, history: ImageHistory, row: Image) -> Non
                 f"image {history.uuid}: the registry ends with {attribute} {actual!r}, "
                 f"but the last write was one of {allowed}"
             )
-            overwritten = [update for update, value in attribute_writes if value == actual]
+            overwritten = [
+                update for update in history.by_kind["update"] if update.asked.get("set", {}).get(attribute) == actual
+            ]
             result.reject_lost(sentence, acknowledged[-1], *overwritten[-1:])
 
 

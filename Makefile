@@ -61,10 +61,10 @@ sim:
 	$(GO) sim $(if $(SEEDS),--seeds $(SEEDS)) $(if $(BASE),--base $(BASE)) $(if $(PEERS),--peers $(PEERS)) $(if $(GROUPS),--groups) $(ARGS)
 
 chaos:
-	$(GO) chaos $(if $(TIME),--time $(TIME)) $(if $(SEED),--seed $(SEED)) $(if $(FAULTS),--faults $(FAULTS)) $(if $(WORKLOAD),--workload $(WORKLOAD)) $(if $(GROUPS),--groups fra) $(if $(LINK),--link $(LINK)) $(ARGS)
+	$(GO) chaos $(if $(TIME),--time $(TIME)) $(if $(SEED),--seed $(SEED)) $(if $(FAULTS),--faults $(FAULTS)) $(if $(WORKLOAD),--workload $(WORKLOAD)) $(if $(filter-out 0,$(GROUPS)),--groups fra) $(if $(LINK),--link $(LINK)) $(ARGS)
 
 defects:
-	$(GO) defects $(ARGS)
+	$(GO) defects $(if $(SEED),--seeds $(SEED)) $(ARGS)
 
 bench:
 	$(GO) bench $(ARGS) $(if $(QUICK),--quick)

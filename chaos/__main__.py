@@ -14,6 +14,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import math
 import secrets
 import signal
 import sys
@@ -59,6 +60,11 @@ def main(arguments: Sequence[str]) -> int:
     if plan.shape.link and (reason := namespaces.missing_prerequisite()):
         print(f"{reason}. A run without LINK uses only proxies.", file=sys.stderr)
         return NOT_MADE
+    try:
+        plan.directory.parent.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        print(f"the results can't be stored: {error}; choose another --directory", file=sys.stderr)
+        return USAGE
     environment.clean_own()
     print(f"seed {plan.seed}; {plan.directory}", flush=True)
     try:
@@ -136,6 +142,8 @@ def _parse_plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
         help="let the group's gateways share one data store, and count the bytes that they exchange",
     )
     options = parser.parse_args(arguments)
+    if not 0 <= options.time < math.inf:
+        parser.error(f"--time needs 0 or more seconds, such as 60; not {options.time:g}")
     is_night, is_dedup = (name in _split_names(options.workload) for name in (night.NAME, Dedup.name))
     zones = _split_names(options.zones)
     if not zones or len(set(zones)) < len(zones):

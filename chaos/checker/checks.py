@@ -304,7 +304,7 @@ def main(arguments: Sequence[str]) -> int:
 
     The status is that of the run, or 2 for wrong usage or unreadable files.
     """
-    if len(arguments) != 1:
+    if len(arguments) != 1 or arguments[0].startswith("-"):
         print(__doc__, file=sys.stderr)
         return 2
     directory = Path(arguments[0])
@@ -313,7 +313,7 @@ def main(arguments: Sequence[str]) -> int:
         evidence = Evidence.load(directory)
         checks = check_run(operations, evidence)
     except (OSError, ValueError, TypeError, BadHistory) as error:
-        print(f"can't check {directory}: {error}", file=sys.stderr)
+        print(f"can't check {directory}: {error}; give the directory that has a run's report", file=sys.stderr)
         return 2
     for check in checks:
         counts = f"{check.verified} verified, {check.violations} violations"
@@ -321,6 +321,8 @@ def main(arguments: Sequence[str]) -> int:
         for sentence in [*(violation.sentence for violation in check.shown), *check.unknown]:
             print(f"    {sentence}")
     verdict = verdict_of(checks, operations, evidence)
+    for guarantee in verdict.guarantees:
+        print(f"{guarantee.key:<5} {guarantee.state:<14} {guarantee.title}")
     print(verdict.sentence)
     print(f"verdict: {verdict.result}")
     return verdict.exit_status

@@ -102,7 +102,7 @@ def _sum_up(key: str, checks: Sequence[Check]) -> GuaranteeResult:
     tested = set[int]().union(*(check.tested for check in counted))
     tested.update(number for check in counted for violation in check.shown for number in violation.operations)
     # Some checks measure the cluster, and not requests. Each of their cases counts as an operation.
-    operations = len(tested) or sum(check.verified for check in counted)
+    operations = len(tested) or sum(check.verified + check.violations for check in counted)
     if violations:
         return GuaranteeResult(key, VIOLATED, operations, violations)
     if any(check.unknown for check in checks):

@@ -38,12 +38,17 @@ def main(arguments: Sequence[str]) -> int:
             print(f"{defect.name} ({defect.guarantee}): {defect.description}\n    {defect.file}; {defect.run.command}")
         return 0
     try:
+        options.directory.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        print(f"the results can't be stored: {error}; choose another --directory", file=sys.stderr)
+        return 2
+    try:
         trials = asyncio.run(_run_all(defects, options.seeds, options.jobs, options.directory.resolve()))
     except (KeyboardInterrupt, asyncio.CancelledError):
         print("interrupted; the remaining defects were not tried", file=sys.stderr)
         return _INTERRUPTED
     survived = [trial for trial in trials if not trial.is_caught]
-    print(f"{len(trials) - len(survived)} of {len(trials)} runs caught their defect; reports: {options.directory}")
+    print(f"caught: {len(trials) - len(survived)} of {len(trials)}; reports: {options.directory}")
     for trial in survived:
         print(f"survived: {trial.defect.name} with seed {trial.seed}; see {trial.details}")
     return int(bool(survived))
@@ -90,7 +95,7 @@ async def _run_all(defects: Sequence[Defect], seeds: Sequence[int], jobs: int, b
         print(_describe(trial), flush=True)
         return trial
 
-    print(f"{len(defects) * len(seeds)} runs of one to three minutes each, {jobs} at a time", flush=True)
+    print(f"runs: {len(defects) * len(seeds)}, of one to three minutes each, {jobs} at a time", flush=True)
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(try_one(defect, seed)) for seed in seeds for defect in defects]
     return [task.result() for task in tasks]

@@ -12,9 +12,10 @@ from chaos import config
 from chaos.cluster.processes import Process, python_command
 from chaos.defects.defect import Defect
 from chaos.publish import REPORT_FILE, SUMMARY_FILE, Summary
-from chaos.scenarios import CLUSTER_DIRECTORY
+from chaos.scenarios import CLUSTER_DIRECTORY, LOGS_DIRECTORY
 
 OUTPUT_FILE = "output.txt"
+_CHECKOUT_DIRECTORY = "checkout"
 _POLL_S = 0.5
 
 
@@ -43,7 +44,7 @@ async def run_trial(defect: Defect, seed: int, base: Path) -> Trial:
     That directory replaces the one of an earlier trial. Raises DefectOutdated.
     """
     directory = base / f"{defect.name}-{seed}"
-    checkout = directory / "checkout"
+    checkout = directory / _CHECKOUT_DIRECTORY
     await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
     await asyncio.to_thread(defect.copy_checkout, checkout)
     # `python -m` prefers the packages in its working directory, and so do the processes that the run starts.
@@ -56,11 +57,20 @@ async def run_trial(defect: Defect, seed: int, base: Path) -> Trial:
             await asyncio.sleep(_POLL_S)
     finally:
         await asyncio.to_thread(run.stop, grace_s=config.GRACE_S)
-        await asyncio.to_thread(shutil.rmtree, checkout)
+        await asyncio.to_thread(_delete_data, directory)
     took_s = time.monotonic() - began
+    with run.log.open("a", encoding="utf-8") as output:
+        output.write(f"to repeat it with the defect: make defects SEED={seed} ARGS={defect.name}\n")
     summary_file = next(directory.glob(f"*/{SUMMARY_FILE}"), None)
     if summary_file is None:
         return Trial(defect, seed, run.log, None, took_s)
-    results = summary_file.parent
-    await asyncio.to_thread(shutil.rmtree, results / CLUSTER_DIRECTORY, ignore_errors=True)
-    return Trial(defect, seed, results / REPORT_FILE, Summary.load(results), took_s)
+    return Trial(defect, seed, summary_file.with_name(REPORT_FILE), Summary.load(summary_file.parent), took_s)
+
+
+def _delete_data(directory: Path) -> None:
+    """Delete a trial's copy of the checkout and its cluster's data, but keep the logs."""
+    shutil.rmtree(directory / _CHECKOUT_DIRECTORY)
+    for cluster in directory.glob(f"*/{CLUSTER_DIRECTORY}"):
+        if (cluster / LOGS_DIRECTORY).exists():  # a run without a verdict has not moved them
+            (cluster / LOGS_DIRECTORY).rename(cluster.with_name(LOGS_DIRECTORY))
+        shutil.rmtree(cluster, ignore_errors=True)

@@ -98,7 +98,7 @@ def test_the_terminal_shows_the_state_of_each_guarantee(state: str) -> None:
     console = Console(width=80, record=True, file=io.StringIO())
     console.print(terminal.table(decide([check_of])))
     output = console.export_text()
-    assert re.search(rf"P10 +an active image is complete +{state} +4", output)
+    assert re.search(rf"P10 +an active image is complete +{state} +{4 + check_of.violations}", output)
     assert re.search(r"P6 +a partitioned zone keeps working +not exercised +0", output)
 
 

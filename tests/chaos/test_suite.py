@@ -16,6 +16,7 @@ from chaos.__main__ import main
 from chaos.cluster.disturbances import Disturbances
 from chaos.cluster.small_disks import SmallDisks
 from chaos.cluster.under_test import ClusterUnderTest
+from chaos.defects.__main__ import main as defects_main
 from chaos.faults import schedule
 from chaos.faults.known import FAULTS, faults
 from chaos.faults.pause import Pause
@@ -124,3 +125,18 @@ def test_disk_and_clock_of_a_process_are_disturbed_while_it_runs(tmp_path: Path)
         output, _ = process.communicate("\n")
     assert free == 0
     assert wall - float(output) > 4000
+
+
+@pytest.mark.parametrize("seconds", ["-1", "nan", "inf"])
+def test_a_time_that_is_no_duration_is_refused(seconds, tmp_path, capsys):
+    with pytest.raises(SystemExit) as ended:
+        main([f"--time={seconds}", "--directory", str(tmp_path)])
+    assert ended.value.code == 2
+    assert "--time needs 0 or more seconds" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("command", [main, defects_main])
+def test_a_directory_that_cannot_be_created_is_refused(command, tmp_path, capsys):
+    (tmp_path / "file").touch()
+    assert command(["--directory", str(tmp_path / "file" / "results")]) == 2
+    assert "choose another --directory" in capsys.readouterr().err

@@ -3,12 +3,14 @@ outcome."""
 
 from __future__ import annotations
 
+import logging
 from dataclasses import replace
 
 import pytest
 
 from raftreg import errors
 from raftreg.peer.leadership import CONNECTING_MAX_S
+from raftreg.service.logs import LINES_MAX, RepeatFilter
 from tests.harness.raft.services import Request, Services, go_on, settle_tasks, written
 from tests.harness.raft.voters import (
     A_HEARTBEAT_LATER,
@@ -313,3 +315,16 @@ async def test_a_leader_that_is_silent_for_an_election_timeout_is_no_longer_name
     await go_on(cluster, A_HEARTBEAT_LATER * 2)
     assert c.leader == "A"
     await settle_tasks()
+
+
+@pytest.mark.slow
+async def test_each_of_many_elections_passes_the_filter_of_repeated_log_lines(cluster: Cluster, caplog) -> None:
+    caplog.set_level(logging.INFO, "raftreg.peer.leadership")
+    services = {name: Services(cluster, name) for name in "AB"}
+    for leader, successor in ["AB", "BA"] * LINES_MAX:
+        transfer = await services[leader].transfer(successor).started()
+        await go_on(cluster, 1)
+        assert (await transfer.outcome())["to"] == successor
+    repeats = RepeatFilter()
+    logged = {record.getMessage() for record in caplog.records if repeats.filter(record)}
+    assert len([line for line in logged if line.endswith(" leads")]) >= 2 * LINES_MAX

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any
 
 from chaos.checker.history import History
-from chaos.workloads.images_api import OCTETS, RETRIED, Image, ImagesApi, ImagesApiError
+from chaos.workloads.images_api import OCTETS, RETRIED, Image, ImagesApi, ImagesApiError, RefusedAfterUnknown
 
 CLIENTS = 8
 # The sizes of compressed increments of small servers: large enough to matter, but the disk is not the bottleneck.
@@ -69,6 +69,9 @@ class BackupRequests:
             raise ImagesApiError(
                 f"the {kind} of {request_values['uuid']} did not succeed in {BACKUP_TIMEOUT_S} s"
             ) from None
+        except RefusedAfterUnknown:
+            self._history.info(operation)
+            raise
         except ImagesApiError:
             self._history.fail(operation)
             raise

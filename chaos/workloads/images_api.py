@@ -31,6 +31,10 @@ class ImagesApiError(Exception):
     """A request to the Images API was refused or did not succeed in time. The message contains any response."""
 
 
+class RefusedAfterUnknown(ImagesApiError):
+    """A request was refused, but an earlier attempt of it may have taken effect."""
+
+
 @dataclass(frozen=True)
 class ApiResponse:
     """An HTTP response of a gateway or its balancer, with the complete body."""
@@ -106,8 +110,12 @@ class ImagesApi:
         After an attempt of unknown outcome, the image is read (None: no such image). If `is_done` accepts it, the image
         or {} is returned. Without `is_done`, a conflict (409) at a later attempt counts as success. Raises
         ImagesApiError for a refusal, and TimeoutError after `patience_s`.
+
+        Such an attempt may also take effect between the read and the retry, and cause the retry's refusal. So the image
+        is read again before a refusal counts, and the error is then RefusedAfterUnknown.
         """
         may_have_applied = False
+        was_refused = False
         async with asyncio.timeout(patience_s):
             while True:
                 try:
@@ -125,7 +133,11 @@ class ImagesApi:
                     if in_conflict and is_done is None:
                         return {}
                     if response.status not in retried and not in_conflict:
-                        raise self._refusal(method, path, response)
+                        if not may_have_applied:
+                            raise self._refusal(method, path, response)
+                        if was_refused:
+                            raise RefusedAfterUnknown(*self._refusal(method, path, response).args)
+                        was_refused = True
                     may_have_applied |= response.is_indefinite
                 await asyncio.sleep(RETRY_PAUSE_S)
 

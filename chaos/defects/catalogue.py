@@ -298,11 +298,11 @@ _ALL = (
     Defect(
         "cost-grows-with-waiters",
         "P14",
-        "each request to the registry scans all tasks, so overload lowers the throughput",
+        "each request to the registry formats a debug line about all waiting requests",
         "raftreg/api/admission.py",
         right="        context.served += 1\n",
         wrong="        context.served += 1\n"
-        '        sorted(__import__("asyncio").all_tasks(), key=lambda task: task.get_name())\n',
+        '        logger.debug(str([task.get_stack() for task in __import__("asyncio").all_tasks()]))\n',
         run=OVERLOAD,
     ),
     Defect(

@@ -65,6 +65,9 @@ def main(arguments: Sequence[str]) -> int:
     except OSError as error:
         print(f"the results can't be stored: {error}; choose another --directory", file=sys.stderr)
         return USAGE
+    if plan.directory.exists():
+        print(f"another run with this seed has just created {plan.directory}; start again", file=sys.stderr)
+        return USAGE
     environment.clean_own()
     print(f"seed {plan.seed}; {plan.directory}", flush=True)
     try:

@@ -11,6 +11,7 @@ from chaos.defects.defect import Defect, Run
 # The runs for defects that the default run's cluster or faults can't show. docs/testing.md names each.
 POWER_LOSS = Run(faults="power-loss", workload="register,images,ids,set,life,data", time_s=10)
 GROUPS = Run(has_groups=True)
+ROLLED_BACK_ZONE = Run(faults="rolled-back-zone", workload="set", time_s=20)
 HUNG_DISK = Run(faults="gray-hung-disk", workload="set", time_s=5)
 SATELLITE = Run(faults="pause", workload="register", time_s=1, link="satellite")
 OVERLOAD = Run(faults="overload", workload="register", time_s=5)
@@ -113,6 +114,15 @@ _ALL = (
         wrong='                number = self._taken = max(block["next"], getattr(self, "_taken", 0) + 1)\n'
         '                if number % 256 == 0 or number == block["last"]:\n'
         '                    block["next"] = number + 1\n',
+    ),
+    Defect(
+        "blocks-not-sealed",
+        "P3",
+        "a gateway whose database was rolled back keeps using its ID blocks",
+        "zonegw/database/id_pool.py",
+        right='                block["sealed"] = reason\n',
+        wrong="",
+        run=ROLLED_BACK_ZONE,
     ),
     Defect(
         "key-forgotten",

@@ -528,6 +528,19 @@ def test_a_killed_rollback_that_has_changed_no_disk_is_cancelled_by_one_command(
         assert fresh_report(user, "app").wrote > before.wrote
 
 
+def test_an_overwritten_volume_whose_mark_a_tenant_has_removed_is_not_taken_for_unchanged(user):
+    volume = volumes.filled(user, name="data")
+    server = user.build("app", block_device_mapping_v2=[disk(volume)])
+    point = night(user, "app")
+    present = volumes.write(user, volume)
+    stepped(user, f"rollback app --point {point.id}", once_at(f"POST /servers/{server}/os-volume_attachments", kill))
+    user.cinder(f"volumes/{volume}/metadata/zonegw_rolled_back", method="DELETE")
+    reason = user.run("rollback app --cancel", 1)["app"]["reason"]
+    assert "can't be cancelled" in reason
+    user.run(command_in(reason, "rollback"))
+    assert (volumes.data(user, volume), state_of(user, "app")) == (present, RUNNING)
+
+
 def test_after_a_stop_that_ends_in_error_the_server_really_runs_again(user):
     server = user.build("app")
     point = night(user, "app")

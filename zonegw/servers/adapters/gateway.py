@@ -85,7 +85,10 @@ class OtherServer(msgspec.Struct, frozen=True):
 
 
 class DeletedPoint(msgspec.Struct):
-    """The record by which --at recognises a deleted recovery point. `id` is the ID of its root disk's backup."""
+    """A recovery point that was deleted, as a gateway remembers it. `id` is the ID of its root disk's backup.
+
+    With it, a rollback refuses an --at that names this point, instead of choosing an older one.
+    """
 
     id: str
     taken_us: int
@@ -230,7 +233,10 @@ class Gateway:
         return self._client.find(list[DeletedPoint], "zonegw/v1/deleted-points", "points", query=query) or []
 
     def read_clones(self, image_id: str) -> Clones:
-        """Return a backup's clones in this zone's Ceph. With a gateway of release 0.5.0, they are unknown."""
+        """Return the disks that were cloned from a backup in this zone's Ceph, as evidence of a rebuild.
+
+        A gateway of release 0.5.0 can't report them; the result then says that they are unknown.
+        """
         return self._client.find(Clones, f"zonegw/v1/backups/{image_id}/clones") or Clones()
 
     def find_refused_size(self, image_id: str) -> RefusedSize | None:

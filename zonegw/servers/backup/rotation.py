@@ -127,7 +127,7 @@ class OwnBackups:
         self._held |= dict.fromkeys(roots, "it has volumes, which this run does not back up")
 
     def hold_base_image(self, image_id: str) -> None:
-        """Keep rotation from deleting the backup that is the server's image, since Nova's rescue boots it."""
+        """Exempt from rotation the backup from which the server was last rebuilt, because Nova's rescue boots it."""
         self._held.setdefault(image_id, "it is the server's image")
 
     def _recorded_policy(self, point: Point) -> tuple[int, int, int, int] | None:

@@ -3,7 +3,10 @@
 It overwrites nothing, so it needs neither the chosen recovery point nor the step that Nova or Cinder has refused.
 """
 
+from collections.abc import Iterable
+
 from raftreg.service.human_values import listed
+from zonegw.servers.adapters.cinder_records import CinderVolume
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.backup.temporaries import RELEASE_MAX_S, Temporaries
@@ -20,6 +23,7 @@ from zonegw.servers.rollback.obstacles import has_own_lock
 from zonegw.servers.rollback.progress import SHELVED, Progress, actions_since
 from zonegw.servers.rollback.server import LockedServer
 from zonegw.servers.rollback.states import hold_of
+from zonegw.servers.rollback.volumes import is_from_point
 
 CANCELLED = "cancelled"
 
@@ -84,8 +88,11 @@ class Cancellation:
         self._progress = progress
         self._attachments = Attachments(cloud, server, timeout_s)
 
-    def list_changed_disks(self) -> list[str]:
-        """Return the titles of the disks that the rollback has begun to overwrite."""
+    def list_changed_disks(self, before: Iterable[CinderVolume] = ()) -> list[str]:
+        """Return the titles of the disks that the rollback may have begun to overwrite.
+
+        `before` are the volumes' records from before the rollback, if the caller has them.
+        """
         if not self._progress.undo:
             return []
         server = self._server.read()
@@ -94,8 +101,16 @@ class Cancellation:
         if former is None:  # without the list, any marked volume of the project may be one of the server's
             volumes = self._cloud.cinder.list_volumes(project_id=server.project) if self._cloud.cinder.exists else []
             return changed + [f"volume {volume.id}" for volume in volumes if ROLLED_BACK in volume.metadata]
-        marked = (volume for volume in former if ROLLED_BACK in self._cloud.cinder.get_volume(volume.id).metadata)
-        return changed + [volume.title for volume in marked]
+        image_ids = {volume.id: volume.image_id for volume in before}
+        return changed + [
+            volume.title for volume in former if self._is_overwritten(volume.id, image_ids.get(volume.id))
+        ]
+
+    def _is_overwritten(self, volume_id: str, former_image_id: str | None) -> bool:
+        volume = self._cloud.cinder.get_volume(volume_id)
+        if ROLLED_BACK in volume.metadata:
+            return True
+        return volume.image_id != former_image_id and is_from_point(self._cloud.gateway, volume, self._progress.target)
 
     def run(self, notes: list[str]) -> str:
         """Give the server its former volumes and status, and remove the rollback's tags. Return the server's status."""

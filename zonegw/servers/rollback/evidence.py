@@ -25,7 +25,7 @@ class Evidence(Enum):
 
 
 def _read_clones(gateway: Gateway, image_id: str) -> Clones:
-    """Return the backup's clones in Ceph. They are unknown if Ceph or the gateway fails."""
+    """Return the disks that were cloned from a backup in Ceph, or an unknown result if the request fails."""
     with suppress(Refused):
         return gateway.read_clones(image_id)
     return Clones()

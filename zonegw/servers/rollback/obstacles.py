@@ -102,7 +102,10 @@ def _of_root_disk(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
 
 
 def _of_raw_disk(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
-    """Yield why Nova would refuse the rebuild or its undo. The latest backup stands for the state to be saved."""
+    """Yield the reasons why Nova would refuse the raw root disk that a rollback, or its undo, must download.
+
+    The undo's disk is not saved yet, so the server's latest backup is inspected in its place.
+    """
     if not plan.has_local_root or plan.target.backup.is_of_volume:
         return
     target = plan.target.backup

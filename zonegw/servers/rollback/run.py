@@ -82,7 +82,9 @@ class Rollback:
         if not self._progress.is_undone_by(self._target.id):
             return []
         volumes = self._plan.in_cinder.values()
-        untouched: list[str | None] = [volume.id for volume in volumes if is_untouched(volume)]
+        untouched: list[str | None] = [
+            volume.id for volume in volumes if is_untouched(self._cloud.gateway, volume, self._progress)
+        ]
         if not any(
             action.action == "rebuild" for action in actions_since(self._progress.boot, self._server.read_actions())
         ):
@@ -372,8 +374,9 @@ class Rollback:
         cancellation = Cancellation(self._cloud, self._server, self._progress, self._builder.timeout_s)
         is_settled = not (self._progress.undo and isinstance(error, Refused) and not error.is_definite)
         is_unchanged = not self._progress.undo
+        before = () if self._plan.server.is_in_rollback else self._plan.in_cinder.values()
         with suppress(ServerError):
-            is_unchanged = not cancellation.list_changed_disks()
+            is_unchanged = not cancellation.list_changed_disks(before)
         if not is_unchanged:
             return self._explain_unfinished(error)
         if not (may_cancel and is_settled):

@@ -7,10 +7,13 @@ the saved state, so a repeated run knows which are done.
 from msgspec.structs import replace
 
 from raftreg.model.server_description import DESCRIBED
+from raftreg.model.server_disks import POINT
 from zonegw.servers.adapters.cinder_records import CinderVolume
+from zonegw.servers.adapters.gateway import Gateway
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.jobs import poll
 from zonegw.servers.log import log
+from zonegw.servers.model.backups import is_nova_id
 from zonegw.servers.model.volumes import ROLLED_BACK, SOURCE, UNFINISHED, Volume
 from zonegw.servers.restore.builder import Builder
 from zonegw.servers.restore.downloads import describe_space
@@ -25,9 +28,25 @@ from zonegw.servers.rollback.states import States
 _BEGUN = "begun"
 
 
-def is_untouched(volume: CinderVolume) -> bool:
-    """Return whether no unfinished rollback has begun to overwrite the volume."""
-    return ROLLED_BACK not in volume.metadata and volume.status not in ("downloading", "error")
+def is_untouched(gateway: Gateway, volume: CinderVolume, progress: Progress) -> bool:
+    """Return whether the unfinished rollback has certainly not begun to overwrite the volume."""
+    if ROLLED_BACK in volume.metadata or volume.status in ("downloading", "error"):
+        return False
+    return not is_from_point(gateway, volume, progress.target)
+
+
+def is_from_point(gateway: Gateway, volume: CinderVolume, root_backup_id: str) -> bool:
+    """Return whether Cinder last filled the volume from the recovery point that has this backup of a root disk.
+
+    This shows an overwrite whose mark a tenant has removed. An earlier rollback to the same point looks the same.
+    """
+    if volume.image_id == root_backup_id:
+        return True
+    source = gateway.find_image(volume.image_id) if is_nova_id(volume.image_id) else None
+    if source is None or not (point := source.properties.get(POINT)):
+        return False
+    root = gateway.find_image(root_backup_id)
+    return root is not None and point == root.properties.get(POINT)
 
 
 class VolumeChanges:
@@ -50,6 +69,8 @@ class VolumeChanges:
         self._creator = builder.volumes(plan.server.project)
         self._plan = plan
         self._server = server
+        self._gateway = builder.cloud.gateway
+        self._progress = progress
         self._saved = progress.saved
         self._is_undo = progress.is_undone_by(plan.target.backup.id)
 
@@ -57,7 +78,7 @@ class VolumeChanges:
 
     def _has_data(self, volume: CinderVolume, source: VolumePlan) -> bool:
         if self._is_undo and ROLLED_BACK not in volume.metadata:
-            return is_untouched(volume)
+            return is_untouched(self._gateway, volume, self._progress)
         return volume.metadata.get(ROLLED_BACK) == self._saved and volume.image_id == source.backup.id
 
     def _is_done(self, overwrite: Overwrite) -> bool:
@@ -190,7 +211,7 @@ class VolumeChanges:
         return volume
 
     def _revert_refused(self, before: CinderVolume, idle_status: str, error: Refused) -> None:
-        """Clean up after Cinder has refused an overwrite, so that the rollback can be repeated or cancelled."""
+        """Reset a volume's status after Cinder has refused to overwrite it, and remove its mark if it is intact."""
         status = self._cinder.get_volume(before.id).status
         is_intact = error.is_definite and ROLLED_BACK not in before.metadata and before.status == idle_status
         # If Cinder can't look up the image, it leaves the volume `downloading`. With 400, another request may run.

@@ -254,6 +254,7 @@ _RENAMED_AFTER_0_4_0 = {
     "state.words:spelled": "state.encoding.words:decode_string",
     "storage.directories:filled": "storage.directories:fill_directory",
     "storage.durable:built": "storage.durable:build_atomically",
+    "storage.store:committed_state": "storage.state_reader:committed_state",
     "stored_peer:below": "stored_peer:load_peers",
     "stored_peer:facts": "stored_peer:read_from_store",
     "stored_peer:is_sound": "stored_peer:is_intact",

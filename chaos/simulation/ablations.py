@@ -33,7 +33,9 @@ from raftreg.state import commands, idempotency, machine
 from raftreg.state.context import Context, run_handler
 from raftreg.state.queries import get_image
 from raftreg.state.zones import sessions
+from raftreg.storage import write_ahead
 from raftreg.storage.store import Store
+from raftreg.storage.write_ahead import Replay, replay
 from zonegw.blobs.ledger.arrivals import Arrivals
 from zonegw.group import state
 from zonegw.group.replica import Replica
@@ -112,6 +114,9 @@ def _ignores_silence(name: str, own: Any, responses: dict[str, Any], *arguments:
 
 RULES: dict[str, Callable[[], Patches]] = {
     "votes-are-durable": lambda: [(Store, "put_hard_state", lambda *_: None)],
+    "records-are-replayed": lambda: [(write_ahead, "replay", lambda *_: Replay([]))],
+    "lost-records-are-noticed": lambda: [(write_ahead, "replay", lambda *found: Replay(replay(*found).records))],
+    "truncations-are-checkpointed": lambda: [(Store, "delete_log", Store.compact_log)],
     "restart-resumes": lambda: [(engine.Core, "resume", lambda *_: None)],
     "truncation-is-tentative": lambda: [(Journal, "end_message", _forget_the_hidden_tail)],
     "older-snapshots-are-refused": lambda: [

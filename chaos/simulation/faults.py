@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from chaos.simulation.disks import damage_write_ahead
 from chaos.simulation.epochs import recovered, restored
 from chaos.simulation.operator import voter_change
 from chaos.simulation.world import DAY_US
@@ -250,6 +251,20 @@ def rolled_back_disk(schedule: Schedule) -> bool:
     return True
 
 
+def damaged_write_ahead(schedule: Schedule) -> bool:
+    """Kill a random peer and destroy its write-ahead file. It must notice that by itself."""
+    victim = schedule.draw(schedule.world.up())
+    if victim is None or not schedule.may_lose(victim):
+        return False
+
+    def damage() -> None:
+        done = damage_write_ahead(victim.directory, schedule.random)
+        schedule.world.note(f"the write-ahead file of {victim.name} is {done}")
+
+    schedule.replace(victim, damage)
+    return True
+
+
 # -- gateways -----------------------------------------------------------------------------------------------------
 
 
@@ -309,6 +324,7 @@ FAULTS: dict[str, Fault] = {
         wiped_disk,
         passed_off_disk,
         rolled_back_disk,
+        damaged_write_ahead,
         gateway_crash,
         gateway_rollback,
         gateway_cut,

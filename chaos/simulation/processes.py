@@ -10,9 +10,10 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, Protocol
+from typing import TYPE_CHECKING, Any, Literal
 
 from chaos.simulation.checker import Violation
+from chaos.simulation.disks import DiskFailure, SimulatedStore
 from chaos.simulation.loop import SimulatedLoop
 from raftreg.config import Limits, PeerConfig, Timing, TlsFiles
 from raftreg.peer.compaction import ChangeCompactor
@@ -27,15 +28,13 @@ from raftreg.service.age_clock import AgeClock
 from raftreg.state import machine, queries
 from raftreg.state.encoding.tables import View
 from raftreg.storage.errors import StoreError
-from raftreg.storage.identity import Identity, initialise, read_identity
+from raftreg.storage.identity import DATA, WRITE_AHEAD, Identity, initialise, read_identity, store_path
 from raftreg.storage.records import Position
-from raftreg.storage.store import Store
 
 if TYPE_CHECKING:
     from chaos.simulation.world import World
 
 CLUSTER_ID = "simulated"
-DISK_BYTES = 1 << 40
 # Slower than the defaults, to match the coarse steps of the simulated clock.
 TIMING = Timing(
     raft_min_timeout_s=1.0,
@@ -50,10 +49,6 @@ TIMING = Timing(
     scrub_step_s=0.2,
     scrub_pass_s=10.0,
 )
-
-
-class DiskFailure(Exception):
-    """An injected failure of a durable commit. The product must exit its process when it occurs."""
 
 
 class Process:
@@ -146,28 +141,6 @@ class Shape:
 
     limits: Limits
     append_batch_bytes: int
-
-
-class Disk(Protocol):
-    """The interface through which `SimulatedStore` lets a process fail or delay commits, and report a full disk."""
-
-    disk_is_full: bool
-
-    def commit(self, commit: Callable[[], None]) -> None: ...
-
-
-class SimulatedStore(Store):
-    """The product's LMDB `Store`, with commits and free space controlled by a simulated process."""
-
-    def __init__(self, process: Disk, *arguments: Any, **options: Any) -> None:
-        self._process = process
-        super().__init__(*arguments, **options)
-
-    def commit(self) -> None:
-        self._process.commit(super().commit)
-
-    def free_disk_bytes(self) -> int:
-        return 0 if self._process.disk_is_full else DISK_BYTES
 
 
 class RegistryProcess(Process):
@@ -388,7 +361,8 @@ class RegistryProcess(Process):
     def copy_disk_to(self, target: Path) -> None:
         shutil.rmtree(target, ignore_errors=True)
         (target / "store").mkdir(parents=True)
-        shutil.copy(self.directory / "store" / "data.mdb", target / "store" / "data.mdb")
+        for name in (DATA, WRITE_AHEAD):
+            shutil.copy(store_path(self.directory) / name, store_path(target) / name)
 
     @property
     def has_copy(self) -> bool:

@@ -14,6 +14,7 @@ from collections import defaultdict, deque
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
+from typing import NoReturn
 
 import msgpack
 
@@ -268,10 +269,11 @@ class Cluster:
         """Make the next durable commit of a voter fail. Messages that its tick sends before the commit still leave."""
         store = self.nodes[name].store
 
-        def commit() -> None:
+        def fail() -> NoReturn:
             raise DiskFailure(name)
 
-        store.commit = commit  # type: ignore[method-assign]
+        store.commit = fail  # type: ignore[method-assign]
+        store.write_ahead = fail  # type: ignore[method-assign]
 
     def deliver(self, source: str, target: str, frames: int | None = None) -> list[Message]:
         """Deliver the oldest frames of a link (all of them by default) and run one tick of the target."""

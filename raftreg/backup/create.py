@@ -36,7 +36,7 @@ __all__ = ["Backup", "BackupError", "Label", "NoRoom", "NothingYet", "create", "
 # The least factor by which a backup is smaller than the pages of the database; images of users compress ten times and
 # more. A backup that turns out larger is stopped by the same reserve while it is written.
 _SHRINKS_AT_LEAST = 4
-# A peer writes its applied state with the next entry, or after a second without one.
+# A peer writes its applied state with a checkpoint, about a second after the entry.
 _UNTIL_COMMITTED_MAX_S = 3.0
 _POLL_PERIOD_S = 0.1
 # Bytes between two checks of the free space: far below any reserve.
@@ -78,8 +78,8 @@ def create(
 def wait_until_committed(data_dir: Path, name: str, limits: Limits) -> None:
     """Wait until a running peer has applied its currently newest log entry, and has written the result to disk.
 
-    Call it before a backup, because a backup has no commit index: a restore renumbers the images of all entries after
-    the applied index. It gives up after a few seconds, as when there is no quorum. Don't call it in the peer's own
+    Call it before a backup, because a restore renumbers the images of all entries that the backup doesn't know to be
+    committed. It gives up after a few seconds, as when there is no quorum. Don't call it in the peer's own
     process (see `in_use`).
     """
     if not in_use(data_dir):
@@ -254,6 +254,7 @@ def _label(name: str, store: Store, now_us: int) -> Label:
         revision=head.revision,
         next_id=head.next_id,
         images=head.images,
+        log_committed=max(head.applied, store.commit_index()),
     )
 
 

@@ -75,7 +75,7 @@ class Unreadable(BackupError):
 @dataclass(frozen=True)
 class Label:
     """A backup's metadata: its origin, time and content. Its state has applied `log_index`, and its log ends at
-    `log_last`.
+    `log_last`. The entries up to `log_committed` are known to be committed; releases up to 0.5.0 didn't record that.
 
     `archive_bytes` is the size of the archive section before the label. `archive_missing` counts the archive files that
     the peer lacked, and `archive_beside` those that are stored in a folder beside the backup.
@@ -97,6 +97,7 @@ class Label:
     archive_bytes: _Count = 0
     archive_missing: _Count = 0
     archive_beside: _Count = 0
+    log_committed: _Count = 0
 
     def age_s(self, now_us: int) -> float:
         return max(0.0, (now_us - self.created_us) / 1_000_000)

@@ -66,6 +66,8 @@ def _check_archive(store: Store, directory: Directory, report: Report) -> None:
 
 
 def _check_log(store: Store, report: Report) -> None:
+    if store.loss is not None:
+        report.findings.append(store.loss)
     try:
         entries = store.load_log()
         report.log_entries = len(entries)

@@ -49,7 +49,7 @@ from raftreg.state.history import archived
 from raftreg.state.limits import CLOCK_BACK_IGNORED_US, EPOCH_IDS
 from raftreg.state.validators.values import Invalid
 from raftreg.storage.directories import move_aside
-from raftreg.storage.identity import DATA, Identity, initialise, new_store, store_path
+from raftreg.storage.identity import DATA, WRITE_AHEAD, Identity, initialise, new_store, store_path
 from raftreg.storage.store import Store
 from raftreg.stored_peer import Configured, StoredPeer, require_readable
 
@@ -402,7 +402,7 @@ def _install(store: Store, backup: Backup) -> None:
     store.flip_generation()
     for command, index, term in (backup.previous, backup.last, *backup.log()):
         store.put_log(index, term, command)
-    store.put_commit_index(applied)
+    store.put_commit_index(max(applied, min(backup.label.log_committed, backup.label.log_last)))
     store.put_hard_state(backup.last[2], None)
 
 
@@ -441,6 +441,6 @@ def set_aside_older(directory: Path, identity: Identity) -> list[str]:
         epoch = stored.identity.epoch
         if epoch < identity.epoch and not voter_change.is_unused(stored):  # that peer runs elsewhere
             path = store_path(data_dir)
-            aside = move_aside(path / DATA, f"{path.name}.epoch-{epoch}")
+            aside = move_aside(path / DATA, f"{path.name}.epoch-{epoch}", WRITE_AHEAD)
             moved.append(f"{path} was moved to {aside.relative_to(data_dir)}")
     return moved

@@ -22,7 +22,7 @@ from raftreg.credentials.renewed import WithRenewal
 from raftreg.offline.init import InitError
 from raftreg.storage.directories import move_aside
 from raftreg.storage.errors import StoreError
-from raftreg.storage.identity import DATA, Identity, initialise, store_path
+from raftreg.storage.identity import DATA, WRITE_AHEAD, Identity, initialise, store_path
 from raftreg.stored_peer import Configured
 
 _REQUEST_TIMEOUT_S = 15.0  # a peer on a busy machine needs seconds
@@ -171,5 +171,5 @@ def _move_aside(settings: PeerConfig) -> Path:
     for number in range(1, _MOVED_ASIDE_MAX):
         name = f"{path.name}.replaced-{number}"
         if not path.with_name(name).exists() and not (path / name).exists():
-            return move_aside(path / DATA, name)
+            return move_aside(path / DATA, name, WRITE_AHEAD)
     raise InitError(f"{path.parent} holds too many replaced stores ({path.name}.replaced-*): delete some")

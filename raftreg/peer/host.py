@@ -44,7 +44,8 @@ logger = logging.getLogger(__name__)
 
 _HOUSEKEEPING_PERIOD_S = 1.0
 _LEAVE_RETRY_S = 10.0  # The pause between attempts to give up leadership, since even a failed transfer delays writes.
-# How long a commit may wait for the syncs of image data. After that the disk counts as hung, and the pulse stops.
+# How long a checkpoint may take, or a commit may wait for the syncs of image data. After that the disk counts as hung,
+# and the pulse stops.
 _COMMIT_PULSE_MAX_S = 2.0
 
 
@@ -91,8 +92,8 @@ class Host(ABC):
     """The base class of a running Raft peer, which connects the node to links, timers and reads.
 
     The store determines whether it is a voter or an observer. Call `start` within a running event loop. A voter whose
-    ticks are overdue sends keepalives (`raftreg.links.pulse`) while it computes. If it `shares_disk` with image data,
-    it also sends them while it waits for that disk.
+    ticks are overdue sends keepalives (`raftreg.links.pulse`) while it computes or makes a checkpoint. If it
+    `shares_disk` with image data, it also sends them while it waits for that disk.
     """
 
     def __init__(
@@ -221,11 +222,12 @@ class Host(ABC):
             self._pulse.start()
 
     async def stop(self) -> None:
-        """Stop the ticks and break the links. The state can be read until `close`."""
+        """Stop the ticks, break the links, and make a last checkpoint. The state can be read until `close`."""
         self._ticks.stop()
         if self._pulse is not None:
             self._pulse.stop()
         await self.links.close()
+        self.raft.save_applied()
 
     def close(self) -> None:
         """Close the Raft node and its store. The open LMDB transaction is discarded, but nothing acknowledged is
@@ -271,7 +273,7 @@ class Host(ABC):
         """
         is_stalled = self.raft.stalls.present_s > 0
         self._cpu.sample(now(), time.process_time() - time.thread_time(), is_stalled=is_stalled)
-        if self._shares_disk:
+        if self._shares_disk or self.raft.commits.is_checkpointing:
             is_alive = self._ticks.stuck_s <= _COMMIT_PULSE_MAX_S
         else:
             # A starved leader may be too slow even for its transfer. Without a pulse, an election replaces it.

@@ -155,7 +155,7 @@ class TickLoop:
         """Return the reason for ending the process after a tick has raised `error`."""
         if isinstance(error, DAMAGE):
             return str(self._raft.store.damaged(str(error)))
-        if isinstance(error, lmdb.Error) and (problem := full_disk_problem(self._raft.store.path)):
+        if isinstance(error, lmdb.Error | OSError) and (problem := full_disk_problem(self._raft.store.path)):
             return problem
         return f"a Raft tick failed: {error!r}"
 

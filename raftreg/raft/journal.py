@@ -1,4 +1,4 @@
-"""The Raft log as pysyncobj sees it, kept in the peer's LMDB environment. Truncation is tentative.
+"""The Raft log as pysyncobj sees it, kept in the peer's store. Truncation is tentative.
 
 pysyncobj deletes the tail of the log whenever an `append_entries` overlaps it, even when the overlapping entries are
 equal, and deletes the whole log when it installs a snapshot. Both would lose entries that this peer has acknowledged.
@@ -125,9 +125,12 @@ class Journal:
         if entries:
             self._store.delete_log(entries[0].log_index, entries[-1].log_index)
             self.dirty = True
-            kept = [entry for entry in self.members_entries if entry not in entries]
-            if len(kept) < len(self.members_entries):
-                self._set_members(kept)
+            self._forget_members(entries)
+
+    def _forget_members(self, entries: list[LogEntry]) -> None:
+        kept = [entry for entry in self.members_entries if entry not in entries]
+        if len(kept) < len(self.members_entries):
+            self._set_members(kept)
 
     def _hide(self, position: int) -> None:
         if self._stash:
@@ -171,7 +174,9 @@ class Journal:
         """
         deleted = self._log[:entryTo]
         self.bytes -= sum(len(entry.command) for entry in deleted)
-        self._forget(deleted)
+        if deleted:
+            self._store.compact_log(deleted[0].log_index, deleted[-1].log_index)
+            self._forget_members(deleted)
         del self._log[:entryTo]
 
     # -- hard state -----------------------------------------------------------------------------------------------
@@ -195,13 +200,16 @@ class Journal:
     def getVotedForNodeId(self) -> str | None:
         return self._vote
 
-    def flush(self) -> None:
+    def flush(self, applied: int = 0) -> None:
         """Write the commit index to the store, and clear `dirty`. Call it right before each disk commit; a new commit
         index alone does not need one.
+
+        The stored index is at least `applied`, because pysyncobj's may decrease, and a crash may undo the applying.
         """
-        if self._commit_index != self._commit_index_written:
-            self._store.put_commit_index(self._commit_index)
-            self._commit_index_written = self._commit_index
+        commit_index = max(self._commit_index, applied)
+        if commit_index != self._commit_index_written:
+            self._store.put_commit_index(commit_index)
+            self._commit_index_written = commit_index
         self.dirty = False
 
     def onOneSecondTimer(self) -> None:

@@ -6,8 +6,8 @@ The owner calls `tick` whenever frames, proposals or reads wait, and periodicall
     -> one durable commit, if log, term or vote changed -> send the other messages
     -> a follower that has stored entries applies now -> complete proposals and reads
 
-Nothing that promises durability (an acknowledgement, a vote, a client's response) is sent before its transaction is
-committed. Any exception on the way is fatal: the process stops, since its log may differ from its disk.
+Nothing that promises durability (an acknowledgement, a vote, a client's response) is sent before its changes are on
+the disk (`commits`). Any exception on the way is fatal: the process stops, since its log may differ from its disk.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from raftreg.raft import engine
 from raftreg.raft.append_window import AppendWindow
 from raftreg.raft.clock import now
 from raftreg.raft.clock_skew import Clocks
+from raftreg.raft.commits import Commits
 from raftreg.raft.damage import Damage
 from raftreg.raft.digests import Digests, StateChecks
 from raftreg.raft.elections import Elections
@@ -62,7 +63,6 @@ from raftreg.storage.view import View
 logger = logging.getLogger(__name__)
 
 _SHARE_PERIOD_S = 1.0
-_IDLE_COMMIT_S = 1.0
 # Timers count milliseconds, and may run out a little before their time.
 _TIMER_SLACK_S = 0.001
 # A follower has a tick for each heartbeat. It needs one of its own only if that is overdue.
@@ -119,7 +119,6 @@ class RaftNode:
         self._shared_at = float("-inf")
         self._take_entries_listeners: list[Callable[[], None]] = []
         self._leadership_listeners: list[Callable[[bool], None]] = []
-        self._commit_listeners: list[Callable[[float], None]] = []
 
         self.journal = Journal(store)
         store.check_log(self.journal[:], applied_index)
@@ -165,6 +164,8 @@ class RaftNode:
             timing.heartbeat_s,
         )
         self.positions = Positions(store)
+        self.commits = Commits(store, self.journal, self.core, self.positions, self.snapshots)
+        self.commits.on_commit(self.pace.committed)
         self.voters = VoterSet(store, self.journal)
         self.clocks = Clocks(self.status, self._mailbox, wall_us)
         self.elections = Elections(self.status, self._mailbox, self.voters, self.clocks, self.pace)
@@ -183,7 +184,8 @@ class RaftNode:
         )
         if not self.others and not self.recovering:
             self.core.set_election_deadline(0)  # no other peer can be the leader
-        self._commit()
+        self.commits.commit(checkpoint=True)
+        store.begin_write_ahead()
 
     # -- for the owner --------------------------------------------------------------------------------------------
 
@@ -199,7 +201,7 @@ class RaftNode:
 
     def on_commit(self, listener: Callable[[float], None]) -> None:
         """Call `listener(seconds)` after every disk commit, with its duration."""
-        self._commit_listeners.append(listener)
+        self.commits.on_commit(listener)
 
     @property
     def is_leader(self) -> bool:
@@ -341,6 +343,13 @@ class RaftNode:
         A cluster's only voter needs that next tick to commit its new entries. A leader uses it to send its new commit
         index, or to confirm reads that had to wait. Only one tick per `tick_s` needs `housekeeping`.
         """
+        try:
+            return self._tick(housekeeping)
+        except BaseException as error:
+            self._failed = self._failed or repr(error)
+            raise
+
+    def _tick(self, housekeeping: bool) -> bool:
         inbox = self._inbox
         self._inbox = []
         for peer, message in inbox:
@@ -363,11 +372,11 @@ class RaftNode:
         self.damage.tick()
         if self._failed is not None:
             raise RuntimeError(self._failed)  # pysyncobj may have swallowed the exception that came with it
-        if self.core.is_leader and self._term_on_disk == self.core.term:
+        if self.core.is_leader and self.commits.term_on_disk == self.core.term:
             self._mailbox.release_appends()
         appended = self.journal.dirty
-        if appended or self.store.commit_wanted or (housekeeping and self._applied_lags_on_disk()):
-            self._commit()
+        if appended or self.store.commit_wanted or (housekeeping and self.commits.is_checkpoint_due):
+            self.commits.commit()
         self._mailbox.release()
         if appended and not self.core.is_leader:
             self._apply_after_acknowledgement()
@@ -378,7 +387,7 @@ class RaftNode:
         self.core.apply_committed()
         self.reads.confirm()
         if self.store.commit_wanted:
-            self._commit()
+            self.commits.commit()
         self._mailbox.release()
 
     def _keep_house(self) -> None:
@@ -414,23 +423,6 @@ class RaftNode:
         self._failed = reason
         self._end_process(reason)
 
-    def _commit(self) -> None:
-        started = now()
-        self.positions.flush()
-        self.journal.flush()
-        self.store.commit()
-        self._term_on_disk = self.term
-        self._applied_on_disk = self.applied
-        self._committed_at = now()
-        self.pace.committed(self._committed_at - started)
-        for listener in self._commit_listeners:
-            listener(self._committed_at - started)
-        self.snapshots.after_commit()
-
-    def _applied_lags_on_disk(self) -> bool:
-        """Return whether applied entries need a disk commit of their own, because none has happened for a second."""
-        return self.applied > self._applied_on_disk and now() - self._committed_at > _IDLE_COMMIT_S
-
     def _complete(self) -> None:
         leader = self.core.is_leader
         if not leader:
@@ -460,7 +452,9 @@ class RaftNode:
 
     def _apply_entry(self, index: int, payload: bytes | None) -> Any:
         try:
+            began_at = now()
             result = self._apply(self.store.view(), index, payload)
+            self.commits.record_apply(began_at)
             if index == self.digests.note_at:
                 self.digests.note(index)
             return result
@@ -574,7 +568,7 @@ class RaftNode:
         # Commit before any hello is sent. The others then forget what this voter had acknowledged, so after a crash it
         # must not restart as a normal voter.
         try:
-            self._commit()
+            self.commits.commit()
         except Exception as error:
             self._fatal(f"cannot record on disk that this voter must recover: {error!r}")
             raise
@@ -600,11 +594,14 @@ class RaftNode:
             self.recovery.set_goals(self.reads.round + 1, self.reads.committed())
 
     def save_applied(self) -> None:
-        """Commit the applied entries that are not on disk yet. Call it between ticks, before an orderly stop."""
-        if self._failed is None and self.applied > self._applied_on_disk:
-            self._commit()
+        """Commit the log and the applied state to LMDB, so that the store needs no write-ahead file. Call it between
+        ticks, before an orderly stop.
+        """
+        if self._failed is None:
+            self.store.end_write_ahead()
+            self.commits.commit(checkpoint=True)
 
     def close(self) -> None:
-        """Close the node and its store, discarding changes that are not committed to disk."""
+        """Close the node and its store, discarding changes that are not durable."""
         self.snapshots.close()
         self.store.close()

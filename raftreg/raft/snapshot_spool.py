@@ -178,7 +178,7 @@ class SpoolKeeper:
         return None
 
     def after_commit(self) -> None:
-        """Start copying the state to a snapshot file, if one was requested. Call it right after a disk commit, so that
+        """Start copying the state to a snapshot file, if one was requested. Call it right after a checkpoint, so that
         state and log agree.
         """
         chunk_bytes = self._wanted_chunk_bytes

@@ -346,8 +346,8 @@ class Snapshots:
             self._close_sender(peer)
 
     def after_commit(self) -> None:
-        """Reset the count of uncommitted snapshot bytes, and start a requested snapshot copy. Call it after each disk
-        commit.
+        """Reset the count of uncommitted snapshot bytes, and start a requested snapshot copy. Call it after each
+        checkpoint.
         """
         self._uncommitted_bytes = 0
         self.spool.after_commit()

@@ -86,9 +86,9 @@ def move_into_place(source: Path, target: Path, last: str) -> None:
     source.rmdir()
 
 
-def move_aside(file: Path, name: str) -> Path:
+def move_aside(file: Path, name: str, companion: str | None = None) -> Path:
     """Rename the directory that contains `file` to `name`, and return the new path. If it is a symlink or a mount
-    point, move only the file, into a subdirectory `name`.
+    point, move only the file, into a subdirectory `name`, together with the file named `companion` if that exists.
     """
     directory = file.parent
     if not directory.is_symlink():
@@ -103,7 +103,14 @@ def move_aside(file: Path, name: str) -> Path:
     aside.mkdir(mode=0o700, exist_ok=True)
     if (aside / file.name).exists():
         raise FileExistsError(errno.EEXIST, "the directory for the old data exists already; move it away", str(aside))
+    # The companion is copied first, so that `file` is never without it.
+    other = directory / companion if companion is not None and (directory / companion).exists() else None
+    if other is not None:
+        with build_atomically(aside / other.name, other.name) as unfinished:
+            shutil.copy(other, unfinished)
     file.rename(aside / file.name)
     for changed in (aside, directory):
         sync_directory(changed)
+    if other is not None:
+        other.unlink()
     return aside

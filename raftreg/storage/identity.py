@@ -19,9 +19,14 @@ from raftreg.storage.program import REGISTRY, Program
 from raftreg.storage.records import seal, unseal
 
 FORMAT = 1
+"""The format of a store whose LMDB environment holds everything."""
+FORMAT_WITH_WRITE_AHEAD = 2
+"""The format of a store whose peer runs or has crashed. Releases that would ignore the write-ahead file refuse it."""
 NAMED_DATABASES_MAX = 16
 DATA = "data.mdb"
 """The file in which LMDB keeps an environment."""
+WRITE_AHEAD = "data.wal"
+"""The file beside `DATA` with the changes since LMDB's last commit (`raftreg.storage.write_ahead`)."""
 
 # Keys of the rows in `meta` with which a store is created.
 IDENTITY = b"identity"
@@ -183,11 +188,12 @@ def identity_from_row(row: bytes, path: Path) -> Identity:
     reads.
     """
     fields = msgpack.unpackb(row)
-    if fields["format"] > FORMAT:
+    if fields["format"] > FORMAT_WITH_WRITE_AHEAD:
         raise StoreError(
-            f"{path} was written by a newer release (format {fields['format']}, this release reads up to {FORMAT}); "
-            "start that release, or a newer one, on it."
+            f"{path} was written by a newer release (format {fields['format']}, this release reads up to "
+            f"{FORMAT_WITH_WRITE_AHEAD}); start that release, or a newer one, on it."
         )
+    fields["format"] = FORMAT  # whether the write-ahead file is in use is no part of the identity
     # A later release may add fields in the same format, and this release may be started on its store again.
     known = {field.name: fields[field.name] for field in dataclasses.fields(Identity) if field.name in fields}
     lists = {name: tuple(fields.get(name, ())) for name in ("peers", "previous_peers", "first_disks")}

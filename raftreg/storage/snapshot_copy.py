@@ -19,7 +19,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from raftreg.storage.snapshot_file import CheckedRows, copy_to_spool
-from raftreg.storage.store import committed_state
+from raftreg.storage.state_reader import committed_state
 from raftreg.storage.view import DamagedRecord, View
 
 # The grace period after which a copy that overruns its deadline, as on a hanging disk, is killed.

@@ -31,7 +31,7 @@ import zstandard
 from raftreg import config
 from raftreg.config import MIB
 from raftreg.storage.records import LogEntry
-from raftreg.storage.store import StateReader
+from raftreg.storage.state_reader import StateReader
 from raftreg.storage.view import View
 
 Row = tuple[bytes, bytes]

@@ -1,7 +1,9 @@
-"""The LMDB environment of a peer: identity, hard state, log and the replicated state, in one durable transaction.
+"""A peer's store: identity, hard state, log and the replicated state in LMDB, with a write-ahead file in front.
 
-A write transaction is always open, and the peer's ordinary reads go through it too. `commit()` makes everything
-written since the last commit durable (LMDB syncs data pages, then the meta page) and opens the next transaction.
+A write transaction is always open, and the peer's ordinary reads go through it too. `commit()` is a checkpoint: it
+makes everything durable (LMDB syncs data pages, then the meta page) and opens the next transaction. Between
+checkpoints, `write_ahead()` makes new log entries, term and vote durable at the cost of one sequential write. Opening
+the store replays those; Raft then applies the entries to the state again.
 
 Named databases: `meta` (rows with fixed keys), `log` (index -> term + entry), `state@G` (the whole replicated state of
 generation G; a table is a key prefix). A snapshot is installed into generation G+1 and becomes the current state by one
@@ -13,99 +15,53 @@ and they must be consistent with each other: a peer never serves from a disk tha
 
 from __future__ import annotations
 
+import logging
 import shutil
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import lmdb
 import msgpack
 
 from raftreg.service import mapped_file
+from raftreg.storage import write_ahead
 from raftreg.storage.errors import DAMAGE, NeverStarted, StoreError, damaged
 from raftreg.storage.identity import (
     DATA,
+    FORMAT,
+    FORMAT_WITH_WRITE_AHEAD,
     IDENTITY,
     NAMED_DATABASES_MAX,
     RECOVERING,
+    WRITE_AHEAD,
     Identity,
     check_content,
     has_store,
     identity_from_row,
     store_path,
 )
+from raftreg.storage.meta_rows import GARBAGE, GENERATION, WRITE_AHEAD_MARK, WRITTEN_AHEAD, MetaRows
 from raftreg.storage.program import REGISTRY, Program
-from raftreg.storage.records import LogEntry, Position, log_entry, log_key, log_record, seal, unseal
+from raftreg.storage.records import LogEntry, log_entry, log_key, log_record, seal, unseal
+from raftreg.storage.state_reader import StateReader
 from raftreg.storage.view import DamagedRecord, RowWatch, View
+from raftreg.storage.write_ahead import Mark, Record, Replay, WriteAheadFile
+
+logger = logging.getLogger(__name__)
 
 _READERS_MAX = 126
 
-_HARD_STATE = b"hard_state"
-_COMMIT_INDEX = b"commit_index"
-_GENERATION = b"generation"
-_GARBAGE = b"garbage"
-_RECOVERED = b"recovered"
-_POSITIONS = b"positions"
-_DAMAGE = b"damage"
-_VOTERS_MET = b"voters_met"
-_MEMBERS = b"members"
-_REMOVED = b"removed"
 
-
-class StateReader:
-    """A read-only view of the log and state at one LMDB commit. It pins pages of the file until it is closed."""
-
-    def __init__(self, txn: lmdb.Transaction, log: Any, state: Any, closed: Callable[[], None]) -> None:
-        self._txn = txn
-        self._log = log
-        self._state = state
-        self._closed = closed
-
-    def view(self) -> View:
-        return View(self._txn, self._state)
-
-    def log_entry(self, index: int) -> LogEntry:
-        """Return the log entry at `index`. Raises StoreError if it is missing, and DamagedRecord if its checksum does
-        not match.
-        """
-        stored = self._txn.get(log_key(index), db=self._log)
-        if stored is None:
-            raise StoreError(f"log entry {index} is not on disk although the state has applied it")
-        return log_entry(log_key(index), stored)
-
-    def rows(self) -> Iterator[tuple[bytes, bytes]]:
-        """Return an iterator over all rows of the state in key order. It is LMDB's own, for speed with millions of
-        rows.
-        """
-        return cast("Iterator[tuple[bytes, bytes]]", self._txn.cursor(db=self._state).iternext())
-
-    def close(self) -> None:
-        self._txn.abort()
-        self._closed()
-
-
-@contextmanager
-def committed_state(data_dir: Path) -> Iterator[StateReader]:
-    """Yield a reader of a store's latest commit, for use outside the peer's process. It pins pages of the file until
-    the block ends.
-    """
-    path = store_path(data_dir)
-    with mapped_file.read_only(path, NAMED_DATABASES_MAX) as env, env.begin() as txn:
-        meta, log = (env.open_db(name, txn=txn, create=False) for name in (b"meta", b"log"))
-        row = txn.get(_GENERATION, db=meta)
-        generation = 1 if row is None else int(msgpack.unpackb(unseal(_GENERATION, bytes(row))))
-        state = env.open_db(b"state@%d" % generation, txn=txn, create=False)
-        yield StateReader(txn, log, state, lambda: None)
-
-
-class Store:
-    """A peer's open LMDB environment, and its only writer. It stores rows and has no Raft logic.
+class Store(MetaRows):
+    """A peer's open LMDB environment and write-ahead file, and their only writer. It has no Raft logic.
 
     `sync=False` is for simulations: nothing is flushed to the disk. With `read_only`, the store may be that of a
-    running peer; it then shows one commit, whose pages are pinned until `close`. A store that is marked as corrupt can
-    only be opened read-only.
+    running peer; it then shows the state of one checkpoint, whose pages are pinned until `close`, and a log with all
+    acknowledged entries. A store that is marked as corrupt can only be opened read-only.
+
+    `loss` says why the write-ahead file may have lost acknowledged entries or votes; a voter is then `recovering`.
     """
 
     def __init__(
@@ -121,6 +77,7 @@ class Store:
         program: Program = REGISTRY,
     ) -> None:
         self._read_only = read_only
+        self._syncs = sync
         self._pack = msgpack.Packer().pack  # `packb` allocates a large buffer for each call
         self.program = program
         self.path = store_path(data_dir)
@@ -135,6 +92,10 @@ class Store:
         self._installing: tuple[int, Any] | None = None
         self._read_generations: list[int] = []
         self._commit_wanted = False
+        self._file: WriteAheadFile | None = None
+        self._unsynced: Record | None = None  # None if only a checkpoint can make the changes durable
+        self._replayed = Record([], {})  # what a read-only store can't write to its transaction
+        self.loss: str | None = None
         try:
             self._open_environment(map_size_bytes, sync)
             try:
@@ -160,15 +121,19 @@ class Store:
         self.txn: lmdb.Transaction = self.env.begin(write=not self._read_only)
 
     def _open(self, peer: str | None, peers: Iterable[str] | None, cluster_id: str | None) -> None:
+        content = write_ahead.read_file(self.path)
+        is_superseded = self._read_only and self._move_to_newer_checkpoint()
         self._meta = self._open_db(b"meta")
         self._log = self._open_db(b"log")
         self.identity = self._check_identity(peer, peers, cluster_id)
         self._check_meta()
-        self.generation = int(self._get_packed(_GENERATION, 1))
+        self.generation = int(self._get_packed(GENERATION, 1))
         self._state = self._open_db(b"state@%d" % self.generation)
-        self._garbage_generations: list[int] = self._get_packed(_GARBAGE, [])
+        self._garbage_generations: list[int] = self._get_packed(GARBAGE, [])
         self._page_size = int(self.txn.stat(self._meta)["psize"])
         self._check_generation()
+        if not is_superseded and (mark := self._get_packed(WRITE_AHEAD_MARK, None)) is not None:
+            self._replay(content, Mark(*mark))
         if not self._read_only:
             self.upgrade()
             if (reason := self.damage()) is not None:
@@ -257,14 +222,18 @@ class Store:
         return View(self.txn, self._state, self._row_watch, self.env)
 
     def commit(self) -> None:
-        """Make everything written so far durable. After any exception the process must stop."""
+        """Make everything written so far durable in LMDB (a checkpoint). After any exception the process must stop."""
+        if self._file is not None:
+            self._put_packed(WRITE_AHEAD_MARK, self._file.begin_round())
         self.txn.commit()
         self.txn = self.env.begin(write=True)
         self._commit_wanted = False
+        self._unsynced = None if self._file is None else Record([], {})
 
     def want_commit(self) -> None:
-        """Request a commit soon, by setting `commit_wanted`, which the Raft node checks in every tick."""
+        """Request a checkpoint soon, by setting `commit_wanted`, which the Raft node checks in every tick."""
         self._commit_wanted = True
+        self._unsynced = None
 
     @property
     def commit_wanted(self) -> bool:
@@ -277,110 +246,113 @@ class Store:
         self._row_watch = watch
 
     def close(self) -> None:
-        """Drop what is not committed and close the environment."""
+        """Close the store, and drop what is not durable."""
+        self._close_file()
         self.txn.abort()
         self.env.close()
 
-    # -- hard state -----------------------------------------------------------------------------------------------
+    # -- the write-ahead file -------------------------------------------------------------------------------------
+
+    def begin_write_ahead(self) -> None:
+        """Begin to use the write-ahead file, which is overwritten. Call it right after `commit`. Raises StoreError."""
+        try:
+            self._file = self._create_write_ahead_file()
+        except OSError as error:
+            raise StoreError(
+                f"{self.path / WRITE_AHEAD} can't be written: {error.strerror}. It needs {write_ahead.FILE_BYTES} "
+                "bytes, and this peer's user must own it"
+            ) from error
+        self.put_identity(self.identity)
+        self.commit()
+
+    def _create_write_ahead_file(self) -> WriteAheadFile:
+        return WriteAheadFile(self.path, write_ahead.FILE_BYTES, sync=self._syncs)
+
+    def write_ahead(self) -> bool:
+        """Make the log, the hard state and the positions durable without a checkpoint, if that is possible.
+
+        Return False if the caller must `commit` instead: the file is full, or another kind of change was made. After
+        any exception the process must stop.
+        """
+        if self._file is None or self._unsynced is None or not self._file.append(self._unsynced):
+            return False
+        self._unsynced = Record([], {})
+        return True
+
+    def end_write_ahead(self) -> None:
+        """Stop using the write-ahead file. After the next `commit` LMDB holds everything, and earlier releases can open
+        the store.
+        """
+        self._close_file()
+        self._delete_row(WRITE_AHEAD_MARK)
+        self.put_identity(self.identity)
+
+    def _close_file(self) -> None:
+        if self._file is not None:
+            self._file.close()
+            self._file = None
+
+    def _move_to_newer_checkpoint(self) -> bool:
+        """Move a read-only store to a checkpoint that its peer has made since it was opened; return whether there is
+        one. Such a checkpoint includes all that was acknowledged before, and the file may have been overwritten.
+        """
+        latest = self.env.begin()
+        is_newer = bool(latest.id() != self.txn.id())
+        self.txn.abort()
+        self.txn = latest
+        return is_newer
+
+    def _replay(self, content: bytes | None, mark: Mark) -> None:
+        """Add the records of the write-ahead file to the store. If some may be lost, a voter begins to recover."""
+        replay = write_ahead.replay(content, mark)
+        if replay.loss is not None and self._read_only and write_ahead.read_file(self.path) != content:
+            replay = Replay(replay.records)  # the running peer wrote the file while it was read
+        for record in replay.records:
+            self._replayed.entries.extend(record.entries)
+            self._replayed.rows.update(record.rows)
+        if replay.loss is not None:
+            self.loss = f"the write-ahead file {self.path / WRITE_AHEAD} {replay.loss}"
+            logger.error("%s, so %s may have lost writes that it has acknowledged", self.loss, self.identity.peer)
+        if replay.loss is not None and not self.identity.observer:
+            self._replayed.rows[RECOVERING] = seal(RECOVERING, self._pack(True))
+        if not self._read_only:
+            self._take_replayed()
+
+    def _take_replayed(self) -> None:
+        """Write the replayed records to the open transaction, so that its commit makes the file unnecessary."""
+        entries, rows = self._replayed
+        self._replayed = Record([], {})
+        for command, index, term in entries:
+            self.put_log(index, term, command)
+        for key, row in rows.items():
+            self.txn.put(key, row, db=self._meta)
+        self.end_write_ahead()
+
+    # -- rows of `meta` -------------------------------------------------------------------------------------------
 
     def _get_packed(self, key: bytes, default: Any) -> Any:
-        row = self.txn.get(key, db=self._meta)
+        row = self._replayed.rows.get(key) or self.txn.get(key, db=self._meta)
         return default if row is None else msgpack.unpackb(unseal(key, bytes(row)))
 
     def _put_packed(self, key: bytes, value: Any) -> None:
-        self.txn.put(key, seal(key, self._pack(value)), db=self._meta)
+        row = seal(key, self._pack(value))
+        self.txn.put(key, row, db=self._meta)
+        if key not in WRITTEN_AHEAD:
+            self._unsynced = None
+        elif self._unsynced is not None:
+            self._unsynced.rows[key] = row
 
-    def hard_state(self) -> tuple[int, str | None]:
-        """Return the current term, and the name of the peer voted for in it or None."""
-        term, vote = self._get_packed(_HARD_STATE, (0, None))
-        return int(term), cast("str | None", vote)
-
-    def put_hard_state(self, term: int, vote: str | None) -> None:
-        self._put_packed(_HARD_STATE, (term, vote))
-
-    def commit_index(self) -> int:
-        return int(self._get_packed(_COMMIT_INDEX, 1))
-
-    def put_commit_index(self, index: int) -> None:
-        self._put_packed(_COMMIT_INDEX, index)
-
-    def recovering(self) -> bool:
-        return self.txn.get(RECOVERING, db=self._meta) is not None
-
-    def put_recovering(self, recovering: bool) -> None:
-        if recovering:
-            self._put_packed(RECOVERING, True)
-        else:
-            self.txn.delete(RECOVERING, db=self._meta)
-        self.want_commit()
+    def _delete_row(self, key: bytes) -> None:
+        self.txn.delete(key, db=self._meta)
+        self._unsynced = None
 
     def put_identity(self, identity: Identity) -> None:
         """Replace a stopped peer's identity, to change its voters or epoch. The change is durable with the next
         commit.
         """
-        self._put_packed(IDENTITY, asdict(identity))
+        stored_format = FORMAT if self._file is None else FORMAT_WITH_WRITE_AHEAD
+        self._put_packed(IDENTITY, asdict(identity) | {"format": stored_format})
         self.identity = identity
-
-    def voters_met(self) -> tuple[int, int, int] | None:
-        """Return the (term, log term, log index) that limits this voter's votes after an offline change of voters.
-
-        Return None if none is stored for the current epoch and generation; see `raftreg.raft.voter_set`.
-        """
-        row = self._get_packed(_VOTERS_MET, None)
-        if row is None or tuple(row[0]) != (self.identity.epoch, self.identity.membership_generation):
-            return None
-        return int(row[1]), int(row[2]), int(row[3])
-
-    def put_voters_met(self, term: int, log_term: int, log_index: int) -> None:
-        epoch_and_generation = (self.identity.epoch, self.identity.membership_generation)
-        self._put_packed(_VOTERS_MET, (epoch_and_generation, term, log_term, log_index))
-        self.want_commit()
-
-    def members(self) -> bytes | None:
-        """Return the last committed membership in encoded form, or None if no log entry has ever changed it. It is
-        outdated if an offline change of voters or a new epoch has followed.
-        """
-        return cast("bytes | None", self._get_packed(_MEMBERS, None))
-
-    def put_members(self, encoded: bytes) -> None:
-        self._put_packed(_MEMBERS, encoded)
-        self.want_commit()
-
-    def removed(self) -> dict[str, int]:
-        """Return the peers that were removed up to the last offline change of voters or new epoch. Each name maps to
-        the highest incarnation that counts as removed; see `raftreg.raft.membership`.
-        """
-        return cast("dict[str, int]", self._get_packed(_REMOVED, {}))
-
-    def put_removed(self, removed: Mapping[str, int]) -> None:
-        self._put_packed(_REMOVED, removed)
-
-    def recovered(self) -> tuple[int, int] | None:
-        """Return the (term, index) at which this voter last resumed voting after a possible loss of data, or None."""
-        row = self._get_packed(_RECOVERED, None)
-        return None if row is None else (int(row[0]), int(row[1]))
-
-    def put_recovered(self, term: int, index: int) -> None:
-        self._put_packed(_RECOVERED, (term, index))
-
-    def positions(self) -> dict[str, Position]:
-        """Return the log position that each other voter is known to have on disk."""
-        return {name: Position(*position) for name, position in self._get_packed(_POSITIONS, {}).items()}
-
-    def put_positions(self, positions: dict[str, Position]) -> None:
-        self._put_packed(_POSITIONS, positions)
-
-    def damage(self) -> str | None:
-        """Return why this store is marked as corrupt, or None if it isn't."""
-        return cast("str | None", self._get_packed(_DAMAGE, None))
-
-    def put_damage(self, reason: str) -> None:
-        """Mark the store as corrupt. After the next commit, opening it for writing is refused."""
-        self._put_packed(_DAMAGE, reason)
-        self.want_commit()
-
-    def clear_damage(self) -> None:
-        self.txn.delete(_DAMAGE, db=self._meta)
 
     # -- log ------------------------------------------------------------------------------------------------------
 
@@ -390,8 +362,7 @@ class Store:
         previous = -1
         term = 0
         try:
-            for key, value in self.txn.cursor(db=self._log):
-                entry = log_entry(bytes(key), value)
+            for entry in self.log_after(-1):
                 if entries and entry.log_index != previous + 1:
                     raise self.damaged(f"the log jumps from index {previous} to {entry.log_index}")
                 if entry.term < term:
@@ -404,6 +375,8 @@ class Store:
 
     def last_log_entry(self) -> LogEntry | None:
         """Return the newest log entry, or None if the log is empty, as before the peer's first start."""
+        if self._replayed.entries:
+            return self._replayed.entries[-1]
         with self.txn.cursor(db=self._log) as cursor:
             if not cursor.last():
                 return None
@@ -418,9 +391,14 @@ class Store:
                 key, value = cursor.item()
                 yield log_entry(bytes(key), value)
                 found = cursor.next()
+        yield from (entry for entry in self._replayed.entries if entry.log_index > index)
 
     def log_back_from(self, index: int) -> Iterator[LogEntry]:
         """Yield the log entries from `index` backwards."""
+        for entry in reversed(self._replayed.entries):
+            if entry.log_index == index:
+                yield entry
+                index -= 1
         while index > 0 and (value := self.txn.get(log_key(index), db=self._log)) is not None:
             yield log_entry(log_key(index), value)
             index -= 1
@@ -428,9 +406,18 @@ class Store:
     def put_log(self, index: int, term: int, command: bytes) -> None:
         if not self.txn.put(log_key(index), log_record(index, term, command), db=self._log, append=True):
             raise StoreError(f"{self.path}: log entry {index} does not extend the log on disk")
+        if self._unsynced is not None:
+            self._unsynced.entries.append(LogEntry(command, index, term))
 
     def delete_log(self, first: int, last: int) -> None:
-        """Delete the entries first..last, both included; missing ones are fine."""
+        """Delete the entries first..last, both included; missing ones are fine. Only a checkpoint makes it durable."""
+        self.compact_log(first, last)
+        self._unsynced = None
+
+    def compact_log(self, first: int, last: int) -> None:
+        """Delete the applied entries first..last. A crash before the next checkpoint restores them, together with the
+        older state that needs them.
+        """
         for index in range(first, last + 1):
             self.txn.delete(log_key(index), db=self._log)
 
@@ -480,7 +467,7 @@ class Store:
         self.generation = number
         self._state = database
         self._row_watch = None  # it was for the rows of the last generation
-        self._put_packed(_GENERATION, number)
+        self._put_packed(GENERATION, number)
         self.want_commit()
 
     @property
@@ -492,7 +479,7 @@ class Store:
 
     def _put_garbage(self, generations: list[int]) -> None:
         self._garbage_generations = generations
-        self._put_packed(_GARBAGE, generations)
+        self._put_packed(GARBAGE, generations)
 
     def _check_generation(self) -> None:
         if self.generation in self._garbage_generations:
@@ -556,8 +543,8 @@ class Store:
         return shutil.disk_usage(self.path).free
 
     def begin_read(self) -> StateReader:
-        """Return a reader of the last commit, usable in any thread. Call it right after `commit`, and close the reader
-        soon.
+        """Return a reader of the last checkpoint, usable in any thread. Call it right after `commit`, and close the
+        reader soon.
         """
         if self._read_only:
             return StateReader(self.txn, self._log, self._state, lambda: None)

@@ -167,7 +167,7 @@ async def make_peer(directory: Path, kept: Path) -> dict[str, Any]:
         raft = cluster.peers["a"].raft
 
         async def on_disk() -> bool:
-            return raft._applied_on_disk == raft.applied
+            return raft.commits.is_checkpointed
 
         await until(on_disk)
         await cluster.stop("a")

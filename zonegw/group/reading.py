@@ -8,7 +8,7 @@ from pathlib import Path
 import lmdb
 
 from raftreg.storage.identity import has_store
-from raftreg.storage.store import StateReader, committed_state
+from raftreg.storage.state_reader import StateReader, committed_state
 from raftreg.storage.view import DamagedRecord, View
 from zonegw.database.store import DamagedRow, Txn
 from zonegw.errors import ConfigError

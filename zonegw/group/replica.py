@@ -149,7 +149,6 @@ class Replica(Host):
 
     async def stop(self) -> None:
         await super().stop()
-        self.raft.save_applied()  # `zonegw recover` needs to know what is committed
         tasks = [task for task in (self._confirming, self._promoting) if task is not None]
         for task in tasks:
             task.cancel()

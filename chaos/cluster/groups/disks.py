@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
 
-from raftreg.storage.store import committed_state
+from raftreg.storage.state_reader import committed_state
 from raftreg.storage.view import View
 from zonegw.blobs.ledger import owners
 from zonegw.database.store import unpack

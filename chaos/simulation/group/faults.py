@@ -9,10 +9,13 @@ import contextlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from chaos.simulation.disks import damage_write_ahead
 from zonegw.errors import GatewayError
 from zonegw.group import offline
+from zonegw.group.directory import replica_directory
 
 if TYPE_CHECKING:
+    from chaos.simulation.group.peers import GroupPeer
     from chaos.simulation.group.schedule import GroupSchedule
 
 Fault = Callable[["GroupSchedule"], bool]
@@ -137,16 +140,34 @@ def hand_over(schedule: GroupSchedule) -> bool:
 
 def wiped_disk(schedule: GroupSchedule) -> bool:
     """Delete a peer's data directory and let it rejoin, provided that a majority keeps its data."""
-    victim = schedule.victim()
-    members = schedule.members()
-    if victim is None or not victim.is_member or schedule.operator.plan:
-        return False
-    if 2 * sum(peer.lacks_data or peer is victim for peer in members) >= len(members):
+    victim = _victim_that_may_lose_data(schedule)
+    if victim is None:
         return False
     victim.wipe()
     schedule.outcome.counts["wipes"] += 1
     schedule.world.note(f"{victim.name} gets an empty disk and rejoins")
     return True
+
+
+def damaged_write_ahead(schedule: GroupSchedule) -> bool:
+    """Kill a peer and destroy its write-ahead file, provided that a majority keeps its data."""
+    victim = _victim_that_may_lose_data(schedule)
+    if victim is None or not victim.alive:
+        return False
+    victim.crash()
+    victim.lacks_data = True
+    done = damage_write_ahead(replica_directory(victim.config.data_dir), schedule.random)
+    schedule.world.note(f"the write-ahead file of {victim.name} is {done}")
+    return True
+
+
+def _victim_that_may_lose_data(schedule: GroupSchedule) -> GroupPeer | None:
+    victim = schedule.victim()
+    members = schedule.members()
+    if victim is None or not victim.is_member or schedule.operator.plan:
+        return None
+    is_minority = 2 * sum(peer.lacks_data or peer is victim for peer in members) < len(members)
+    return victim if is_minority else None
 
 
 def replaced_peer(schedule: GroupSchedule) -> bool:
@@ -199,6 +220,7 @@ FAULTS: dict[str, Fault] = {
         late_requests,
         hand_over,
         wiped_disk,
+        damaged_write_ahead,
         replaced_peer,
         recover,
     )

@@ -23,12 +23,12 @@ import msgspec
 
 from chaos.simulation.checker import Violation
 from chaos.simulation.clients import Caller
+from chaos.simulation.disks import DISK_BYTES, DiskFailure, SimulatedStore
 from chaos.simulation.gateways import LIMITS, new_uuid
 from chaos.simulation.group import uploads
 from chaos.simulation.group.uplink import FollowingClient
 from chaos.simulation.network import Connections
 from chaos.simulation.patches import Patches
-from chaos.simulation.processes import DISK_BYTES, DiskFailure, SimulatedStore
 from raftreg.config import Limits
 from raftreg.listeners import connections
 from raftreg.peer.host import Runtime

@@ -237,7 +237,7 @@ def test_a_directory_of_another_peer_cluster_or_release_is_refused_with_what_to_
     with pytest.raises(StoreError, match="initialised once"):
         initialise(tmp_path / "a", cluster_id="one", peer="a", peers="abc")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("raftreg.storage.identity.FORMAT", 2)
+        patch.setattr("raftreg.storage.identity.FORMAT", 3)
         initialise(tmp_path / "newer", cluster_id="one", peer="a", peers="a")
     with pytest.raises(StoreError, match="newer release"):
         Store(tmp_path / "newer", map_size_bytes=1 << 24)

@@ -196,8 +196,7 @@ def test_a_former_leader_whose_disk_is_rolled_back_is_noticed(cluster: Cluster, 
     with the disk of some minutes ago, and C must not be elected with its vote while B, who has the rest, is away."""
     acknowledged = write(cluster, "A", ["before"])
     cluster.pump(rounds=20, step=A_HEARTBEAT_LATER)
-    (cluster.directory / "copy" / "store").mkdir(parents=True)
-    shutil.copy(cluster.directory / "A" / "store" / "data.mdb", cluster.directory / "copy" / "store")
+    shutil.copytree(cluster.directory / "A", cluster.directory / "copy", ignore=shutil.ignore_patterns("lock.mdb"))
     for number in range(5):
         cluster.propose("A", f"after{number}", acknowledged)
     cluster.pump(rounds=30, step=A_HEARTBEAT_LATER)

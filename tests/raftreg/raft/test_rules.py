@@ -159,7 +159,7 @@ def test_votes_and_acknowledgements_leave_after_the_commit_and_only_append_entri
 
     def watched(name: str) -> None:
         node = cluster.nodes[name]
-        tick, commit = node.tick, node.store.commit
+        tick, commit = node.tick, node.commits.commit
         waiting_before: dict[str, int] = {}
 
         def tick_watched() -> bool:
@@ -172,7 +172,7 @@ def test_votes_and_acknowledgements_leave_after_the_commit_and_only_append_entri
             commit()
 
         monkeypatch.setattr(node, "tick", tick_watched)
-        monkeypatch.setattr(node.store, "commit", commit_watched)
+        monkeypatch.setattr(node.commits, "commit", commit_watched)
 
     for name in "ABC":
         watched(name)

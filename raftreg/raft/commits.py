@@ -1,0 +1,88 @@
+"""Makes a tick's changes durable: usually by one record in the write-ahead file, and now and then by a checkpoint.
+
+A checkpoint commits LMDB with all pages that have changed since the last one. The peer handles nothing meanwhile, so
+the work between two checkpoints is bounded: by time, by the time spent applying, and by the size of the file.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from raftreg.raft.clock import now
+from raftreg.raft.engine import Core
+from raftreg.raft.journal import Journal
+from raftreg.raft.positions import Positions
+from raftreg.raft.snapshots import Snapshots
+from raftreg.storage.store import Store
+
+CHECKPOINT_PERIOD_S = 1.0
+"""How long a change waits for its checkpoint. Other processes see a state that is about this old."""
+# The time for which entries may be applied between two checkpoints: that of one full entry. It bounds the changed
+# pages, of which a small command may have thousands, and the work after a restart.
+_APPLYING_MAX_S = 0.1
+
+
+class Commits:
+    """The disk commits of one Raft node. After any exception the process must stop.
+
+    `term_on_disk` is the latest durable term. Any thread may read `is_checkpointing`.
+    """
+
+    def __init__(self, store: Store, journal: Journal, core: Core, positions: Positions, snapshots: Snapshots) -> None:
+        self._store = store
+        self._journal = journal
+        self._core = core
+        self._positions = positions
+        self._snapshots = snapshots
+        self._listeners: list[Callable[[float], None]] = []
+        self._changed_at: float | None = None  # the first change since the last checkpoint
+        self._applying_s = 0.0
+        self.term_on_disk = 0
+        self.is_checkpointing = False
+
+    def on_commit(self, listener: Callable[[float], None]) -> None:
+        """Call `listener(seconds)` after every disk commit of either kind, with its duration."""
+        self._listeners.append(listener)
+
+    @property
+    def is_checkpointed(self) -> bool:
+        """Whether LMDB's file has every entry that this node has acknowledged or applied."""
+        return self._changed_at is None
+
+    @property
+    def is_checkpoint_due(self) -> bool:
+        if self._changed_at is None:
+            return False
+        return self._applying_s > _APPLYING_MAX_S or now() - self._changed_at > CHECKPOINT_PERIOD_S
+
+    def record_apply(self, began_at: float) -> None:
+        """Record that an entry was applied to the state, from the time `began_at` until now."""
+        self._applying_s += now() - began_at
+        if self._changed_at is None:
+            self._changed_at = began_at
+
+    def commit(self, *, checkpoint: bool = False) -> None:
+        """Make the log, the term and the vote durable. With `checkpoint`, or if one is due, make the state durable
+        too.
+        """
+        began_at = now()
+        self._positions.flush()
+        self._journal.flush(self._core.applied)
+        checkpoint = checkpoint or self.is_checkpoint_due or not self._store.write_ahead()
+        if checkpoint:
+            self._checkpoint()
+        elif self._changed_at is None:
+            self._changed_at = began_at
+        self.term_on_disk = self._core.term
+        seconds = now() - began_at
+        for listener in self._listeners:
+            listener(seconds)
+        if checkpoint:
+            self._snapshots.after_commit()
+
+    def _checkpoint(self) -> None:
+        self.is_checkpointing = True
+        self._store.commit()
+        self.is_checkpointing = False
+        self._changed_at = None
+        self._applying_s = 0.0

@@ -93,8 +93,8 @@ class Store(MetaRows):
         self._read_generations: list[int] = []
         self._commit_wanted = False
         self._file: WriteAheadFile | None = None
-        self._unsynced: Record | None = None  # None if only a checkpoint can make the changes durable
-        self._replayed = Record([], {})  # what a read-only store can't write to its transaction
+        self._ahead = Record([], {})  # the entries and rows that LMDB's transaction doesn't have yet
+        self._unsynced: Record | None = None  # the next record; None if only a checkpoint can make the changes durable
         self.loss: str | None = None
         try:
             self._open_environment(map_size_bytes, sync)
@@ -223,6 +223,7 @@ class Store(MetaRows):
 
     def commit(self) -> None:
         """Make everything written so far durable in LMDB (a checkpoint). After any exception the process must stop."""
+        self._catch_up()
         if self._file is not None:
             self._put_packed(WRITE_AHEAD_MARK, self._file.begin_round())
         self.txn.commit()
@@ -308,39 +309,43 @@ class Store(MetaRows):
         if replay.loss is not None and self._read_only and write_ahead.read_file(self.path) != content:
             replay = Replay(replay.records)  # the running peer wrote the file while it was read
         for record in replay.records:
-            self._replayed.entries.extend(record.entries)
-            self._replayed.rows.update(record.rows)
+            self._ahead.entries.extend(record.entries)
+            self._ahead.rows.update(record.rows)
         if replay.loss is not None:
             self.loss = f"the write-ahead file {self.path / WRITE_AHEAD} {replay.loss}"
             logger.error("%s, so %s may have lost writes that it has acknowledged", self.loss, self.identity.peer)
-        if replay.loss is not None and not self.identity.observer:
-            self._replayed.rows[RECOVERING] = seal(RECOVERING, self._pack(True))
+            if not self.identity.observer:
+                self._ahead.rows[RECOVERING] = self._pack(True)
         if not self._read_only:
-            self._take_replayed()
+            self._catch_up()
+            self.end_write_ahead()
 
-    def _take_replayed(self) -> None:
-        """Write the replayed records to the open transaction, so that its commit makes the file unnecessary."""
-        entries, rows = self._replayed
-        self._replayed = Record([], {})
-        for command, index, term in entries:
-            self.put_log(index, term, command)
-        for key, row in rows.items():
-            self.txn.put(key, row, db=self._meta)
-        self.end_write_ahead()
+    def _catch_up(self) -> None:
+        """Write to LMDB's transaction the entries and rows that it lacks."""
+        entries, rows = self._ahead
+        self._ahead = Record([], {})
+        for entry in entries:
+            self._put_entry(entry)
+        for key, packed in rows.items():
+            self.txn.put(key, seal(key, packed), db=self._meta)
 
     # -- rows of `meta` -------------------------------------------------------------------------------------------
 
     def _get_packed(self, key: bytes, default: Any) -> Any:
-        row = self._replayed.rows.get(key) or self.txn.get(key, db=self._meta)
+        if key in self._ahead.rows:
+            return msgpack.unpackb(self._ahead.rows[key])
+        row = self.txn.get(key, db=self._meta)
         return default if row is None else msgpack.unpackb(unseal(key, bytes(row)))
 
     def _put_packed(self, key: bytes, value: Any) -> None:
-        row = seal(key, self._pack(value))
-        self.txn.put(key, row, db=self._meta)
-        if key not in WRITTEN_AHEAD:
-            self._unsynced = None
-        elif self._unsynced is not None:
-            self._unsynced.rows[key] = row
+        packed = self._pack(value)
+        if key in WRITTEN_AHEAD and self._unsynced is not None:
+            self._ahead.rows[key] = packed
+            self._unsynced.rows[key] = packed
+            return
+        self._ahead.rows.pop(key, None)
+        self.txn.put(key, seal(key, packed), db=self._meta)
+        self._unsynced = None
 
     def _delete_row(self, key: bytes) -> None:
         self.txn.delete(key, db=self._meta)
@@ -375,8 +380,8 @@ class Store(MetaRows):
 
     def last_log_entry(self) -> LogEntry | None:
         """Return the newest log entry, or None if the log is empty, as before the peer's first start."""
-        if self._replayed.entries:
-            return self._replayed.entries[-1]
+        if self._ahead.entries:
+            return self._ahead.entries[-1]
         with self.txn.cursor(db=self._log) as cursor:
             if not cursor.last():
                 return None
@@ -391,11 +396,11 @@ class Store(MetaRows):
                 key, value = cursor.item()
                 yield log_entry(bytes(key), value)
                 found = cursor.next()
-        yield from (entry for entry in self._replayed.entries if entry.log_index > index)
+        yield from (entry for entry in self._ahead.entries if entry.log_index > index)
 
     def log_back_from(self, index: int) -> Iterator[LogEntry]:
         """Yield the log entries from `index` backwards."""
-        for entry in reversed(self._replayed.entries):
+        for entry in reversed(self._ahead.entries):
             if entry.log_index == index:
                 yield entry
                 index -= 1
@@ -404,10 +409,18 @@ class Store(MetaRows):
             index -= 1
 
     def put_log(self, index: int, term: int, command: bytes) -> None:
+        entry = LogEntry(command, index, term)
+        if self._unsynced is None:
+            self._catch_up()
+            self._put_entry(entry)
+        else:
+            self._ahead.entries.append(entry)
+            self._unsynced.entries.append(entry)
+
+    def _put_entry(self, entry: LogEntry) -> None:
+        command, index, term = entry
         if not self.txn.put(log_key(index), log_record(index, term, command), db=self._log, append=True):
             raise StoreError(f"{self.path}: log entry {index} does not extend the log on disk")
-        if self._unsynced is not None:
-            self._unsynced.entries.append(LogEntry(command, index, term))
 
     def delete_log(self, first: int, last: int) -> None:
         """Delete the entries first..last, both included; missing ones are fine. Only a checkpoint makes it durable."""
@@ -418,6 +431,7 @@ class Store(MetaRows):
         """Delete the applied entries first..last. A crash before the next checkpoint restores them, together with the
         older state that needs them.
         """
+        self._catch_up()
         for index in range(first, last + 1):
             self.txn.delete(log_key(index), db=self._log)
 

@@ -42,7 +42,7 @@ _sync_data = getattr(os, "fdatasync", os.fsync)
 
 
 class Record(NamedTuple):
-    """The changes of one tick: the appended log entries, and the stored form of the changed rows of `meta`."""
+    """The changes of one tick: the appended log entries, and the changed rows of `meta` in MessagePack."""
 
     entries: list[LogEntry]
     rows: dict[bytes, bytes]
@@ -105,7 +105,11 @@ class WriteAheadFile:
             os.fchown(self._handle, database.st_uid, database.st_gid)
             os.fchmod(self._handle, database.st_mode & 0o666)
         block = self._sector(0, 0, 0, b"") * (_BLOCK_BYTES // SECTOR_BYTES)
-        self._write(block * (self._size_bytes // _BLOCK_BYTES), 0)
+        # Linux caches a file in pieces as large as the reads and writes, and the cost of a sync grows with them.
+        if hasattr(os, "posix_fadvise"):
+            os.posix_fadvise(self._handle, 0, 0, os.POSIX_FADV_DONTNEED)
+        for offset in range(0, self._size_bytes, _BLOCK_BYTES):
+            self._write(block, offset)
         if self._syncs:
             os.fsync(self._handle)
             sync_directory(directory)

@@ -114,17 +114,18 @@ class RequestLog:
             return
         is_plain_read = request.method in _READS and has_succeeded
         if not is_plain_read or logs.REQUESTS.isEnabledFor(logging.DEBUG):
-            self._write(request, response, began)
+            # One commit completes many requests. Their responses leave first, and their lines cost less in a row.
+            asyncio.get_running_loop().call_soon(self._write, request, response, time.perf_counter() - began)
 
     def log_exception(self, request: web.Request, error: BaseException, began: float) -> None:
         if isinstance(error, web.HTTPException):
             notes_of(request).setdefault("reason", error.text)
-            self._write(request, error, began)
+            self._write(request, error, time.perf_counter() - began)
         else:
             note_incomplete(request, _cause(error))
-            self._write(request, None, began)
+            self._write(request, None, time.perf_counter() - began)
 
-    def _write(self, request: web.Request, response: web.StreamResponse | None, began: float) -> None:
+    def _write(self, request: web.Request, response: web.StreamResponse | None, took_s: float) -> None:
         notes = notes_of(request)
         status = None if response is None else response.status
         resource = request.match_info.route.resource
@@ -136,7 +137,7 @@ class RequestLog:
             return
         request_id(request)
         fields: dict[str, Any] = {**_FIRST, "api": self._api, "method": request.method, "path": path, "status": status}
-        fields |= {"client": request.remote or None, "ms": round((time.perf_counter() - began) * 1000), **notes}
+        fields |= {"client": request.remote or None, "ms": round(took_s * 1000), **notes}
         if request.body_exists:
             fields["received_bytes"] = request.content.total_bytes
         if status == 201 and response is not None and "Location" in response.headers:

@@ -17,9 +17,9 @@ from raftreg.storage.store import Store
 
 CHECKPOINT_PERIOD_S = 1.0
 """How long a change waits for its checkpoint. Other processes see a state that is about this old."""
-# The time for which entries may be applied between two checkpoints: that of one full entry. It bounds the changed
-# pages, of which a small command may have thousands, and the work after a restart.
-_APPLYING_MAX_S = 0.1
+# The time for which entries may be applied between two checkpoints. It bounds the changed pages, of which a small
+# command may have thousands, and so the duration of a checkpoint, its memory, and the work after a restart.
+_APPLYING_MAX_S = 0.05
 
 
 class Commits:

@@ -21,7 +21,7 @@ from pysyncobj.transport import Transport
 
 from raftreg.config import APPEND_BATCH_BYTES, ENTRY_BYTES_MAX, Timing
 from raftreg.raft.clock import now
-from raftreg.raft.commit_notices import SMALL_ENTRY_BYTES, CommitNotices
+from raftreg.raft.commit_notices import CommitNotices
 from raftreg.raft.journal import MEMBERS, Journal
 from raftreg.raft.pace import Pace
 from raftreg.raft.snapshots import Snapshots
@@ -192,8 +192,7 @@ class Core(SyncObj):  # type: ignore[misc]
     def _SyncObj__applyLogEntries(self) -> bool:
         # Always return False: on True, a leader would send its commit index at once. `tick` defers that to a later
         # tick.
-        acknowledges_first = self._journal.dirty and len(self._journal[-1].command) <= SMALL_ENTRY_BYTES
-        if self.is_leader or not acknowledges_first:  # else see `apply_committed`
+        if self.is_leader or not self._journal.dirty:  # else see `apply_committed`
             super()._SyncObj__applyLogEntries()
         return False
 
@@ -389,7 +388,7 @@ class Core(SyncObj):  # type: ignore[misc]
     def apply_committed(self) -> None:
         """Apply the committed entries. A follower calls this after it has sent its acknowledgement.
 
-        A follower's `tick` applies nothing while a small entry is not yet on disk, so that the leader gets the
+        A follower's `tick` applies nothing while an entry is not yet on disk, so that the leader gets the
         acknowledgement sooner.
         """
         super()._SyncObj__applyLogEntries()

@@ -6,17 +6,18 @@ failed commit stops the process at once: after a failed fsync the contents of th
 The event loop waits for a commit for `COMMIT_WAIT_MAX_S`. A slower one goes on in the background: clients read the
 previous commit meanwhile, and writers are suspended. Other code that needs the write transaction blocks the event loop
 until the commit has ended. So nothing is ever written on top of a commit that may still fail.
+
+A *refetchable* transaction causes no commit of its own, and is shown to clients at once (`unsynced`).
 """
 
 import asyncio
 import fcntl
 import os
 import time
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from itertools import islice, repeat
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +30,9 @@ from zonegw.config.limits import Limits
 from zonegw.database import adoption, store_identity
 from zonegw.database.ballast import Ballast
 from zonegw.database.gate import gated
-from zonegw.database.store import TABLES, Arguments, Callbacks, DamagedRow, Result, Store, Txn, run_callbacks
+from zonegw.database.local_txn import LocalTxn, RecordingTxn
+from zonegw.database.store import TABLES, Arguments, Callbacks, Result, Store, Tables, Txn, run_callbacks
+from zonegw.database.unsynced import UNSYNCED_MAX_S, UnsyncedRows, UnsyncedView
 from zonegw.errors import ConfigError, StorageFull, Unavailable
 
 FORMAT = 1
@@ -45,78 +48,6 @@ COMMIT_HEALTHY_MAX_S = 10.0
 
 class InUse(ConfigError):
     """Another process has locked the gateway's data directory."""
-
-
-class _LocalTxn(Txn):
-    """A transaction of LMDB, in which each table is a named database."""
-
-    __slots__ = ("_dbs", "_txn")
-
-    def __init__(
-        self, txn: Any, dbs: dict[str, Any], on_damage: Callable[[DamagedRow], None], callbacks: Callbacks | None = None
-    ) -> None:
-        super().__init__(on_damage, callbacks)
-        self._txn = txn
-        self._dbs = dbs
-
-    def end(self) -> None:
-        """Abort the LMDB transaction and drop the reference to it. Only then does py-lmdb free its scarce reader
-        slot.
-        """
-        self._txn.abort()
-        self._txn = None
-
-    def get(self, table: str, key: bytes) -> bytes | None:
-        value: bytes | None = self._txn.get(key, None, self._dbs[table])
-        return value
-
-    def put(self, table: str, key: bytes, value: bytes) -> None:
-        self._txn.put(key, value, db=self._dbs[table])
-
-    def put_keys(self, table: str, keys: Iterable[bytes]) -> None:
-        with self._txn.cursor(self._dbs[table]) as cursor:
-            cursor.putmulti(zip(keys, repeat(b"")))
-
-    def delete(self, table: str, key: bytes) -> bool:
-        return bool(self._txn.delete(key, db=self._dbs[table]))
-
-    def scan(
-        self, table: str, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
-    ) -> Iterator[tuple[bytes, bytes]]:
-        with self._txn.cursor(db=self._dbs[table]) as cursor:
-            if reverse:
-                found = cursor.last() if end is None or not cursor.set_range(end) else cursor.prev()
-                for key, value in cursor.iterprev() if found else ():
-                    if key < start:
-                        return
-                    yield key, value
-            elif cursor.set_range(start):
-                for key, value in cursor.iternext():
-                    if end is not None and key >= end:
-                        return
-                    yield key, value
-
-    def count(self, table: str) -> int:
-        return int(self._txn.stat(self._dbs[table])["entries"])
-
-    def append(self, table: str, rows: list[tuple[bytes, bytes]]) -> None:
-        """Insert rows that are sorted by key, packing them into full pages if few existing rows follow them.
-
-        LMDB fills pages only at the end of a table, so the following rows are removed and appended again.
-        """
-        following = list(islice(self.scan(table, rows[0][0]), len(rows))) if rows else []
-        are_few = len(following) < len(rows)
-        if following and are_few:
-            for key, _ in following:
-                self.delete(table, key)
-            rows = sorted(dict(following + rows).items())
-        with self._txn.cursor(db=self._dbs[table]) as cursor:
-            cursor.putmulti(rows, append=are_few)
-
-    def pages(self) -> int:
-        """Return how many LMDB pages all tables occupy."""
-        stats = (self._txn.stat(db) for db in self._dbs.values())
-        return sum(s["branch_pages"] + s["leaf_pages"] + s["overflow_pages"] for s in stats)
 
 
 @dataclass(slots=True)
@@ -164,7 +95,10 @@ class LocalStore(Store):
         self._thread = ThreadPoolExecutor(1, "commit") if sync else None
         self._txn = self._in_thread(lambda: self.env.begin(write=True)).result()  # None while the thread has it
         self._under_way: _Commit | None = None
-        self._committed: _LocalTxn | None = None
+        self._committed: LocalTxn | None = None
+        self._unsynced = UnsyncedRows()
+        self._unsynced_view: UnsyncedView | None = None
+        self._unsynced_timer: asyncio.TimerHandle | None = None
         self._child: lmdb.Transaction | None = None
         self._used: int | None = None
         self._after_commit: Callbacks = {}
@@ -184,7 +118,7 @@ class LocalStore(Store):
         except lmdb.NotFoundError:
             return
         with self.env.begin(write=True) as txn:
-            adoption.restart(_LocalTxn(txn, self._dbs | {adoption.UNDELETED: undeleted}, self._report))
+            adoption.restart(LocalTxn(txn, self._dbs | {adoption.UNDELETED: undeleted}, self._report))
             if not txn.stat(undeleted)["entries"]:
                 txn.drop(undeleted, delete=True)
 
@@ -219,25 +153,31 @@ class LocalStore(Store):
 
     def read(self) -> Txn:
         # LMDB refuses to read a transaction while it has a child.
-        return _LocalTxn(self._child or self._write_txn(), self._dbs, self._report)
+        return LocalTxn(self._child or self._write_txn(), self._dbs, self._report)
 
-    def committed(self) -> _LocalTxn:
+    def committed(self) -> Txn:
+        return self._unsynced_view or self._committed or self._last_commit()
+
+    def _last_commit(self) -> LocalTxn:
         if self._committed is None:
-            self._committed = _LocalTxn(self.env.begin(), self._dbs, self._report)
+            self._committed = LocalTxn(self.env.begin(), self._dbs, self._report)
         return self._committed
 
     def version(self) -> object:
-        return self._committed or self.committed()  # each commit has a view of its own
+        return self._unsynced_view or self._committed or self._last_commit()  # each change has a view of its own
 
     @contextmanager
-    def transaction(self, *, grows: bool = False, reserved: bool = False) -> Iterator[Txn]:
+    def transaction(self, *, grows: bool = False, reserved: bool = False, refetchable: bool = False) -> Iterator[Txn]:
         parent = self._write_txn()
         if grows or reserved:
             self.check_free_space(self.limits.store_reserve_bytes if reserved else 0)
         child = self._child = self.env.begin(parent=parent, write=True)
         callbacks: Callbacks = {}
+        # Rows that build on other uncommitted writes must not be shown before those.
+        may_wait = refetchable and not self._dirty and self._under_way is None
+        txn = (RecordingTxn if may_wait else LocalTxn)(child, self._dbs, self._report, callbacks)
         try:
-            yield _LocalTxn(child, self._dbs, self._report, callbacks)
+            yield txn
         except lmdb.MapFullError as error:
             child.abort()
             raise StorageFull("the metadata store is full; delete images to free space") from error
@@ -247,8 +187,19 @@ class LocalStore(Store):
         finally:
             self._child = None
         child.commit()
-        self._after_commit.update(callbacks)
-        self._schedule()
+        if isinstance(txn, RecordingTxn) and self._unsynced.accepts(txn.written):
+            self._show_unsynced(txn.written)
+            run_callbacks(callbacks)
+        else:
+            self._after_commit.update(callbacks)
+            self._schedule()
+
+    def _show_unsynced(self, written: Tables) -> None:
+        """Let clients see the rows of a refetchable transaction, and make sure that a commit follows in time."""
+        self._unsynced.add(written, self.read())
+        self._unsynced_view = UnsyncedView(self._last_commit(), self._unsynced, self._report)
+        if self._unsynced_timer is None:
+            self._unsynced_timer = asyncio.get_running_loop().call_later(UNSYNCED_MAX_S, self._schedule)
 
     def _schedule(self) -> None:
         self._dirty = True
@@ -330,7 +281,7 @@ class LocalStore(Store):
 
     def durable(self) -> asyncio.Future[None]:
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        if self._dirty:
+        if self._dirty or self._unsynced_timer is not None:
             self._waiters.append(future)
             self._schedule()
         elif self._under_way is not None:
@@ -366,7 +317,8 @@ class LocalStore(Store):
     def _begin_commit(self) -> _Commit:
         began = time.perf_counter()
         self.adjust_ballast()
-        self.committed()  # a view that began later might show rows before their callbacks have run
+        self._last_commit()  # a view that began later might show rows before their callbacks have run
+        self._cancel_unsynced_timer()
         txn = self._txn
         self._txn = None
         commit = _Commit(self._in_thread(lambda: self._write_out(txn)), began, self._waiters, self._after_commit)
@@ -376,6 +328,11 @@ class LocalStore(Store):
         self._dirty = False
         self._postponed = 0
         return commit
+
+    def _cancel_unsynced_timer(self) -> None:
+        if self._unsynced_timer is not None:
+            self._unsynced_timer.cancel()
+            self._unsynced_timer = None
 
     def _write_out(self, txn: Any) -> Any:
         """Commit `txn` and return the next write transaction. Runs in the commit thread; a failure ends the process."""
@@ -398,7 +355,7 @@ class LocalStore(Store):
         self._end_committed()
         # Beginning a view writes to LMDB's mapped lock file, which stops the whole process if the file system hangs.
         # It has just completed a commit, so this is the safest moment.
-        self.committed()
+        self._last_commit()
         for waiter in commit.waiters:
             if not waiter.done():
                 waiter.set_result(None)
@@ -415,6 +372,9 @@ class LocalStore(Store):
 
     def _end_committed(self) -> None:
         """Close the read view of the previous commit, because an open view keeps LMDB from reusing pages."""
+        if self._unsynced_view is not None:
+            self._unsynced_view = None
+            self._unsynced = UnsyncedRows()
         if self._committed is not None:
             self._committed.end()
             self._committed = None
@@ -422,7 +382,7 @@ class LocalStore(Store):
     def used_bytes(self) -> int:
         """Return the size of the LMDB pages in use. The value is computed once after each commit, and never blocks."""
         if self._used is None:
-            view = self.committed() if self._txn is None else _LocalTxn(self._txn, self._dbs, self._report)
+            view = self._last_commit() if self._txn is None else LocalTxn(self._txn, self._dbs, self._report)
             self._used = self._page * view.pages()
         return self._used
 
@@ -439,6 +399,7 @@ class LocalStore(Store):
         while commit and self._dirty:  # callbacks wrote
             self.commit()
         self._closed = True
+        self._cancel_unsynced_timer()
         txn = self._write_txn()
         self._under_way = None
         self._end_committed()
@@ -463,7 +424,7 @@ def reading(directory: Path) -> Iterator[Txn]:
     refuse_empty(directory)
     with mapped_file.read_only(directory, len(TABLES)) as env, env.begin() as txn:
         dbs = {name: env.open_db(name.encode(), txn=txn, create=False) for name in TABLES if txn.get(name.encode())}
-        yield _LocalTxn(txn, dbs, lambda _row: None)
+        yield LocalTxn(txn, dbs, lambda _row: None)
 
 
 def refuse_empty(directory: Path) -> None:

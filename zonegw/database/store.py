@@ -3,7 +3,7 @@
 - Each use case runs in a transaction, which is atomic.
 - What was written during one iteration of the event loop is committed together (group commit).
 - A write is acknowledged after `durable()`, and clients read `committed()`, so a crash can't undo what a client has
-  seen.
+  seen. The exception are *refetchable* transactions, which a single gateway shows before their commit.
 - Work that must wait for the commit is registered with `after_commit` of its transaction.
 - Tasks and requests that use `read` or `transaction` run as a `writer`, so that a slow commit suspends only them.
 - Writes that need space are refused once the quota is used up. The changefeed may use a reserve. Deletes are exempt,
@@ -18,6 +18,9 @@ import shutil
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import AbstractContextManager, suppress
+from heapq import merge
+from itertools import groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, TypeVar, TypeVarTuple
 
@@ -99,6 +102,18 @@ class DamagedRow(Unavailable):
 
 Callbacks = dict[Callable[[], None], None]
 """The functions to call after a commit, as a set in the order of registration."""
+Tables = dict[str, dict[bytes, bytes | None]]
+"""Uncommitted changes: the new values by table and key, with None for a deleted row."""
+
+
+def merge_rows(
+    newer: Iterable[tuple[bytes, bytes | None]], older: Iterable[tuple[bytes, bytes]], *, reverse: bool
+) -> Iterator[tuple[bytes, bytes]]:
+    """Lay changed rows over those of a scan, and leave out the deleted ones. Both are in the order of the scan."""
+    for _, versions in groupby(merge(newer, older, key=itemgetter(0), reverse=reverse), itemgetter(0)):
+        key, value = next(versions)
+        if value is not None:
+            yield key, value
 
 
 class Txn(ABC):
@@ -227,12 +242,18 @@ class Store(ABC):
         """
 
     @abstractmethod
-    def transaction(self, *, grows: bool = False, reserved: bool = False) -> AbstractContextManager[Txn]:
+    def transaction(
+        self, *, grows: bool = False, reserved: bool = False, refetchable: bool = False
+    ) -> AbstractContextManager[Txn]:
         """Open an atomic write transaction, which is rolled back if the block raises.
 
         `grows` first checks the metadata quota and the free disk space. `reserved` does too but may use the reserve
         above the quota; it is for essential writes, such as the changefeed's. Neither is needed for writes that free
         space: deletes, acks, and the removal of data. Raises StorageFull.
+
+        A `refetchable` transaction holds only what the changefeed would deliver again. It may count as committed, for
+        `committed` and `after_commit`, some seconds before it is on the disk. `durable` waits for the disk. It needs a
+        running event loop.
         """
 
     async def writer(self, run: Callable[[*Arguments], Coroutine[Any, Any, Result]], *arguments: *Arguments) -> Result:

@@ -11,8 +11,6 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from heapq import merge
-from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
 from typing import Any, Protocol
@@ -22,7 +20,7 @@ import lmdb
 from raftreg.raft.clock import now
 from raftreg.storage.view import View
 from zonegw.config.limits import Limits
-from zonegw.database.store import TABLES, Callbacks, DamagedRow, Store, Txn, run_callbacks
+from zonegw.database.store import TABLES, Callbacks, DamagedRow, Store, Tables, Txn, merge_rows, run_callbacks
 from zonegw.errors import NotLeader, OutcomeUnknown
 from zonegw.group import state
 from zonegw.group.state import CODES
@@ -34,9 +32,6 @@ PENDING_ROWS_MAX = 20_000
 
 _TABLE_INDEXES = {table: index for index, table in enumerate(TABLES)}
 _ENDS = {table: bytes((code[0] + 1,)) for table, code in CODES.items()}
-
-Tables = dict[str, dict[bytes, bytes | None]]
-"""Uncommitted changes: the new values by table and key, with None for a deleted row."""
 
 
 class State(Protocol):
@@ -160,14 +155,8 @@ class _Pending(Rows):
             changed |= layer.get(table, {})
         newer = [row for row in changed.items() if start <= row[0] and (end is None or row[0] < end)]
         older = super().scan(table, start, end, reverse=reverse)
-        if not newer:
-            yield from older
-            return
         newer.sort(key=itemgetter(0), reverse=reverse)
-        for _, versions in groupby(merge(newer, older, key=itemgetter(0), reverse=reverse), itemgetter(0)):
-            key, value = next(versions)
-            if value is not None:
-                yield key, value
+        yield from merge_rows(newer, older, reverse=reverse) if newer else older
 
     def count(self, table: str) -> int:
         return self._counts[_TABLE_INDEXES[table]]
@@ -229,7 +218,7 @@ class ReplicatedStore(Store):
         return self._log.view().get(state.HEAD) or b""  # it has the applied index
 
     @contextmanager
-    def transaction(self, *, grows: bool = False, reserved: bool = False) -> Iterator[Txn]:
+    def transaction(self, *, grows: bool = False, reserved: bool = False, refetchable: bool = False) -> Iterator[Txn]:
         if not self._leads:
             advice = "`zonegw leader transfer NAME` chooses the leader"
             raise NotLeader("this gateway does not lead its zone now; try again", cause=advice)

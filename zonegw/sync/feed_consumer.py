@@ -20,10 +20,11 @@ from raftreg.service.backoff import Backoff
 from raftreg.wan.idle_timeout import IdleTimeout
 from zonegw.config.tenants import Tenants
 from zonegw.database import markers, metadefs
+from zonegw.database.quarantine import is_caused_by_record
 from zonegw.database.store import Txn, uuid_text
 from zonegw.database.subsystem import Database
 from zonegw.errors import Degraded, FeedGone, RegistryAway, RegistryRefused, StorageFull
-from zonegw.records import FeedMessage, Image, Position
+from zonegw.records import FeedMessage, Image, ImageChange, Position
 from zonegw.sync import bulk_copy
 from zonegw.sync.bulk_copy import BulkCopy
 from zonegw.sync.catch_up import CatchUp
@@ -34,6 +35,7 @@ from zonegw.sync.learning import Learning
 from zonegw.sync.own_changes import OwnChanges
 from zonegw.sync.own_restriction import OwnRestriction
 from zonegw.sync.pauses import Pauses
+from zonegw.sync.refetchable import is_refetchable
 from zonegw.sync.tenant_set import TenantSet
 from zonegw.sync.uplink import Uplink
 from zonegw.sync.zones import Zones
@@ -75,6 +77,7 @@ class FeedConsumer:
         self._store = db.store
         self._catalogue = db.catalogue
         self._limits = db.config.limits
+        self._zone = db.config.zone
         self._state = db.feed_state
         self._source = source
         self._session = session
@@ -399,17 +402,31 @@ class FeedConsumer:
     def _apply(self, message: FeedMessage) -> None:
         """Apply a changefeed message, and advance the feed position in the same transaction."""
         advance = partial(self._advance, position=message["position"])
+        kind = message["kind"] if message["type"] == "change" else None
         if message["type"] == "change" and message["kind"] == "image":
-            self._intake.apply_change(message, advance)
+            self._intake.apply_change(message, advance, refetchable=self._is_refetchable(message))
         elif message["type"] == "gone":
             self._intake.apply_gone(message, self._report_missing, advance)
         else:
-            with self._store.transaction(reserved=True) as txn:
+            only_advances = self._state.is_current and kind not in ("metadef", "zone")
+            with self._store.transaction(reserved=True, refetchable=only_advances) as txn:
                 if message["type"] == "change" and message["kind"] == "metadef":
                     metadefs.apply(txn, message)
                 elif message["type"] == "change" and message["kind"] == "zone":
                     self._zones.apply_change(txn, message.get("zone"))
                 advance(txn)
+
+    def _is_refetchable(self, change: ImageChange) -> bool:
+        """Return whether an image's change needs no commit of its own. A backlog's changes share their commits."""
+        if not self._state.is_current:
+            return False
+        try:
+            before = self._catalogue.get(self._store.read(), change["uuid"])
+            return is_refetchable(before, None if change.get("deleted") else change["image"], self._zone)
+        except Exception as error:
+            if not is_caused_by_record(error):
+                raise
+            return False  # the change will be quarantined
 
     def _advance(self, txn: Txn, position: Position) -> None:
         self._catalogue.advance(txn, position)

@@ -66,16 +66,17 @@ class Intake:
         self.quarantine = quarantine
         self._limits = limits
 
-    def apply_change(self, change: ImageChange, then: Step) -> None:
+    def apply_change(self, change: ImageChange, then: Step, *, refetchable: bool = False) -> None:
         """Apply or quarantine an image change. `then` runs in the same transaction, for example to advance the feed
-        position.
+        position. `refetchable` is that of `Store.transaction`.
         """
 
         def restrict(txn: Txn) -> None:
             if (image := self._restricted(txn, change["uuid"], change["image"], change["position"][1])) is not None:
                 self._apply(txn, change | {"image": image, "changed": [], "revision": image["revision"]})
 
-        self._apply_or_quarantine(_field(change, "uuid"), change, lambda txn: self._apply(txn, change), restrict, then)
+        apply = partial(self._apply, change=change)
+        self._apply_or_quarantine(_field(change, "uuid"), change, apply, restrict, then, refetchable=refetchable)
 
     def apply_changes(self, changes: list[ImageChange], advance: Callable[[Txn, Position], None]) -> None:
         """Apply changes in one transaction, or each in its own if one of them can't be processed."""
@@ -187,14 +188,16 @@ class Intake:
 
     # One image.
 
-    def _apply_or_quarantine(self, uuid: Any, record: Any, apply: Step, restrict: Step, then: Step) -> None:
+    def _apply_or_quarantine(
+        self, uuid: Any, record: Any, apply: Step, restrict: Step, then: Step, *, refetchable: bool = False
+    ) -> None:
         """Run `apply` for an image's record, and quarantine the record if it causes a failure.
 
         In that case `restrict` limits access to the last good version; if that fails too, the image is hidden. `then`
         runs in whichever transaction succeeds.
         """
         try:
-            return self._run_in_transaction(apply, then)
+            return self._run_in_transaction(apply, then, refetchable=refetchable)
         except Exception as error:
             if not is_caused_by_record(error):
                 raise
@@ -212,8 +215,8 @@ class Intake:
                 raise
         return self._run_in_transaction(lambda txn: self._catalogue.hide(txn, key), set_aside)
 
-    def _run_in_transaction(self, *steps: Step) -> None:
-        with self._store.transaction(reserved=True) as txn:
+    def _run_in_transaction(self, *steps: Step, refetchable: bool = False) -> None:
+        with self._store.transaction(reserved=True, refetchable=refetchable) as txn:
             for step in steps:
                 step(txn)
 

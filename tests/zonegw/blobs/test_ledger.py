@@ -12,7 +12,7 @@ from tests.harness.gateway import FORMATS, OCTETS, running, until
 from tests.harness.images_api.imports import method, start
 from tests.harness.uploads import written
 from zonegw.blobs import ledger
-from zonegw.database.local_store import _LocalTxn
+from zonegw.database.local_txn import LocalTxn
 from zonegw.database.store import unpack
 from zonegw.errors import GatewayError
 
@@ -87,7 +87,7 @@ def writers(monkeypatch):
         return call
 
     for name in ("put", "delete"):
-        monkeypatch.setattr(_LocalTxn, name, watched(getattr(_LocalTxn, name)))
+        monkeypatch.setattr(LocalTxn, name, watched(getattr(LocalTxn, name)))
     return found
 
 

@@ -1,0 +1,85 @@
+"""The changefeed's rows that clients already see, although a single gateway has not committed them yet.
+
+A commit of LMDB writes about 100 KiB, however little has changed. So changes that the gateway can fetch again wait for
+a common commit in the open write transaction. Meanwhile a copy of their rows is laid over the last commit.
+"""
+
+from bisect import bisect_left, insort
+from collections.abc import Callable, Iterator
+
+from zonegw.database.store import DamagedRow, Tables, Txn, merge_rows
+
+UNSYNCED_MAX_S = 5.0
+"""How long a row waits for its commit. A crash undoes what the changefeed has delivered in this time."""
+# The rows of about 300 changes. Their commit is short, and they take about a megabyte of memory.
+_ROWS_MAX = 5000
+# The copy of the registry's images, with its indexes and the feed position. A change of any other table, such as those
+# that say which image data to keep, is committed at once.
+_TABLES = frozenset(("meta", "catalogue", "numbers", "listing", "usage", "deleted"))
+
+
+class UnsyncedRows:
+    """The rows that were changed since the last commit, and that clients may see."""
+
+    def __init__(self) -> None:
+        self.tables: Tables = {}
+        self.counts: dict[str, int] = {}  # the total number of rows in each changed table
+        self._sorted_keys: dict[str, list[bytes]] = {}
+
+    def accepts(self, written: Tables) -> bool:
+        """Return whether these rows may be shown without a commit."""
+        rows = sum(map(len, (*self.tables.values(), *written.values())))
+        return rows <= _ROWS_MAX and written.keys() <= _TABLES
+
+    def add(self, written: Tables, txn: Txn) -> None:
+        """Add the rows that a transaction has written. `txn` shows the database after that transaction."""
+        for table, rows in written.items():
+            known = self.tables.setdefault(table, {})
+            keys = self._sorted_keys.setdefault(table, [])
+            for key in rows.keys() - known.keys():
+                insort(keys, key)
+            known.update(rows)
+            self.counts[table] = txn.count(table)
+
+    def keys(self, table: str, start: bytes, end: bytes | None) -> list[bytes]:
+        """Return the keys of a table's changed rows with start <= key < end, in order."""
+        keys = self._sorted_keys.get(table, [])
+        return keys[bisect_left(keys, start) : None if end is None else bisect_left(keys, end)]
+
+
+class UnsyncedView(Txn):
+    """A read-only view of the last commit, `committed`, with the `unsynced` rows laid over it."""
+
+    __slots__ = ("_committed", "_unsynced")
+
+    def __init__(self, committed: Txn, unsynced: UnsyncedRows, on_damage: Callable[[DamagedRow], None]) -> None:
+        super().__init__(on_damage, None)
+        self._committed = committed
+        self._unsynced = unsynced
+
+    def get(self, table: str, key: bytes) -> bytes | None:
+        rows = self._unsynced.tables.get(table)
+        if rows is not None and key in rows:
+            return rows[key]
+        return self._committed.get(table, key)
+
+    def put(self, table: str, key: bytes, value: bytes) -> None:
+        raise AssertionError("a read view can't be written to; open a transaction")
+
+    def delete(self, table: str, key: bytes) -> bool:
+        raise AssertionError("a read view can't be written to; open a transaction")
+
+    def scan(
+        self, table: str, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        older = self._committed.scan(table, start, end, reverse=reverse)
+        keys = self._unsynced.keys(table, start, end)
+        if not keys:
+            return older
+        rows = self._unsynced.tables[table]
+        newer = ((key, rows[key]) for key in (reversed(keys) if reverse else keys))
+        return merge_rows(newer, older, reverse=reverse)
+
+    def count(self, table: str) -> int:
+        counts = self._unsynced.counts
+        return counts[table] if table in counts else self._committed.count(table)

@@ -20,6 +20,9 @@ from chaos.cluster.processes import ProcessError, wait_until
 
 # Writes within this interval can get the same time stamp.
 _TICK_S = 0.02
+# The kernel's statistics of a block device: the position of a counter, and its unit.
+_WRITTEN_SECTORS = 6
+_SECTOR_BYTES = 512
 _FILLER = "filler"
 # A disk is filled with pieces of the first size, then of the next ones.
 _PIECES = (64 << 20, 1 << 20, 4 << 10)
@@ -69,6 +72,13 @@ class SmallDisks:
             self.remove(store)
         if aside.exists():
             aside.rename(store)
+
+    def written_bytes(self, place: Path) -> int:
+        """Sync the small disk at `place`, and return how many bytes its device has been sent so far."""
+        _run("sync", "-f", str(place))
+        device = place.stat().st_dev
+        counters = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text(encoding="ascii")
+        return int(counters.split()[_WRITTEN_SECTORS]) * _SECTOR_BYTES
 
     def fill(self, store: Path, left: int) -> None:
         """Fill the small disk that is mounted at `store` until about `left` bytes are free."""
@@ -142,8 +152,9 @@ class SmallDisks:
         with image.open("xb") as file:
             file.truncate(size)
         try:
-            # -m 0 reserves no blocks for root, because the processes under test may run as root.
-            _run("mkfs.ext4", "-q", "-m", "0", str(image))
+            # -m 0 reserves no blocks for root, because the processes under test may run as root. Lazy
+            # initialization would go on writing after the mount.
+            _run("mkfs.ext4", "-q", "-m", "0", "-E", "lazy_itable_init=0,lazy_journal_init=0", str(image))
             _run("mount", "-o", "loop", str(image), str(place))
         except ProcessError:
             image.unlink()

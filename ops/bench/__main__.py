@@ -3,6 +3,8 @@
     make bench                     everything, in 65 minutes; QUICK=1: in 15 minutes, with one short turn each
     make bench ARGS="registry --no-rivals --work create"
     make bench ARGS="registry gateway --no-rivals --baseline d10d4f1"
+    make bench ARGS=slow-syncs     creates when each sync takes 2 ms, beside etcd; needs strace
+    make bench ARGS=wear           the bytes that the disks of peers and zones get, beside etcd; needs root
     make bench ARGS=calls          the Python calls for each kind of request, beside the last release
     make bench ARGS=shortcuts      what each use of aiohttp's internals for speed gains
     make bench ARGS=ceph           a Ceph store beside Glance's, and what a nearly empty disk costs
@@ -67,7 +69,7 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m ops.bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    works = [*dict.fromkeys(work.key for work, _ in (*targets.REGISTRY, *targets.GATEWAY)), *dedup.WORKS]
+    works = [*dict.fromkeys(work.key for work, _ in (*targets.TO_ETCD, *targets.GATEWAY)), *dedup.WORKS]
     works += [*wan.WORKS, *faults.WORKS, overload.LIGHT]
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)}; default: all")
     parser.add_argument("--quick", action="store_true", help="fewer and shorter measurements")

@@ -18,7 +18,7 @@ from chaos.cluster.ports import HOST, Reservation
 from chaos.cluster.processes import Process, until
 from chaos.cluster.programs import search_path
 from ops.bench import load, programs
-from ops.bench.load import BATCH, STORED, Numbers, System, new_uuid
+from ops.bench.load import BATCH, BLANK_UUID, STORED, Numbers, System, new_uuid
 from ops.measure.connections import Grpc, WrongAnswer, connect, expect
 from raftreg.config import TlsFiles
 from raftreg.credentials import certificates
@@ -27,10 +27,16 @@ NAME = "etcd"
 MEMBERS = ("a", "b", "c")
 # About the size of an image's metadata.
 VALUE_BYTES = 300
+# About the size of a backup's metadata, with Nova's properties.
+LARGE_VALUE_BYTES = 700
+# The registry's listing indexes have nine keys for the benchmark's image.
+_INDEXES = [b"index-%d/" % number for number in range(9)]
 # The largest that etcd recommends. The default of 2 GiB could be reached in a long run.
 QUOTA_BYTES = 8 << 30
 PUT, _RANGE, _TXN = (f"/etcdserverpb.KV/{method}" for method in ("Put", "Range", "Txn"))
 _STATUS = "/etcdserverpb.Maintenance/Status"
+_BLANK = BLANK_UUID.encode()
+_BLANK_NUMBER = b"#" * 16
 # Without this option, which old releases lack, etcd serves gRPC with TLS through Go's slower general HTTP server.
 _SEPARATE_HTTP = "--listen-client-http-urls"
 
@@ -81,6 +87,8 @@ class _Requests:
         # A put with prev_kv returns the key's version, which counts its puts: one round of consensus, no conflicts.
         self._next_id = field(1, b"counter") + b"\x20\x01"
         self._before_key, _, self._after_key = field(2, field(2, self._put(self.stored[0]))).partition(self.stored[0])
+        self._indexed = self._indexed_transaction()
+        self._images = itertools.count()
 
     def _put(self, key: bytes) -> bytes:
         return field(1, key) + self._value_field
@@ -109,6 +117,24 @@ class _Requests:
         answer = await connection.call(_TXN, puts)
         expect(integer_at(answer, 2) == 1, "a transaction that succeeded", answer)
         self._numbers.add(integer_at(answer, 1, 3))
+
+    async def put_large(self, connection: Grpc) -> None:
+        answer = await connection.call(PUT, field(1, new_uuid()) + field(2, os.urandom(LARGE_VALUE_BYTES)))
+        self._numbers.add(integer_at(answer, 1, 3))
+
+    async def put_indexed(self, connection: Grpc) -> None:
+        """Store an image as the registry does, if its UUID is unused: the image, its UUID and its index keys."""
+        request = self._indexed.replace(_BLANK, new_uuid()).replace(_BLANK_NUMBER, b"%016d" % next(self._images))
+        answer = await connection.call(_TXN, request)
+        expect(integer_at(answer, 2) == 1, "a transaction that succeeded", answer)
+        self._numbers.add(integer_at(answer, 1, 3))
+
+    def _indexed_transaction(self) -> bytes:
+        uuid_key = b"uuid/" + _BLANK
+        is_unused = field(3, uuid_key) + b"\x20\x00"  # its version equals 0
+        puts = [self._put(b"image/" + _BLANK_NUMBER), field(1, uuid_key) + field(2, _BLANK_NUMBER)]
+        puts += [field(1, index + _BLANK_NUMBER) for index in _INDEXES]
+        return field(1, is_unused) + b"".join(field(2, field(2, put)) for put in puts)
 
     async def allocate(self, connection: Grpc) -> None:
         self._numbers.add(integer_at(await connection.call(PUT, self._next_id), 2, 4))  # prev_kv.version
@@ -147,7 +173,7 @@ async def running() -> AsyncIterator[System[Grpc]]:
         tls = issue_certificate(base, [HOST])
         urls = {key: f"https://{port.address}" for key, port in ports.items()}
         members = [
-            Process(f"etcd-{name}", command, log=base / f"{name}.log")
+            Process(f"etcd-{name}", command, log=base / f"{name}.log", data_dir=base / name)
             for name, command in commands(program, base, urls, tls).items()
         ]
         requests = _Requests([ports[name, "client"].address for name in MEMBERS], client_context(tls))
@@ -162,6 +188,8 @@ async def running() -> AsyncIterator[System[Grpc]]:
         works = {
             load.CREATE: requests.put, load.CREATE_BATCH: requests.put_batch, load.ID: requests.allocate,
             load.KEYED_ID: requests.allocate, load.READ: requests.read, load.SHARED_IDS: requests.allocate,
+            load.INDEXED_CREATE: requests.put_indexed, load.SLOW_CREATE: requests.put,
+            load.LARGE_PUT: requests.put_large,
         }  # fmt: skip
         yield System(NAME, version(program), members, requests.connect, works)
 

@@ -47,6 +47,9 @@ class Work:
 
 CREATE, CREATE_BATCH = Work("create", "create"), Work("batch", f"create in batches of {BATCH}", BATCH)
 ID, READ = Work("id", "ID"), Work("read", "linearizable read")
+INDEXED_CREATE = Work("indexed-create", "create, with equal work for etcd")
+SLOW_CREATE = Work("slow-create", "create, with 2 ms for each sync")
+LARGE_PUT = Work("large-put", "put of a whole backup's metadata")
 KEYED_ID = Work("keyed-id", "ID with an idempotency key")
 SHARED_IDS = Work("shared-id", "ID, tasks that share one client")
 GET, LIST, POST = Work("get", "GET"), Work("list", f"list of {LISTED}"), Work("post", "POST")

@@ -7,7 +7,7 @@ import contextlib
 import itertools
 import statistics
 import tempfile
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from functools import partial
@@ -37,12 +37,14 @@ from ops.bench import (
     shortcuts,
     targets,
     wan,
+    wear,
     wrk,
 )
 from ops.bench.dedup import run as dedup
 from ops.bench.faults import run as faults
 from ops.bench.images_api import GATEWAY, ZONE
 from ops.bench.load import System, Turn, Work
+from ops.bench.slow_syncs import delay_syncs
 from ops.bench.targets import BASELINE, Comparison, Figures, Target, rounded
 from ops.soak import peers, releases
 from ops.soak.runs import kills, many_zones
@@ -56,6 +58,8 @@ _OVERLOAD_TURNS = 8
 _WRITERS = 16
 # The part `slow-disk` lasts as long as so many turns: in a full run, for twenty commits.
 _SLOW_DISK_TURNS = 6
+# The part `wear` loads each system for so many turns: in a full run, for six commits of a zone that only follows.
+_WEAR_TURNS = 20
 # The part `shortcuts` looks for differences of 10 %, so it takes more turns than the others.
 _SHORTCUT_TURNS_FACTOR = 3
 # What `--steady` repeats. With more creates, an hour would fill a disk.
@@ -120,6 +124,31 @@ async def registry_and_etcd(plan: Plan, figures: Figures) -> None:
         await _compare(plan, figures, ours, others, targets.REGISTRY)
         await _steady(plan, figures, ours)
         figures.elections += await asyncio.to_thread(registry.term, cluster) - term
+
+
+async def slow_syncs(plan: Plan, figures: Figures) -> None:
+    """Compare creates while the disks of all voters are as slow as network storage."""
+
+    @contextlib.asynccontextmanager
+    async def slowed(running: Running) -> AsyncIterator[System[Any]]:
+        async with running() as system:
+            await delay_syncs(system)
+            yield system
+
+    others: dict[str, Running] = {
+        BASELINE: partial(slowed, partial(baseline.running, plan.baseline, registry.system, has_gateway=False)),
+        **({etcd.NAME: partial(slowed, etcd.running)} if plan.has_rivals else {}),
+    }
+    with figures.unless_missing("strace"):
+        async with peers.running() as cluster:
+            ours = await registry.system(cluster)
+            await delay_syncs(ours)
+            await _compare(plan, figures, ours, others, targets.SLOW_SYNCS)
+
+
+async def disk_wear(plan: Plan, figures: Figures) -> None:
+    seconds = _WEAR_TURNS * plan.turn_s
+    await wear.measure(figures, seconds, plan.baseline if plan.compares else None, plan.compares and plan.has_rivals)
 
 
 async def gateway_and_glance(plan: Plan, figures: Figures) -> None:
@@ -333,6 +362,8 @@ async def pauses_under_faults(plan: Plan, figures: Figures) -> None:
 
 PARTS: dict[str, Callable[[Plan, Figures], Awaitable[None]]] = {
     "registry": registry_and_etcd,
+    "slow-syncs": slow_syncs,
+    "wear": disk_wear,
     "gateway": gateway_and_glance,
     "calls": python_calls,
     "shortcuts": aiohttp_shortcuts,

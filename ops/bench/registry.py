@@ -116,6 +116,7 @@ async def system(cluster: Cluster) -> System[Http]:
     works = {
         load.CREATE: requests.create, load.CREATE_BATCH: requests.create_batch, load.ID: requests.allocate,
         load.KEYED_ID: requests.allocate_with_key, load.READ: requests.read,
+        load.INDEXED_CREATE: requests.create, load.SLOW_CREATE: requests.create,
     }  # fmt: skip
     processes = [cluster.processes[peer] for peer in cluster.peers]
     return System(NAME, commit(), processes, requests.connect, works, shared={load.SHARED_IDS: requests.sharing})

@@ -16,12 +16,14 @@ from ops.bench.load import (
     GET,
     GET_UNCACHED,
     ID,
+    INDEXED_CREATE,
     KEYED_ID,
     LIST,
     LIST_UNCACHED,
     POST,
     READ,
     SHARED_IDS,
+    SLOW_CREATE,
     Missing,
     Turn,
     Work,
@@ -33,12 +35,16 @@ BASELINE, BASELINE_COMMIT = "earlier release", "922449c"
 # (work, clients) -> the least ratio of our operations per second to those of that release; None without a target.
 REGISTRY: dict[tuple[Work, int], float | None] = {
     (READ, 1): None, (READ, 64): 1.5, (ID, 64): 1.5, (KEYED_ID, 64): 1.5, (CREATE, 1): None, (CREATE, 64): 1.5,
-    (CREATE_BATCH, 16): None, (SHARED_IDS, 64): None,
+    (CREATE_BATCH, 16): None, (SHARED_IDS, 64): None, (INDEXED_CREATE, 1): None, (INDEXED_CREATE, 64): None,
 }  # fmt: skip
+SLOW_SYNCS: dict[tuple[Work, int], float | None] = {(SLOW_CREATE, 1): None}
 TO_ETCD = {
-    (READ, 1): 0.8, (READ, 64): 1.1, (ID, 64): 0.9, (KEYED_ID, 64): 0.8, (CREATE, 1): 0.4, (CREATE, 64): 0.75,
-    (CREATE_BATCH, 16): 0.35, (SHARED_IDS, 64): 3.0,
+    (READ, 1): 0.8, (READ, 64): 1.1, (ID, 64): 1.1, (KEYED_ID, 64): 0.8, (CREATE, 1): 0.75, (CREATE, 64): 0.8,
+    (CREATE_BATCH, 16): 0.4, (SHARED_IDS, 64): 3.0, (INDEXED_CREATE, 1): None, (INDEXED_CREATE, 64): None,
+    (SLOW_CREATE, 1): 0.9,
 }  # fmt: skip
+PEER_WEAR_TO_ETCD_MAX = 1.0
+FOLLOWING_ZONE_GB_PER_DAY_MAX = 25.0
 # Reads come first, while all systems have the same number of images.
 GATEWAY: dict[tuple[Work, int], float | None] = {
     (GET, 16): 2, (GET_UNCACHED, 16): None, (LIST, 16): 3, (LIST_UNCACHED, 16): None, (POST, 16): 1.8,

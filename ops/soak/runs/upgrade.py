@@ -1,9 +1,12 @@
 """`upgrade`: a rolling upgrade from the wheel of the previous release to that of this checkout, under load.
 
 The previous release creates and runs three peers, and three gateways behind their balancer. They are upgraded one
-after the other. A peer and a gateway then go back to the previous release, lead, and are upgraded again. At last the
-feature level is raised. Meanwhile clients that never retry send N requests per second (100) to the zone, and the
-registry's own client creates images. No request may fail, and everything acknowledged must be there at the end.
+after the other; the registry's leader is killed instead of stopped. A peer and a gateway then go back to the previous
+release, lead, and are upgraded again. Before that, the previous release must refuse a killed peer's store if it can't
+replay it. At last the feature level is raised.
+
+Meanwhile clients that never retry send N requests per second (100) to the zone, and the registry's own client creates
+images. No request may fail, and everything acknowledged must be there at the end.
 """
 
 from __future__ import annotations
@@ -34,6 +37,7 @@ from ops.soak.outcome import Outcome
 from ops.soak.releases import ZONE, InstalledCluster, Release
 from raftreg import errors
 from raftreg.client.client import Client
+from raftreg.storage.identity import WRITE_AHEAD, store_path
 
 REQUESTS_PER_S = 100
 # It stays until the next run, for its logs.
@@ -110,7 +114,13 @@ class _Operator:
         cluster, group, old = self._cluster, self._group, self._cluster.first
         before = json.loads(await self._raftreg(old, "level", "show"))["in_force"]
         await self._load.progress()
-        await self._roll(cluster.peers, cluster.wait_leader)
+        killed = await asyncio.to_thread(cluster.wait_leader)
+        old_replays = (store_path(cluster.wiring.peer_dir(killed)) / WRITE_AHEAD).exists()
+        await asyncio.to_thread(cluster.kill, killed)
+        await self._start(killed, self._new)
+        await self._roll([peer for peer in cluster.peers if peer != killed], cluster.wait_leader)
+        if not old_replays:
+            await self._expect_refusal(killed, old)
         await self._roll(group.peers, group.wait_leader)
 
         peer, gateway = await asyncio.to_thread(cluster.wait_leader), await asyncio.to_thread(group.wait_leader)
@@ -145,6 +155,21 @@ class _Operator:
         await asyncio.to_thread(cluster.stop_process, name)
         if process.exit_status != 0:
             raise ProcessError(process.ending())
+        await self._start(name, release)
+
+    async def _expect_refusal(self, name: str, release: Release) -> None:
+        """Kill a peer, and check that a release without the write-ahead file doesn't start on its store."""
+        cluster, process = self._cluster, self._cluster.processes[name]
+        await asyncio.to_thread(cluster.kill, name)
+        cluster.install(name, release)
+        await asyncio.to_thread(cluster.start_process, name)
+        await asyncio.to_thread(wait_until, lambda: not process.running, READY_TIMEOUT_S)
+        if not process.exit_status or "written by a newer release" not in process.ending():
+            raise ProcessError(f"{release.name} must refuse the store of a killed peer, but {process.ending()}")
+        await self._start(name, self._new)
+
+    async def _start(self, name: str, release: Release) -> None:
+        cluster = self._cluster
         cluster.install(name, release)
         await asyncio.to_thread(cluster.start_process, name)
 

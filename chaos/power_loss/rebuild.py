@@ -15,9 +15,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from chaos import config
+from raftreg.storage.identity import DATA, WRITE_AHEAD
 
 # struct note in recorder.c
-_HEADER = struct.Struct("=c7xQQQ")
+_HEADER = struct.Struct("=cB6xQQQ")
+FILES = (DATA, WRITE_AHEAD)
+"""The names of the recorded files, as in recorder.c."""
 SECTOR_BYTES = 512
 PAGE_BYTES = 4096
 
@@ -39,26 +42,29 @@ class Kept(enum.StrEnum):
 
 @dataclass(frozen=True)
 class Note:
-    """One recorded event on the file, such as a write or a sync. recorder.c lists the kinds."""
+    """One recorded event on a file, such as a write or a sync. recorder.c lists the kinds."""
 
     kind: str
     sequence: int
     offset: int
     length: int
     data: bytes = b""
+    file: str = DATA
 
 
 def notes(record: Path) -> Iterator[Note]:
     """Yield the writes, syncs and other events of a record file. An incomplete last entry is ignored."""
     with record.open("rb") as file:
         while len(header := file.read(_HEADER.size)) == _HEADER.size:
-            kind, sequence, offset, length = _HEADER.unpack(header)
+            kind, file_number, sequence, offset, length = _HEADER.unpack(header)
+            if file_number >= len(FILES):
+                raise BadRecord(f"{record}: there is no file number {file_number}; the record is corrupt")
             if kind == b"W" and length > config.RECORDED_WRITE_BYTES_MAX:
                 raise BadRecord(f"{record}: a write of {length} bytes is too large; the record is corrupt")
             data = file.read(length) if kind == b"W" else b""
             if kind == b"W" and len(data) < length:
                 return
-            yield Note(kind.decode("ascii"), sequence, offset, length, data)
+            yield Note(kind.decode("ascii"), sequence, offset, length, data, FILES[file_number])
 
 
 class Disk:
@@ -194,11 +200,12 @@ def _extend(file: bytearray, length: int) -> None:
         file.extend(bytes(length - len(file)))
 
 
-def disk_of(record: Path, base: bytes = b"") -> Disk:
-    """Replay the recorded writes and syncs on a model of a file with the initial content `base`, and return it."""
+def disk_of(record: Path, base: bytes = b"", name: str = DATA) -> Disk:
+    """Replay the recorded writes and syncs of the file `name` on a model with the initial content `base`."""
     disk = Disk(base)
     for note in notes(record):
-        disk.take(note)
+        if note.file == name or note.kind == "N":
+            disk.take(note)
     return disk
 
 
@@ -208,7 +215,7 @@ def rebuild(record: Path, base: bytes, file: Path, *, seed: int) -> str:
     `seed` decides which unsynced writes survive. Returns a description of that choice, for the log of a test.
     """
     chance = random.Random(seed)
-    disk = disk_of(record, base)
+    disk = disk_of(record, base, file.name if file.name in FILES else DATA)
     kept = chance.choice(list(Kept))
     data = disk.after_power_loss(kept, chance)
     file.write_bytes(data)

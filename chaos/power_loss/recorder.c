@@ -1,5 +1,6 @@
-/* Records every write and sync of files named data.mdb, in the order in which they happen, in the file that
- * POWER_LOSS_RECORD names. To be preloaded; a process that must not run unrecorded is ended (status 86) if that fails.
+/* Records every write and sync of the files in FILES, in the order in which they happen, in the file that
+ * POWER_LOSS_RECORD names. With POWER_LOSS_DIRECTORY, only of those below that directory.
+ * To be preloaded; a process that must not run unrecorded is ended (status 86) if that fails.
  *
  * A record is a header (struct note, host byte order) and, for writes, the bytes. Kinds:
  *   W  a write of `length` bytes at `offset` is about to happen; number `sequence`
@@ -29,7 +30,8 @@
 
 struct note {
     char kind;
-    char padding[7];
+    char file; /* its position in FILES */
+    char padding[6];
     uint64_t sequence;
     uint64_t offset;
     uint64_t length;
@@ -37,9 +39,14 @@ struct note {
 
 enum { STATUS_CANNOT_RECORD = 86, PIECES_MAX = 1024 };
 
+static const char *const FILES[] = {"/data.mdb", "/data.wal"};
+
 static pthread_mutex_t order = PTHREAD_MUTEX_INITIALIZER;
 static int record_descriptor = -1;
 static uint64_t last_sequence = 0;
+static const char *directory = "";
+/* The file of this thread's current call; `is_recorded` sets it. */
+static __thread char current_file;
 
 static void give_up(const char *why) {
     char text[200];
@@ -51,6 +58,7 @@ static void give_up(const char *why) {
 __attribute__((constructor)) static void open_record(void) {
     const char *path = getenv("POWER_LOSS_RECORD");
     if (!path) return;
+    if (getenv("POWER_LOSS_DIRECTORY")) directory = getenv("POWER_LOSS_DIRECTORY");
     /* A descriptor far above those that programs count on getting. */
     int descriptor = (int)syscall(SYS_openat, AT_FDCWD, path, O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC, 0600);
     if (descriptor < 0) give_up(path);
@@ -64,15 +72,19 @@ static void forget_in_child(void) { record_descriptor = -1; }
 __attribute__((constructor)) static void watch_forks(void) { pthread_atfork(NULL, NULL, forget_in_child); }
 
 static int is_recorded(int descriptor) {
-    static const char name[] = "/data.mdb";
     char link[40], target[4096];
     if (record_descriptor < 0 || descriptor < 0) return 0;
     snprintf(link, sizeof link, "/proc/self/fd/%d", descriptor);
     int saved = errno;
     ssize_t length = readlink(link, target, sizeof target);
     errno = saved;
-    size_t tail = sizeof name - 1;
-    return length >= (ssize_t)tail && memcmp(target + length - tail, name, tail) == 0;
+    if (length < (ssize_t)strlen(directory) || memcmp(target, directory, strlen(directory)) != 0) return 0;
+    for (size_t file = 0; file < sizeof FILES / sizeof *FILES; file++) {
+        size_t tail = strlen(FILES[file]);
+        current_file = (char)file;
+        if (length >= (ssize_t)tail && memcmp(target + length - tail, FILES[file], tail) == 0) return 1;
+    }
+    return 0;
 }
 
 static int is_synchronous(int descriptor) {
@@ -88,14 +100,14 @@ static void append(struct iovec *pieces, int count) {
 }
 
 static void note(char kind, uint64_t sequence, uint64_t offset, uint64_t length) {
-    struct note header = {.kind = kind, .sequence = sequence, .offset = offset, .length = length};
+    struct note header = {.kind = kind, .file = current_file, .sequence = sequence, .offset = offset, .length = length};
     struct iovec piece = {&header, sizeof header};
     append(&piece, 1);
 }
 
 static uint64_t note_write(off_t offset, const struct iovec *data, int count) {
     struct iovec pieces[PIECES_MAX];
-    struct note header = {.kind = 'W', .sequence = ++last_sequence, .offset = (uint64_t)offset};
+    struct note header = {.kind = 'W', .file = current_file, .sequence = ++last_sequence, .offset = (uint64_t)offset};
     if (count + 1 > PIECES_MAX) give_up("a write has too many pieces");
     for (int i = 0; i < count; i++) header.length += data[i].iov_len;
     pieces[0] = (struct iovec){&header, sizeof header};

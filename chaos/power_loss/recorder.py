@@ -1,4 +1,4 @@
-"""Compiles and preloads recorder.c, the library that records a process's LMDB writes and syncs."""
+"""Compiles and preloads recorder.c, the library that records the writes and syncs of a process's database."""
 
 from __future__ import annotations
 
@@ -53,12 +53,15 @@ def _compile(compiler: str, library: Path) -> None:
         os.replace(output, library)
 
 
-def preload(library: Path, record: Path) -> dict[str, str]:
-    """Return the environment variables that make a process append its writes and syncs of data.mdb to `record`.
+def preload(library: Path, record: Path, directory: Path | None = None) -> dict[str, str]:
+    """Return the environment variables that make a process append the writes and syncs of its store to `record`.
 
-    A process has one record, so it must write one LMDB environment only.
+    A process has one record. If it writes several stores, name the `directory` of one.
     """
     if " " in str(library) or ":" in str(library):
         # ld.so takes both as separators, and there is no way to escape them.
         raise NoRecorder(f"the recorder must lie under a path without spaces and colons, not {library}")
-    return {"LD_PRELOAD": str(library), "POWER_LOSS_RECORD": str(record.resolve())}
+    variables = {"LD_PRELOAD": str(library), "POWER_LOSS_RECORD": str(record.resolve())}
+    if directory is not None:
+        variables["POWER_LOSS_DIRECTORY"] = f"{directory.resolve()}/"
+    return variables

@@ -11,7 +11,7 @@ import pytest
 
 from chaos.cluster.cluster import Cluster
 from chaos.power_loss import recorder
-from chaos.power_loss.rebuild import rebuild
+from chaos.power_loss.rebuild import FILES, rebuild
 from chaos.workloads.registry_load import RegistryLoad
 from tests.harness.process_cluster import MakeCluster
 from tests.system.zones import SOON_S, Zones
@@ -25,14 +25,14 @@ class Disks:
 
     def __init__(self, cluster: Cluster, library: Path, names: list[str]) -> None:
         self._cluster, self._library, self._names = cluster, library, names
-        self._bases: dict[str, bytes] = {}
+        self._bases: dict[Path, bytes] = {}
         self.drawn: list[str] = []
 
     def start(self, *names: str) -> None:
         """Start some processes, or all, on the present content of their disks, with new records."""
         for name in names or self._names:
-            file = self._file(name)
-            self._bases[name] = file.read_bytes() if file.exists() else b""
+            for file in self._files(name):
+                self._bases[file] = file.read_bytes() if file.exists() else b""
             self._record(name).unlink(missing_ok=True)
             self._cluster.start_process(name, recorder.preload(self._library, self._record(name)))
 
@@ -40,12 +40,12 @@ class Disks:
         """Kill some processes, or all, at one moment and rebuild each disk as a power failure may leave it."""
         self._cluster.kill(*(names or self._names))
         for name in names or self._names:
-            file = self._file(name)
-            self.drawn.append(rebuild(self._record(name), self._bases[name], file, seed=chance.getrandbits(32)))
-            file.with_name("lock.mdb").unlink(missing_ok=True)
+            for file in filter(Path.exists, self._files(name)):  # a single gateway has no write-ahead file
+                self.drawn.append(rebuild(self._record(name), self._bases[file], file, seed=chance.getrandbits(32)))
+                file.with_name("lock.mdb").unlink(missing_ok=True)
 
-    def _file(self, name: str) -> Path:
-        return self._cluster.processes[name].data_dir / "store" / "data.mdb"
+    def _files(self, name: str) -> list[Path]:
+        return [self._cluster.processes[name].data_dir / "store" / file for file in FILES]
 
     def _record(self, name: str) -> Path:
         return self._cluster.base / f"record-{name}"

@@ -278,6 +278,14 @@ _ALL = (
         wrong='return image["visibility"] == "shared"',
     ),
     Defect(
+        "unsynced-rows-outlive-commit",
+        "P7",
+        "a gateway goes on showing the changefeed's unsynced rows in place of its later commits",
+        "zonegw/database/local_store.py",
+        right="            self._unsynced = UnsyncedRows()\n",
+        wrong="",
+    ),
+    Defect(
         "commit-blocks-reads",
         "P9",
         "a gateway's event loop waits for a commit without a limit",

@@ -45,8 +45,9 @@ def notes_of(request: web.BaseRequest) -> dict[str, Any]:
     try:
         return request[_NOTES]
     except KeyError:
-        request[_NOTES] = {}
-        return request[_NOTES]
+        notes: dict[str, Any] = {}
+        request[_NOTES] = notes
+        return notes
 
 
 def note(request: web.BaseRequest, **fields: object) -> None:

@@ -151,10 +151,11 @@ class ImagesAdmission(Admission):
         headers["x-openstack-request-id"] = request_id(request)
         headers["X-Zonegw-State"] = status.state
         headers["X-Zonegw-Staleness"] = "unknown" if staleness is None else f"{staleness:.3f}"
-        headers[REVISION] = request.get(LEADER_CURSOR) or status.cursor()
-        if _IS_CACHED in request:
+        present = set(request)  # looking up a missing key at the request raises an exception, which is slow
+        headers[REVISION] = (LEADER_CURSOR in present and request[LEADER_CURSOR]) or status.cursor()
+        if _IS_CACHED in present:
             headers[IDENTITY_HEADER] = "cached"
-        if request.get(IS_STALE):
+        if IS_STALE in present and request[IS_STALE]:
             headers["X-Zonegw-Stale"] = "no-majority"
         if self._config.cors.allowed_origin:
             self._cors.add_headers(request, response)

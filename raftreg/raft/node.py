@@ -17,6 +17,8 @@ import time
 from collections.abc import Callable
 from typing import Any, ClassVar, Protocol, cast
 
+import lmdb
+
 from raftreg.config import Limits, Timing
 from raftreg.raft import engine
 from raftreg.raft.append_window import AppendWindow
@@ -597,9 +599,13 @@ class RaftNode:
         """Commit the log and the applied state to LMDB, so that the store needs no write-ahead file. Call it between
         ticks, before an orderly stop.
         """
-        if self._failed is None:
+        if self._failed is not None:
+            return
+        try:
             self.store.end_write_ahead()
             self.commits.commit(checkpoint=True)
+        except lmdb.Error as error:
+            self._fatal(f"the last checkpoint failed, so the next start needs the write-ahead file: {error}")
 
     def close(self) -> None:
         """Close the node and its store, discarding changes that are not durable."""

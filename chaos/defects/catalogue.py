@@ -252,12 +252,12 @@ _ALL = (
         wrong="await self.feed.wait_for_position((int(match[1]), 0))",
     ),
     Defect(
-        "unsynced-rows-outlive-commit",
+        "unsynced-rows-not-shown",
         "P7",
-        "a gateway goes on showing the changefeed's unsynced rows in place of its later commits",
-        "zonegw/database/local_store.py",
-        right="            self._unsynced = UnsyncedRows()\n",
-        wrong="",
+        "a gateway shows the position of the changefeed's unsynced rows, but not their images",
+        "zonegw/database/unsynced.py",
+        right="        if rows is not None and key in rows:\n",
+        wrong='        if rows is not None and key in rows and table == "meta":\n',
     ),
     Defect(
         "group-follower-reads-locally",

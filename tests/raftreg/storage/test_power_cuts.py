@@ -32,7 +32,11 @@ def test_no_cut_loses_a_vote_or_an_entry_and_none_is_taken_for_corruption(librar
     checked = live_and_check(library, tmp_path)
     assert checked.returncode == 0, checked.stderr
     cuts = json.loads(checked.stdout)
-    both = [f"{phase}: {file}" for phase in ("vote", "append", "truncation", "restart", "stop") for file in ("data.mdb", "data.wal")]
+    both = [
+        f"{phase}: {file}"
+        for phase in ("vote", "append", "truncation", "restart", "stop")
+        for file in ("data.mdb", "data.wal")
+    ]
     for place in [*both, "checkpoint: data.mdb", "snapshot: data.mdb"]:
         assert cuts.get(place, 0) >= 2, cuts
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from chaos.defects.defect import Defect, Run
 
 # The runs for defects that the default run's cluster or faults can't show. docs/testing.md names each.
+QUIET_ZONES = Run(faults="pause", workload="life", time_s=20)
 POWER_LOSS = Run(faults="power-loss", workload="register,images,ids,set,life,data", time_s=10)
 GROUPS = Run(has_groups=True)
 ROLLED_BACK_ZONE = Run(faults="rolled-back-zone", workload="set", time_s=20)
@@ -41,10 +42,10 @@ _ALL = (
     Defect(
         "registry-never-syncs",
         "P1",
-        "only the first record after a checkpoint is synced",
-        "raftreg/storage/write_ahead.py",
-        right="        if self._syncs:\n            _sync_data(",
-        wrong="        if self._syncs and not self._offset:\n            _sync_data(",
+        "a peer syncs neither its write-ahead file nor LMDB",
+        "raftreg/storage/store.py",
+        right="        self._syncs = sync\n",
+        wrong="        self._syncs = sync = False\n",
         run=POWER_LOSS,
     ),
     Defect(
@@ -258,6 +259,7 @@ _ALL = (
         "zonegw/database/unsynced.py",
         right="        if rows is not None and key in rows:\n",
         wrong='        if rows is not None and key in rows and table == "meta":\n',
+        run=QUIET_ZONES,
     ),
     Defect(
         "group-follower-reads-locally",
@@ -275,6 +277,15 @@ _ALL = (
         "zonegw/access/visibility.py",
         right='return image["visibility"] == "shared" and project in image["members"]',
         wrong='return image["visibility"] == "shared"',
+    ),
+    Defect(
+        "records-never-sync",
+        "P9",
+        "the write-ahead file is not synced, so after a power loss every voter finds a loss and none is elected",
+        "raftreg/storage/write_ahead.py",
+        right="            _sync_data(self._handle)\n",
+        wrong="            pass\n",
+        run=POWER_LOSS,
     ),
     Defect(
         "checkpoint-never-syncs",

@@ -45,6 +45,7 @@ class StoredPeer:
     - `last` is (term, index) of the last log entry.
     - `settled` means that no offline change of the voters is still in progress (`raftreg.raft.voter_set`).
     - `addresses` are those of the voters that were added or moved through the log.
+    - `loss` says why its write-ahead file may lack acknowledged writes.
     """
 
     configured: Configured
@@ -58,6 +59,7 @@ class StoredPeer:
     uncertain: bool
     positions: dict[str, Position]
     addresses: dict[str, tuple[str, str]]
+    loss: str | None = None
 
     @property
     def settings(self) -> PeerConfig:
@@ -179,6 +181,7 @@ def read_from_store(configured: Configured, store: Store) -> StoredPeer:
         uncertain=Members(store, Journal(store)).pending,
         positions=store.positions(),
         addresses=logged_addresses(store),
+        loss=store.loss,
     )
 
 

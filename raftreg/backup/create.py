@@ -236,6 +236,8 @@ class _Watch:
 def _label(name: str, store: Store, now_us: int) -> Label:
     identity = store.identity
     head = read_head(store.view())
+    if store.loss is not None:
+        raise BackupError(f"{store.loss}: put the right file back, or take the backup from another peer")
     if head.applied < 2:
         raise NothingYet(f"{name} has not applied any entry yet: there is nothing to back up")
     last = store.last_log_entry()

@@ -121,6 +121,11 @@ def _restore_first_peer(
         )
     for line in losses() + recovery.wrong_clock(label.created_us, new_epoch.now_us()):
         print(f"  {line}")
+    if uncertain := label.log_last - max(label.log_index, label.log_committed):
+        print(
+            f"  the backup doesn't know whether its last {uncertain} log entries were committed: images that they "
+            "create keep their UUIDs and get new numbers"
+        )
     epoch = new_epoch.announce(arguments, (first, *others), label.cluster_id, label.epoch, label.next_id)
     new_epoch.confirm(arguments, label.cluster_id)
     with bar(f"restoring to {first.settings.data_dir}") as progress:

@@ -303,8 +303,9 @@ def _offline(arguments: argparse.Namespace) -> int:
     data_dir = directory if (directory / "store").is_dir() else config.load(directory).data_dir
     with bar("reading rows") as progress:
         report = check(data_dir, progress)
+    is_sound = not (report.findings or report.archive_missing or report.loss)
     if arguments.json:
-        print_json({"sound": not (report.findings or report.archive_missing), **dataclasses.asdict(report)})
+        print_json({"sound": is_sound, **dataclasses.asdict(report)})
     else:
         print(
             f"peer {report.peer}: {report.log_entries} log entries, {report.rows} rows, applied {report.applied}, "
@@ -314,7 +315,15 @@ def _offline(arguments: argparse.Namespace) -> int:
             print(finding)
         for name in report.archive_missing:
             print(f"archive file {name} is missing or corrupt")
-        lacking = "the database is sound: start the peer, then run `raftreg verify --scrub` to fetch these files"
-        sound = lacking if report.archive_missing else "sound"
-        print("the database is corrupt: move the directory away and run `raftreg rejoin`" if report.findings else sound)
-    return FAILED if report.findings or report.archive_missing else DONE
+        if report.findings:
+            print("the database is corrupt: move the directory away and run `raftreg rejoin`")
+        elif report.loss:
+            print(
+                f"{report.loss}. Put the right file back if you have it. If not, start the peer: it gets those writes "
+                "from the other voters, or says what to do"
+            )
+        elif report.archive_missing:
+            print("the database is sound: start the peer, then run `raftreg verify --scrub` to fetch these files")
+        else:
+            print("sound")
+    return DONE if is_sound else FAILED

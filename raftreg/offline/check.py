@@ -23,7 +23,7 @@ _STEP_BYTES = 8 << 20
 @dataclass
 class Report:
     """The result of checking a store. `findings` describes the corruption found, and is empty if the store is
-    intact.
+    intact. `loss` says why its write-ahead file may lack acknowledged writes.
     """
 
     peer: str
@@ -33,6 +33,7 @@ class Report:
     digest: str | None = None
     findings: list[str] = field(default_factory=list)
     archive_missing: list[str] = field(default_factory=list)
+    loss: str | None = None
 
 
 def check(data_dir: Path, progress: Callable[[int, int], None] = lambda _done, _total: None) -> Report:
@@ -44,7 +45,7 @@ def check(data_dir: Path, progress: Callable[[int, int], None] = lambda _done, _
     """
     store = require_readable(Store(data_dir, map_size_bytes=0, read_only=True))
     try:
-        report = Report(store.identity.peer)
+        report = Report(store.identity.peer, loss=store.loss)
         _check_log(store, report)
         _check_rows(store, report, progress)
         if not report.findings:
@@ -66,8 +67,6 @@ def _check_archive(store: Store, directory: Directory, report: Report) -> None:
 
 
 def _check_log(store: Store, report: Report) -> None:
-    if store.loss is not None:
-        report.findings.append(store.loss)
     try:
         entries = store.load_log()
         report.log_entries = len(entries)

@@ -173,7 +173,9 @@ def describe_losses(stored: StoredPeer) -> list[str]:
     lines = [
         f"{name} holds the log up to term {term}, index {index}, known to be committed up to {stored.commit_index}"
     ]
-    if stored.recovering:
+    if stored.loss is not None:
+        lines.append(f"{stored.loss}. Put the right file back first if you have it")
+    elif stored.recovering:
         lines.append(f"{name} was recovering: its disk had forgotten entries, and it has not caught up since")
     for other, (known_term, known_index, _) in sorted(stored.positions.items()):
         if other == name or other not in stored.identity.peers:

@@ -6,6 +6,7 @@ the work between two checkpoints is bounded: by time, by the time spent applying
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 
 from raftreg.raft.clock import now
@@ -14,6 +15,8 @@ from raftreg.raft.journal import Journal
 from raftreg.raft.positions import Positions
 from raftreg.raft.snapshots import Snapshots
 from raftreg.storage.store import Store
+
+logger = logging.getLogger(__name__)
 
 CHECKPOINT_PERIOD_S = 1.0
 """How long a change waits for its checkpoint. Other processes see a state that is about this old."""
@@ -37,6 +40,7 @@ class Commits:
         self._listeners: list[Callable[[float], None]] = []
         self._changed_at: float | None = None  # the first change since the last checkpoint
         self._applying_s = 0.0
+        self._file_checked_at = now()
         self.term_on_disk = 0
         self.is_checkpointing = False
 
@@ -55,6 +59,25 @@ class Commits:
             return False
         return self._applying_s > _APPLYING_MAX_S or now() - self._changed_at > CHECKPOINT_PERIOD_S
 
+    def begin(self) -> None:
+        """Make a checkpoint, after which the write-ahead file is unnecessary, and begin to use that file anew."""
+        self.end()
+        self._store.begin_write_ahead()
+
+    def end(self) -> None:
+        """Make a checkpoint after which LMDB holds everything, and stop using the write-ahead file."""
+        self._store.end_write_ahead()
+        self.commit(checkpoint=True)
+
+    def check_file(self) -> None:
+        """Make a new write-ahead file if the one in use was deleted or replaced. It looks once a second."""
+        if now() - self._file_checked_at < CHECKPOINT_PERIOD_S:
+            return
+        self._file_checked_at = now()
+        if self._store.is_write_ahead_detached():
+            logger.warning("the write-ahead file in %s was deleted or replaced; making a new one", self._store.path)
+            self.begin()
+
     def record_apply(self, began_at: float) -> None:
         """Record that an entry was applied to the state, from the time `began_at` until now."""
         self._applying_s += now() - began_at
@@ -67,7 +90,7 @@ class Commits:
         """
         began_at = now()
         self._positions.flush()
-        self._journal.flush(self._core.applied)
+        self._journal.flush(self._committed_index())
         checkpoint = checkpoint or self.is_checkpoint_due or not self._store.write_ahead()
         if checkpoint:
             self._checkpoint()
@@ -79,6 +102,10 @@ class Commits:
             listener(seconds)
         if checkpoint:
             self._snapshots.after_commit()
+
+    def _committed_index(self) -> int:
+        """Return an index that is committed once this commit is durable. For a sole voter that is its whole log."""
+        return self._journal.last_index if self._core.leads_alone else self._core.applied
 
     def _checkpoint(self) -> None:
         self.is_checkpointing = True

@@ -122,6 +122,7 @@ class Core(SyncObj):  # type: ignore[misc]
     _SyncObj__raftLastApplied: int
     _SyncObj__raftCommitIndex: int
     _SyncObj__raftLeader: _Peer | None
+    _SyncObj__otherNodes: set[_Peer]
     _SyncObj__noopIDx: int | None
     _SyncObj__newAppendEntriesTime: float
     _SyncObj__raftNextIndex: dict[str, int]
@@ -271,6 +272,11 @@ class Core(SyncObj):  # type: ignore[misc]
     @property
     def is_leader_or_candidate(self) -> bool:
         return bool(self.private("raftState") != engine._RAFT_STATE.FOLLOWER)
+
+    @property
+    def leads_alone(self) -> bool:
+        """Whether this node is the leader and the only voter, so that its own disk is a majority."""
+        return self.is_leader and not self._SyncObj__otherNodes
 
     @property
     def leader(self) -> str | None:

@@ -200,13 +200,13 @@ class Journal:
     def getVotedForNodeId(self) -> str | None:
         return self._vote
 
-    def flush(self, applied: int = 0) -> None:
+    def flush(self, committed: int = 0) -> None:
         """Write the commit index to the store, and clear `dirty`. Call it right before each disk commit; a new commit
         index alone does not need one.
 
-        The stored index is at least `applied`, because pysyncobj's may decrease, and a crash may undo the applying.
+        The stored index is at least `committed`, because pysyncobj's own may be lower than an applied entry's.
         """
-        commit_index = max(self._commit_index, applied)
+        commit_index = max(self._commit_index, committed)
         if commit_index != self._commit_index_written:
             self._store.put_commit_index(commit_index)
             self._commit_index_written = commit_index

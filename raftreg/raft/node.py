@@ -186,8 +186,8 @@ class RaftNode:
         )
         if not self.others and not self.recovering:
             self.core.set_election_deadline(0)  # no other peer can be the leader
-        self.commits.commit(checkpoint=True)
-        store.begin_write_ahead()
+        self.recovery.report_loss()
+        self.commits.begin()
 
     # -- for the owner --------------------------------------------------------------------------------------------
 
@@ -399,6 +399,7 @@ class RaftNode:
         self._share_positions_and_goals()
         self.clocks.tick()
         self._pace_reports.tick()
+        self.commits.check_file()
 
     def due_in_s(self) -> float | None:
         """Return the seconds until a tick must announce a delayed commit index, or None if none is delayed. Call it
@@ -602,8 +603,7 @@ class RaftNode:
         if self._failed is not None:
             return
         try:
-            self.store.end_write_ahead()
-            self.commits.commit(checkpoint=True)
+            self.commits.end()
         except lmdb.Error as error:
             self._fatal(f"the last checkpoint failed, so the next start needs the write-ahead file: {error}")
 

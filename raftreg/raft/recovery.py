@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from raftreg.raft.mailbox import Mailbox
 from raftreg.raft.messages import CaughtUp
 from raftreg.raft.status import Status
+from raftreg.storage.errors import StoreError
 
 logger = logging.getLogger(__name__)
 
@@ -60,6 +61,20 @@ class VoterRecovery:
         """
         logger.error("this peer must recover before it votes again: %s", why)
         self._status.begin_recovery()
+
+    def report_loss(self) -> None:
+        """Log at a start that the write-ahead file has lost records. A sole voter raises StoreError instead, because no
+        other peer has them. Call it before the first commit, which makes the loss permanent.
+        """
+        store = self._status.store
+        if store.loss is None:
+            return
+        if not self._status.others:
+            raise StoreError(
+                f"{store.loss}. No other voter has them. Nothing was changed: put the right file back if you have it. "
+                f"If not, run {store.program.recover} to go on without those writes"
+            )
+        logger.error("%s. It gets them from the other peers, and doesn't vote until then", store.loss)
 
     def _on_caught_up(self, peer: str, message: CaughtUp) -> None:
         """Record the log index at which, according to the current leader, this voter's recovery ends."""

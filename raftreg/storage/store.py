@@ -15,7 +15,6 @@ and they must be consistent with each other: a peer never serves from a disk tha
 
 from __future__ import annotations
 
-import logging
 import shutil
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import asdict
@@ -48,8 +47,6 @@ from raftreg.storage.records import LogEntry, log_entry, log_key, log_record, se
 from raftreg.storage.state_reader import StateReader
 from raftreg.storage.view import DamagedRecord, RowWatch, View
 from raftreg.storage.write_ahead import Mark, Record, Replay, WriteAheadFile
-
-logger = logging.getLogger(__name__)
 
 _READERS_MAX = 126
 
@@ -121,7 +118,7 @@ class Store(MetaRows):
         self.txn: lmdb.Transaction = self.env.begin(write=not self._read_only)
 
     def _open(self, peer: str | None, peers: Iterable[str] | None, cluster_id: str | None) -> None:
-        content = write_ahead.read_file(self.path)
+        content = self._read_write_ahead()
         is_superseded = self._read_only and self._move_to_newer_checkpoint()
         self._meta = self._open_db(b"meta")
         self._log = self._open_db(b"log")
@@ -259,12 +256,21 @@ class Store(MetaRows):
         try:
             self._file = self._create_write_ahead_file()
         except OSError as error:
-            raise StoreError(
-                f"{self.path / WRITE_AHEAD} can't be written: {error.strerror}. It needs {write_ahead.FILE_BYTES} "
-                "bytes, and this peer's user must own it"
-            ) from error
+            raise self._inaccessible("written", error) from error
         self.put_identity(self.identity)
         self.commit()
+
+    def _read_write_ahead(self) -> bytes | None:
+        try:
+            return write_ahead.read_file(self.path)
+        except OSError as error:
+            raise self._inaccessible("read", error) from error
+
+    def _inaccessible(self, how: str, error: OSError) -> StoreError:
+        return StoreError(
+            f"{self.path / WRITE_AHEAD} can't be {how}: {error.strerror}. It needs the owner and the mode of {DATA}, "
+            f"and {write_ahead.FILE_BYTES} bytes on the disk. Don't delete it"
+        )
 
     def _create_write_ahead_file(self) -> WriteAheadFile:
         return WriteAheadFile(self.path, write_ahead.FILE_BYTES, sync=self._syncs)
@@ -288,6 +294,10 @@ class Store(MetaRows):
         self._delete_row(WRITE_AHEAD_MARK)
         self.put_identity(self.identity)
 
+    def is_write_ahead_detached(self) -> bool:
+        """Return whether the write-ahead file in use was deleted or replaced, so that a start wouldn't find it."""
+        return self._file is not None and self._file.is_detached()
+
     def _close_file(self) -> None:
         if self._file is not None:
             self._file.close()
@@ -306,14 +316,16 @@ class Store(MetaRows):
     def _replay(self, content: bytes | None, mark: Mark) -> None:
         """Add the records of the write-ahead file to the store. If some may be lost, a voter begins to recover."""
         replay = write_ahead.replay(content, mark)
-        if replay.loss is not None and self._read_only and write_ahead.read_file(self.path) != content:
+        if replay.loss is not None and self._read_only and self._read_write_ahead() != content:
             replay = Replay(replay.records)  # the running peer wrote the file while it was read
         for record in replay.records:
             self._ahead.entries.extend(record.entries)
             self._ahead.rows.update(record.rows)
         if replay.loss is not None:
-            self.loss = f"the write-ahead file {self.path / WRITE_AHEAD} {replay.loss}"
-            logger.error("%s, so %s may have lost writes that it has acknowledged", self.loss, self.identity.peer)
+            self.loss = (
+                f"the write-ahead file {self.path / WRITE_AHEAD} {replay.loss}, so peer {self.identity.peer} may lack "
+                "writes that it has acknowledged"
+            )
             if not self.identity.observer:
                 self._ahead.rows[RECOVERING] = self._pack(True)
         if not self._read_only:

@@ -91,7 +91,8 @@ class WriteAheadFile:
         self._offset = 0
         self._written = 0
         self._following = 1
-        self._handle = os.open(directory / WRITE_AHEAD, os.O_RDWR | os.O_CREAT, 0o600)
+        self._path = directory / WRITE_AHEAD
+        self._handle = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)
         try:
             self._prepare(directory)
         except BaseException:
@@ -144,6 +145,13 @@ class WriteAheadFile:
         self._following += 1  # so that later records don't fit an older copy of LMDB's file
         return Mark(self._id, self._size_bytes, self._written, self._following)
 
+    def is_detached(self) -> bool:
+        """Return whether the file's path no longer leads to the file that is being written."""
+        try:
+            return not os.path.samestat(self._path.stat(), os.fstat(self._handle))
+        except FileNotFoundError:
+            return True
+
     def close(self) -> None:
         os.close(self._handle)
 
@@ -183,7 +191,8 @@ def replay(content: bytes | None, mark: Mark) -> Replay:
         parts = _sectors_of_record(sectors, offset, number)
         intact = [sector for sector in parts if sector is not None]
         if len(intact) < len(parts):
-            return Replay(records, f"is corrupt or cut short at byte {offset + parts.index(None) * SECTOR_BYTES}")
+            at = offset + parts.index(None) * SECTOR_BYTES
+            return Replay(records, "is cut short" if at + SECTOR_BYTES > len(content) else f"is corrupt at byte {at}")
         if any((sector.number, sector.position) != (number, position) for position, sector in enumerate(intact)):
             break
         records.append(_decode(b"".join(sector.part for sector in intact)[: intact[0].length]))

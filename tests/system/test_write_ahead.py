@@ -68,7 +68,7 @@ async def test_a_reader_of_a_busy_peer_sees_every_acknowledged_entry_and_no_loss
         await reading
 
 
-async def test_a_lost_file_is_reported_and_the_peer_catches_up(make_cluster):
+async def test_a_lost_file_is_reported_and_the_peer_catches_up(make_cluster, tmp_path):
     cluster = await started(make_cluster, gateways={})
     async with cluster.client() as registry:
         created = await create(registry, 20)
@@ -76,6 +76,8 @@ async def test_a_lost_file_is_reported_and_the_peer_catches_up(make_cluster):
     (store_path(cluster.wiring.peer_dir("b")) / WRITE_AHEAD).unlink()
     with pytest.raises(ProcessError, match=r"data\.wal is missing"):
         cluster.raftreg("verify", "--offline", cluster.wiring.peer_dir("b"))
+    with pytest.raises(ProcessError, match="take the backup from another peer"):
+        cluster.raftreg("backup", "create", tmp_path / "backup", "--config", cluster.wiring.peer_dir("b"))
     await asyncio.to_thread(cluster.start_and_wait, "b")
 
     async def votes_again():

@@ -229,12 +229,15 @@ def _recover(arguments: argparse.Namespace) -> int:
             f"The last {survivor.doubtful} log entries are dropped: they are not known to be committed, and their "
             "image numbers may belong to other images. Writes of the last moment before the failure may be missing.\n"
         )
+    if survivor.loss is not None:
+        dropped += f"Note that {survivor.loss}.\n"
     if arguments.yes:
-        message = (
-            f"{survivor.name} is a group of one. Start it, then add peers with `zonegw peer add`.\n"
-            f"Never start the removed peers again ({others}): unless they reach {survivor.name}, "
-            "they act as the zone too."
-        )
+        message = f"{survivor.name} is a group of one. Start it, then add peers with `zonegw peer add`."
+        if survivor.others:
+            message += (
+                f"\nNever start the removed peers again ({others}): unless they reach {survivor.name}, "
+                "they act as the zone too."
+            )
     else:
         message = (
             f"{survivor.name} has the log up to term {survivor.term}, index {survivor.index}. Other peers: {others}.\n"

@@ -268,7 +268,8 @@ class Survivor:
     """A summary of a stopped gateway's Raft log, for choosing the gateway from which to recover the group.
 
     The log ends at `term` and `index`. `others` has the other peers' Raft addresses by name. `doubtful` is the number
-    of entries at the end of the log that recovery would drop.
+    of entries at the end of the log that recovery would drop. `loss` says why its write-ahead file may lack
+    acknowledged writes.
     """
 
     name: str
@@ -276,6 +277,7 @@ class Survivor:
     index: int
     others: dict[str, str]
     doubtful: int
+    loss: str | None = None
 
 
 def survivor(config: Config) -> Survivor:
@@ -302,7 +304,7 @@ def _summarize_log(replica: PeerStore) -> Survivor:
     if last is None or state.applied_index(replica.view()) < FOUNDED_AT or name not in members:
         raise ConfigError(f"{name} has not received the zone's database yet: choose another gateway")
     others = {other: member.raft for other, member in members.items() if other != name}
-    return Survivor(name, last.term, last.log_index, others, len(_uncertain_entries(replica)))
+    return Survivor(name, last.term, last.log_index, others, len(_uncertain_entries(replica)), replica.loss)
 
 
 def _uncertain_entries(replica: PeerStore) -> list[LogEntry]:

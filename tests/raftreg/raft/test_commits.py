@@ -1,10 +1,15 @@
 """A tick costs one record in the write-ahead file, and LMDB follows at checkpoints that are bounded."""
 
+from contextlib import closing
+
 import pytest
 
 from raftreg.raft import commits
 from raftreg.raft.commits import CHECKPOINT_PERIOD_S
+from raftreg.raft.node import RaftNode
+from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import WRITE_AHEAD
+from raftreg.storage.store import Store
 from tests.harness.raft.voters import A_HEARTBEAT_LATER, led, stand, takes_a_write, write
 
 
@@ -86,3 +91,43 @@ def test_a_node_whose_tick_has_failed_commits_nothing_when_it_stops(cluster):
         node.tick()
     node.save_applied()
     assert checkpoints(cluster, "A") == before
+
+
+def test_a_running_voter_replaces_a_deleted_file(cluster):
+    write_each(cluster, ["before"])
+    (cluster.directory / "B" / "store" / WRITE_AHEAD).unlink()
+    cluster.settle()
+    write_each(cluster, ["after"])
+    log = cluster.log("B")
+    cluster.crash("B")
+    node = cluster.start("B")
+    assert (node.recovering, cluster.log("B")[-1]) == (False, log[-1])
+
+
+@pytest.fixture
+def killed_sole_voter(make_cluster):
+    cluster = make_cluster("A")
+    cluster.settle(times=2)
+    write_each(cluster, ["last"])
+    cluster.crash("A")
+    return cluster
+
+
+def test_a_sole_voters_last_record_says_that_its_entry_is_committed(killed_sole_voter):
+    with closing(Store(killed_sole_voter.directory / "A", map_size_bytes=1 << 26, read_only=True)) as store:
+        assert store.commit_index() == store.last_log_entry().log_index
+
+
+def test_a_sole_voter_refuses_to_start_until_its_file_is_back(killed_sole_voter):
+    cluster = killed_sole_voter
+    file = cluster.directory / "A" / "store" / WRITE_AHEAD
+    aside = file.rename(cluster.directory / "aside")
+    with (
+        closing(Store(cluster.directory / "A", map_size_bytes=1 << 26, sync=False)) as store,
+        pytest.raises(StoreError, match=r"is missing.*put the right file back.*raftreg recover"),
+    ):
+        cluster.run("A", RaftNode, store, print)
+    aside.rename(file)
+    cluster.start("A")
+    cluster.settle()
+    assert cluster.values("A") == ["last"]

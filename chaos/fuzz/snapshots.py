@@ -69,6 +69,7 @@ def _newer_snapshot(cluster: Cluster) -> list[Any]:
 def _snapshot(cluster: Cluster) -> list[Any]:
     """Return a snapshot of the leader A in the form in which it is sent: a list of [chunk, is first, is last]."""
     node = cluster.nodes["A"]
+    node.commits.commit(checkpoint=True)
     file = BytesIO()
     with closing(node.store.begin_read()) as reader:
         write_snapshot(reader, node.applied, ChunkWriter(file, _CHUNK_BYTES), lambda _rows: None)

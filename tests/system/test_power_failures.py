@@ -130,7 +130,8 @@ async def test_disks_that_lose_synced_writes_are_detected(
         await load.progress(50)
         await asyncio.to_thread(cluster.kill, *cluster.peers)
         for peer in cluster.peers:
-            shutil.copyfile(tmp_path / peer / "data.mdb", cluster.wiring.peer_dir(peer) / "store" / "data.mdb")
+            for file in (tmp_path / peer).glob("data.*"):
+                shutil.copyfile(file, cluster.wiring.peer_dir(peer) / "store" / file.name)
         await asyncio.to_thread(disks.start)
         await load.progress(30)
     result, _ = await load.check()

@@ -151,7 +151,7 @@ def test_prometheus_fires_and_clears_alerts_and_answers_every_query_and_the_runb
         began = time.monotonic()
         for machine, name in (("10.0.0.2", "b"), ("10.0.0.3", "c")):
             guide.processes.pop((machine, f"raftreg@{name}")).kill()
-            guide.sh(f"cp /var/lib/raftreg/{name}/store/data.mdb /var/backups/old.mdb", on=machine)
+            guide.sh(f"mkdir /var/backups/old; cp /var/lib/raftreg/{name}/store/data.* /var/backups/old", on=machine)
         expected = {("RegistryNoQuorum", ""), ("ZoneDegraded", "ams"), ("ZoneDegraded", "fra")}
         assert wait_until(lambda: expected <= prometheus.alerts("firing"), START_MAX_S, 0.3), prometheus.ask("alerts")
         fired = time.monotonic()
@@ -190,7 +190,7 @@ def test_prometheus_fires_and_clears_alerts_and_answers_every_query_and_the_runb
         for number, name in enumerate("abc", 1):
             guide.processes.pop((f"10.0.0.{number}", f"raftreg@{name}")).kill()
         for machine, name in (("10.0.0.2", "b"), ("10.0.0.3", "c")):
-            guide.sh(f"cp /var/backups/old.mdb /var/lib/raftreg/{name}/store/data.mdb", on=machine)
+            guide.sh(f"cp /var/backups/old/* /var/lib/raftreg/{name}/store", on=machine)
             guide.sh(f"systemctl start raftreg@{name}", on=machine)
 
         def both_refuse_the_registry() -> bool:

@@ -10,15 +10,23 @@ from tests.harness.raft.voters import A_HEARTBEAT_LATER, Cluster, MakeCluster, w
 
 
 def make_slow(cluster: Cluster, name: str, commit_s: float) -> None:
-    """Every commit of this voter takes so long from now on. Meanwhile nothing runs, here on all voters."""
+    """Make each record and checkpoint of this voter take `commit_s`. Meanwhile nothing runs, here on all voters."""
     store = cluster.nodes[name].store
     commit = store.commit
+    write_ahead = store.write_ahead
 
-    def slow() -> None:
+    def commit_slowly() -> None:
         commit()
         cluster.clock.now += commit_s
 
-    store.commit = slow  # type: ignore[method-assign]
+    def write_ahead_slowly() -> bool:
+        is_written = write_ahead()
+        if is_written:
+            cluster.clock.now += commit_s
+        return is_written
+
+    store.commit = commit_slowly  # type: ignore[method-assign]
+    store.write_ahead = write_ahead_slowly  # type: ignore[method-assign]
 
 
 @pytest.mark.slow

@@ -16,7 +16,7 @@ from chaos.cluster.ports import split
 from ops.dev import setup
 from tests.harness import network
 from tests.harness.clients.driving import Commands, Libraries, Library, Shell
-from tests.harness.clients.servers import Identity, offering, serving
+from tests.harness.clients.servers import Identity, serving, serving_files
 from tests.harness.clients.zone import (
     DATA,
     FETCH_IDLE_S,
@@ -70,7 +70,7 @@ def source(home: Path) -> Iterator[str]:
     offered = home / "offered"
     offered.mkdir()
     (offered / "image").write_bytes(DATA)
-    with offering(offered) as url:
+    with serving_files(offered) as url:
         yield url
 
 

@@ -10,7 +10,17 @@ from pathlib import Path
 import pytest
 
 from tests.harness.clients.driving import Commands, Libraries, Refused, Shell
-from tests.harness.clients.zone import DATA, FETCH_IDLE_S, SOON_S, Place, cut_off, fresh, glance_of, openstack_of, soon
+from tests.harness.clients.zone import (
+    DATA,
+    FETCH_IDLE_S,
+    SOON_S,
+    Place,
+    cut_off,
+    glance_of,
+    openstack_of,
+    soon,
+    unique_name,
+)
 from zonegw.config.limits import Limits
 
 pytestmark = pytest.mark.slow
@@ -33,7 +43,7 @@ def test_an_image_created_in_an_isolated_zone_reaches_the_other_zone_after_heali
     other = Commands(shell, "glance", ("--os-image-url", ams.url, "--os-auth-token", ams.token))
     with cut_off(a_place):
         formats = ("--disk-format", "raw", "--container-format", "bare")
-        name = fresh("made cut off")
+        name = unique_name("made cut off")
         image = fra("image-create", "--name", name, *formats, "--file", str(data), "--tags", "one").properties["id"]
         fra("image-update", image, "--property", "changed=yes")
         assert name not in other("image-list").stdout
@@ -46,7 +56,7 @@ def test_an_image_created_in_an_isolated_zone_reaches_the_other_zone_after_heali
 @pytest.mark.release
 def test_a_user_of_openstackclient_does_not_notice_a_short_outage(a_place: Place, shell: Shell) -> None:
     """The client retries after the time given in the refusal; the link is healed by then."""
-    openstack, value = openstack_of(a_place, shell, a_place.alice), fresh("value")
+    openstack, value = openstack_of(a_place, shell, a_place.alice), unique_name("value")
 
     def refused() -> bool:
         count = 'zonegw_requests_total{route="PATCH /v2/images/{id}",status="503"}'
@@ -63,7 +73,7 @@ def test_a_user_of_openstackclient_does_not_notice_a_short_outage(a_place: Place
 def test_work_on_own_images_does_not_wait_for_the_link(place_cut_off: Place, libraries: Libraries, data: Path) -> None:
     images = libraries.glanceclient(place_cut_off.url, place_cut_off.alice.token).images
     began = time.monotonic()
-    image = images.create(name=fresh("own"), disk_format="raw", container_format="bare")["id"]
+    image = images.create(name=unique_name("own"), disk_format="raw", container_format="bare")["id"]
     images.upload(image, data)
     images.update(image, flavour="small")
     assert images.get(image)["status"] == "active"

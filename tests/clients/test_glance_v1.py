@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.clients.driving import Commands, Libraries, Library, Shell
-from tests.harness.clients.zone import DATA, Place, fresh, glance_of, openstack_of
+from tests.harness.clients.zone import DATA, Place, glance_of, openstack_of, unique_name
 
 pytestmark = pytest.mark.slow
 
@@ -36,7 +36,7 @@ def names(glance: Commands, *options: str) -> list[str]:
 def test_an_image_is_created_from_a_file_and_shown_by_number_and_by_name(
     glance: Commands, data: Path, tmp_path: Path
 ) -> None:
-    name = fresh("v1")
+    name = unique_name("v1")
     made = glance("image-create", "--name", name, *FORMATS, "--file", str(data), "--property", "os_distro=x").properties
     assert (made["status"], made["size"], made["is_public"]) == ("active", str(len(DATA)), "False")
     assert made["checksum"] == hashlib.md5(DATA).hexdigest()
@@ -48,7 +48,7 @@ def test_an_image_is_created_from_a_file_and_shown_by_number_and_by_name(
 
 
 def test_it_is_the_same_image_in_the_second_version(glance: Commands, library: Library, data: Path) -> None:
-    number = create(glance, fresh("both"), "--file", str(data), "--property", "flavour=small")
+    number = create(glance, unique_name("both"), "--file", str(data), "--property", "flavour=small")
     uuid = glance("image-show", number).properties["Property 'os_glance_uuid'"]
     image = library.images.get(uuid)
     assert (image["flavour"], image["visibility"]) == ("small", "shared")
@@ -59,9 +59,9 @@ def test_it_is_the_same_image_in_the_second_version(glance: Commands, library: L
 
 
 def test_data_comes_from_standard_input_and_later(glance: Commands, data: Path) -> None:
-    image = glance("image-create", "--name", fresh("stdin"), *FORMATS, stdin=data).properties
+    image = glance("image-create", "--name", unique_name("stdin"), *FORMATS, stdin=data).properties
     assert image["size"] == str(len(DATA))
-    number = create(glance, fresh("queued"))
+    number = create(glance, unique_name("queued"))
     assert glance("image-show", number).properties["status"] == "queued"
     assert glance("image-update", number, "--file", str(data)).properties["status"] == "active"
     output = glance.refused("image-update", number, "--file", str(data))
@@ -69,7 +69,7 @@ def test_data_comes_from_standard_input_and_later(glance: Commands, data: Path) 
 
 
 def test_properties_stay_unless_they_are_purged(glance: Commands) -> None:
-    number = create(glance, fresh("properties"), "--property", "a=1", "--property", "b=2")
+    number = create(glance, unique_name("properties"), "--property", "a=1", "--property", "b=2")
     kept = glance("image-update", number, "--property", "a=3", "--min-ram", "64").properties
     assert (kept["Property 'a'"], kept["Property 'b'"], kept["min_ram"]) == ("3", "2", "64")
     purged = glance("image-update", number, "--property", "a=4", "--purge-props").properties
@@ -78,8 +78,8 @@ def test_properties_stay_unless_they_are_purged(glance: Commands) -> None:
 
 
 def test_lists_are_filtered_sorted_and_paged(glance: Commands, data: Path) -> None:
-    mark = fresh("mark")
-    one, two, three = fresh("a"), fresh("b"), fresh("c")
+    mark = unique_name("mark")
+    one, two, three = unique_name("a"), unique_name("b"), unique_name("c")
     create(glance, one, "--property", f"set={mark}", "--file", str(data))
     create(glance, two, "--property", f"set={mark}")
     create(glance, three, "--property", f"set={mark}", "--min-disk", "3")
@@ -106,7 +106,7 @@ def test_both_versions_are_discovered_and_the_second_is_chosen(place: Place, she
 def test_numbers_are_listed_by_openstackclient_and_the_sdk(
     glance: Commands, place: Place, shell: Shell, libraries: Libraries, data: Path
 ) -> None:
-    name = fresh("listed")
+    name = unique_name("listed")
     number = create(glance, name, "--file", str(data))
     openstack = openstack_of(place, shell, place.alice, version="1")
     rows = openstack("image", "list", "-f", "json").json
@@ -119,7 +119,7 @@ def test_the_library_of_a_service_finds_updates_and_deletes_by_number(
     place: Place, libraries: Libraries, data: Path
 ) -> None:
     library = libraries.glanceclient(place.url, place.alice.token, version="1")
-    made = library.images.create(name=fresh("library"), disk_format="raw", container_format="bare", data=data)
+    made = library.images.create(name=unique_name("library"), disk_format="raw", container_format="bare", data=data)
     assert isinstance(made["id"], int) or made["id"].isdigit()
     assert library.images.data(made["id"]) == DATA
     assert library.images.update(made["id"], min_ram=32)["min_ram"] == 32

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.clients.driving import Commands, Shell
-from tests.harness.clients.zone import DATA, Place, fresh, glance_of, soon
+from tests.harness.clients.zone import DATA, Place, glance_of, soon, unique_name
 
 pytestmark = pytest.mark.slow
 
@@ -28,7 +28,7 @@ def names(glance: Commands, *options: str) -> list[str]:
 def test_an_image_is_created_with_its_data_from_a_file_and_comes_back_byte_for_byte(
     glance: Commands, data: Path, tmp_path: Path
 ) -> None:
-    made = glance("image-create", "--name", fresh("file"), *FORMATS, "--file", str(data)).properties
+    made = glance("image-create", "--name", unique_name("file"), *FORMATS, "--file", str(data)).properties
     assert (made["status"], made["size"], made["visibility"]) == ("active", str(len(DATA)), "shared")
     assert made["checksum"] == hashlib.md5(DATA).hexdigest()
     assert made["os_hash_value"] == hashlib.sha512(DATA).hexdigest()
@@ -38,15 +38,15 @@ def test_an_image_is_created_with_its_data_from_a_file_and_comes_back_byte_for_b
 
 
 def test_data_comes_from_standard_input_as_well(glance: Commands, data: Path, tmp_path: Path) -> None:
-    image = glance("image-create", "--name", fresh("stdin"), *FORMATS, stdin=data).properties
+    image = glance("image-create", "--name", unique_name("stdin"), *FORMATS, stdin=data).properties
     assert image["size"] == str(len(DATA))
-    empty = create(glance, fresh("stdin"))
+    empty = create(glance, unique_name("stdin"))
     glance("image-upload", empty, stdin=data)
     assert glance("image-show", empty).properties["checksum"] == hashlib.md5(DATA).hexdigest()
 
 
 def test_a_queued_image_takes_its_data_once(glance: Commands, data: Path) -> None:
-    image = create(glance, fresh("queued"))
+    image = create(glance, unique_name("queued"))
     assert glance("image-show", image).properties["status"] == "queued"
     glance("image-upload", image, "--file", str(data), "--size", str(len(DATA)))
     assert glance("image-show", image).properties["status"] == "active"
@@ -55,9 +55,9 @@ def test_a_queued_image_takes_its_data_once(glance: Commands, data: Path) -> Non
 
 
 def test_an_image_is_updated_with_attributes_and_properties(glance: Commands) -> None:
-    name = fresh("update")
+    name = unique_name("update")
     image = create(glance, name, "--property", "os_distro=debian", "--property", "flavour=small")
-    new = fresh("updated")
+    new = unique_name("updated")
     shown = glance(
         "image-update", image, "--name", new, "--min-ram", "512", "--protected", "True", "--hidden", "True",
         "--property", "os_distro=fedora", "--remove-property", "flavour",
@@ -70,8 +70,8 @@ def test_an_image_is_updated_with_attributes_and_properties(glance: Commands) ->
 
 
 def test_lists_are_filtered(glance: Commands, data: Path, place: Place) -> None:
-    mark = fresh("mark")
-    one, two = fresh("one"), fresh("two")
+    mark = unique_name("mark")
+    one, two = unique_name("one"), unique_name("two")
     first = create(glance, one, "--property", f"set={mark}", "--tags", "red", "blue", "--file", str(data))
     create(glance, two, "--property", f"set={mark}", "--tags", "red", "--visibility", "private")
     ours = ("--property-filter", f"set={mark}")
@@ -94,8 +94,8 @@ def test_lists_are_filtered(glance: Commands, data: Path, place: Place) -> None:
 
 
 def test_pages_follow_each_other_in_the_order_that_was_asked_for(glance: Commands) -> None:
-    mark = fresh("mark")
-    made = [fresh(letter) for letter in "abcde"]
+    mark = unique_name("mark")
+    made = [unique_name(letter) for letter in "abcde"]
     for name in made:
         create(glance, name, "--property", f"set={mark}")
     ours = ("--property-filter", f"set={mark}")

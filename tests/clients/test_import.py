@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.harness.clients.driving import Commands
-from tests.harness.clients.zone import DATA, Place, fresh, soon
+from tests.harness.clients.zone import DATA, Place, soon, unique_name
 
 pytestmark = pytest.mark.slow
 
@@ -21,7 +21,7 @@ SHA512 = hashlib.sha512(DATA).hexdigest()
 
 
 def create(glance: Commands, name: str, *options: str) -> str:
-    return glance("image-create", "--name", fresh(name), *FORMATS, *options).properties["id"]
+    return glance("image-create", "--name", unique_name(name), *FORMATS, *options).properties["id"]
 
 
 def shown(place: Place, image: str) -> dict[str, Any]:
@@ -48,10 +48,12 @@ def test_staged_data_is_imported(glance: Commands, place: Place, data: Path) -> 
 
 
 def test_an_image_is_created_via_import(glance: Commands, place: Place, data: Path, source: str) -> None:
-    staged = glance("image-create-via-import", "--name", fresh("via"), *FORMATS, "--file", str(data)).properties["id"]
+    staged = glance("image-create-via-import", "--name", unique_name("via"), *FORMATS, "--file", str(data)).properties[
+        "id"
+    ]
     becomes_active(place, staged)
     from_web = ("--import-method", "web-download", "--uri", f"{source}/image")
-    fetched = glance("image-create-via-import", "--name", fresh("via"), *FORMATS, *from_web).properties["id"]
+    fetched = glance("image-create-via-import", "--name", unique_name("via"), *FORMATS, *from_web).properties["id"]
     becomes_active(place, fetched)
 
 
@@ -73,13 +75,13 @@ def test_a_failed_import_is_reported_and_can_be_repeated(glance: Commands, place
 
 
 def test_openstackclient_stages_and_imports(openstack: Commands, place: Place, data: Path, source: str) -> None:
-    made = [openstack("image", "create", *FORMATS, "-f", "json", fresh("osc")).json["id"] for _ in range(2)]
+    made = [openstack("image", "create", *FORMATS, "-f", "json", unique_name("osc")).json["id"] for _ in range(2)]
     openstack("image", "stage", "--file", str(data), made[0])
     openstack("image", "import", "--method", "glance-direct", made[0])
     openstack("image", "import", "--method", "web-download", "--uri", f"{source}/image", made[1])
     for image in made:
         becomes_active(place, image)
-    name = fresh("osc")
+    name = unique_name("osc")
     openstack("image", "create", *FORMATS, "--import", "--file", str(data), name)
     becomes_active(place, openstack("image", "show", "-f", "json", name).json["id"])
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.harness.clients.driving import Library
-from tests.harness.clients.zone import DATA, Place, fresh, soon
+from tests.harness.clients.zone import DATA, Place, soon, unique_name
 
 pytestmark = pytest.mark.slow
 
@@ -29,7 +29,7 @@ SIGNED = {
 
 def image_with_data(library: Library, data: Path, name: str, **properties: Any) -> dict[str, Any]:
     image = library.images.create(
-        name=fresh(name), disk_format="raw", container_format="bare", visibility="private", **properties
+        name=unique_name(name), disk_format="raw", container_format="bare", visibility="private", **properties
     )
     library.images.upload(image["id"], data)
     made: dict[str, Any] = library.images.get(image["id"])
@@ -58,7 +58,7 @@ def test_an_instance_is_booted_from_an_image_and_snapshotted(place: Place, libra
         "boot_roles": "member,reader",
     }  # fmt: skip
     made = library.images.create(
-        name=fresh("snapshot"), disk_format="raw", container_format="bare", visibility="private",
+        name=unique_name("snapshot"), disk_format="raw", container_format="bare", visibility="private",
         min_ram=base["min_ram"], **inherited(place, base), **nova,
     )  # fmt: skip
     assert made["status"] == "queued"
@@ -76,7 +76,7 @@ def test_an_instance_is_booted_from_an_image_and_snapshotted(place: Place, libra
 def test_a_volume_is_uploaded_to_an_image(library: Library, data: Path) -> None:
     # Cinder creates the image, returns its ID to the user, and uploads once it has read the volume.
     image = library.images.create(
-        name=fresh("volume"), disk_format="raw", container_format="bare", visibility="private", **SIGNED
+        name=unique_name("volume"), disk_format="raw", container_format="bare", visibility="private", **SIGNED
     )
     changed = library.images.update(image["id"], cinder_encryption_key_id=SIGNED["cinder_encryption_key_id"])
     assert changed["status"] == "queued"

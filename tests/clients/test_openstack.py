@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.harness.clients.driving import Commands, Shell
-from tests.harness.clients.zone import DATA, Place, fresh, openstack_of
+from tests.harness.clients.zone import DATA, Place, openstack_of, unique_name
 
 pytestmark = pytest.mark.slow
 
@@ -32,7 +32,7 @@ def names(openstack: Commands, *options: str) -> list[str]:
 def test_an_image_is_created_from_a_file_found_by_name_and_by_id_and_saved(
     openstack: Commands, data: Path, tmp_path: Path
 ) -> None:
-    name = fresh("file")
+    name = unique_name("file")
     made = create(openstack, name, "--file", str(data), "--property", "os_distro=debian", "--tag", "golden")
     by_name = show(openstack, name)
     assert by_name == show(openstack, made["id"])
@@ -47,7 +47,7 @@ def test_an_image_is_created_from_a_file_found_by_name_and_by_id_and_saved(
 
 
 def test_an_image_is_changed_by_name_and_its_properties_and_tags_taken_off(openstack: Commands) -> None:
-    name = fresh("set")
+    name = unique_name("set")
     create(openstack, name, "--property", "flavour=small", "--tag", "old")
     changes = ("--min-ram", "256", "--min-disk", "2", "--os-distro", "fedora", "--property", "hw_disk_bus=scsi")
     openstack("image", "set", *changes, "--tag", "new", "--protected", name)
@@ -60,13 +60,13 @@ def test_an_image_is_changed_by_name_and_its_properties_and_tags_taken_off(opens
     image = show(openstack, name)
     assert "flavour" not in image["properties"]
     assert image["tags"] == ["new"]
-    renamed = fresh("renamed")
+    renamed = unique_name("renamed")
     openstack("image", "set", "--name", renamed, "--unprotected", "--private", name)
     assert show(openstack, renamed)["visibility"] == "private"
 
 
 def test_a_hidden_image_is_found_by_its_name_and_listed_only_when_asked_for(openstack: Commands) -> None:
-    name = fresh("hidden")
+    name = unique_name("hidden")
     create(openstack, name)
     openstack("image", "set", "--hidden", name)
     assert name not in names(openstack)
@@ -77,7 +77,7 @@ def test_a_hidden_image_is_found_by_its_name_and_listed_only_when_asked_for(open
 def test_an_image_is_shared_accepted_and_taken_back(
     openstack: Commands, place: Place, shell: Shell, identity: str, data: Path, tmp_path: Path
 ) -> None:
-    bob, name = openstack_of(place, shell, place.bob, OS_IDENTITY_ENDPOINT_OVERRIDE=identity), fresh("shared")
+    bob, name = openstack_of(place, shell, place.bob, OS_IDENTITY_ENDPOINT_OVERRIDE=identity), unique_name("shared")
     image = create(openstack, name, "--file", str(data))["id"]
     openstack("image", "add", "project", name, "other")
     rows = openstack("image", "member", "list", image, "-f", "json").json
@@ -95,7 +95,7 @@ def test_an_image_is_deactivated_and_activated_by_an_administrator(
     openstack: Commands, place: Place, shell: Shell, data: Path, tmp_path: Path
 ) -> None:
     root = openstack_of(place, shell, place.root)
-    image = create(openstack, fresh("deactivated"), "--file", str(data))["id"]
+    image = create(openstack, unique_name("deactivated"), "--file", str(data))["id"]
     root("image", "set", "--deactivate", image)
     assert show(openstack, image)["status"] == "deactivated"
     openstack.refused("image", "save", "--file", str(tmp_path / "copy"), image)
@@ -104,7 +104,7 @@ def test_an_image_is_deactivated_and_activated_by_an_administrator(
 
 
 def test_images_are_deleted_by_name_together(openstack: Commands) -> None:
-    made = [fresh("delete"), fresh("delete")]
+    made = [unique_name("delete"), unique_name("delete")]
     for name in made:
         create(openstack, name)
     openstack("image", "delete", *made)
@@ -128,7 +128,9 @@ def test_metadata_definitions_are_always_read_and_changed_while_the_registry_is_
         return who("image", "metadef", *words, "-f", "json").json
 
     if place.cut_off:
-        assert "can be read but not changed" in root.refused("image", "metadef", "namespace", "create", fresh("n"))
+        assert "can be read but not changed" in root.refused(
+            "image", "metadef", "namespace", "create", unique_name("n")
+        )
     else:
         metadef("namespace", "create", "OS::Test", "--public")
         schema = '{"title": "T", "type": "integer"}'

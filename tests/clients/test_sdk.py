@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.clients.driving import Library, Refused
-from tests.harness.clients.zone import DATA, fresh
+from tests.harness.clients.zone import DATA, unique_name
 
 pytestmark = pytest.mark.slow
 
@@ -16,7 +16,7 @@ FORMATS = {"disk_format": "raw", "container_format": "bare"}
 
 
 def test_an_image_is_created_shown_changed_and_deleted(sdk: Library, data: Path) -> None:
-    name = fresh("sdk")
+    name = unique_name("sdk")
     made = sdk.image.create_image(name, filename=str(data), os_distro="debian", **FORMATS)
     image = sdk.image.get_image(made["id"])
     assert (image["status"], image["size"], image["hash_algo"]) == ("active", len(DATA), "sha512")
@@ -29,13 +29,13 @@ def test_an_image_is_created_shown_changed_and_deleted(sdk: Library, data: Path)
 
 
 def test_data_that_was_uploaded_before_is_not_uploaded_again(sdk: Library, data: Path) -> None:
-    name = fresh("same")
+    name = unique_name("same")
     first = sdk.image.create_image(name, filename=str(data), validate_checksum=True, **FORMATS)
     assert sdk.image.create_image(name, filename=str(data), validate_checksum=True, **FORMATS)["id"] == first["id"]
 
 
 def test_lists_take_the_operators_of_the_api(sdk: Library) -> None:
-    mark, one, two = fresh("mark"), fresh("one"), fresh("two")
+    mark, one, two = unique_name("mark"), unique_name("one"), unique_name("two")
     for name in (one, two):
         sdk.image.create_image(name, allow_duplicates=True, tags=[mark, name], **FORMATS)
 
@@ -66,6 +66,6 @@ def test_schemas_stores_and_import_methods_are_listed(sdk: Library) -> None:
 
 def test_a_refusal_carries_status_and_sentence(sdk: Library) -> None:
     with pytest.raises(Refused) as refused:
-        sdk.image.create_image(fresh("bad"), allow_duplicates=True, disk_format="floppy", container_format="bare")
+        sdk.image.create_image(unique_name("bad"), allow_duplicates=True, disk_format="floppy", container_format="bare")
     assert refused.value.status == 400
     assert "floppy" in refused.value.message

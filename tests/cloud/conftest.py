@@ -12,7 +12,7 @@ import pytest
 from ops.dev.keystone import Keystone, keystone
 from tests.harness import disk_images
 from tests.harness.clients.cloud import Cloud, zones
-from tests.harness.clients.servers import offering
+from tests.harness.clients.servers import serving_files
 
 
 @pytest.fixture(scope="package")
@@ -33,7 +33,7 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """URL of a web server from which zones may import; it offers /image, a qcow2."""
     offered = tmp_path_factory.mktemp("offered")
     (offered / "image").write_bytes(disk_images.qcow2())
-    with offering(offered) as url:
+    with serving_files(offered) as url:
         yield url
 
 

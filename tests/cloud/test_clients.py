@@ -14,7 +14,7 @@ from ops.dev.keystone import PASSWORD, REGION
 from tests.harness import network
 from tests.harness.clients.cloud import Cloud
 from tests.harness.clients.driving import Commands, Libraries, Library, Shell
-from tests.harness.clients.zone import DATA, fresh, soon
+from tests.harness.clients.zone import DATA, soon, unique_name
 
 pytestmark = pytest.mark.needs("openstack")
 
@@ -87,7 +87,7 @@ def data(tmp_path: Path) -> Path:
 @pytest.mark.parametrize("name", ["alice", "credential"])
 def test_openstack_needs_only_the_name_of_a_cloud(shell: Shell, data: Path, tmp_path: Path, name: str) -> None:
     alice, bob = openstack(shell, name), openstack(shell, "bob")
-    made = alice("image", "create", fresh("by name"), *FORMATS, "--file", str(data), "-f", "json").json
+    made = alice("image", "create", unique_name("by name"), *FORMATS, "--file", str(data), "-f", "json").json
     assert alice("image", "show", made["id"], "-f", "json").json["status"] == "active"
     alice("image", "save", made["id"], "--file", str(tmp_path / "saved"))
     assert (tmp_path / "saved").read_bytes() == DATA
@@ -98,7 +98,7 @@ def test_openstack_needs_only_the_name_of_a_cloud(shell: Shell, data: Path, tmp_
 def test_glance_needs_only_the_login(cloud: Cloud, shell: Shell, data: Path) -> None:
     login = {f"OS_{name.upper()}": value for name, value in password_of(cloud, "alice", "demo").items()}
     glance = Commands(shell, "glance", (), login | {"OS_REGION_NAME": REGION})
-    made = glance("image-create", "--name", fresh("glance"), *FORMATS, "--file", str(data)).properties
+    made = glance("image-create", "--name", unique_name("glance"), *FORMATS, "--file", str(data)).properties
     assert made["status"] == "active"
     assert made["id"] in [row["ID"] for row in glance("image-list").rows]
 
@@ -106,7 +106,7 @@ def test_glance_needs_only_the_login(cloud: Cloud, shell: Shell, data: Path) -> 
 @pytest.mark.release
 def test_a_connection_outlives_revoked_and_expired_tokens(cloud: Cloud, libraries: Libraries) -> None:
     sdk = libraries.cloud("alice")
-    name = fresh("lasting")
+    name = unique_name("lasting")
     image: dict[str, Any] = sdk.image.create_image(name, allow_duplicates=True)
     lasting = sdk.session.get_token()
     # Only one token is short-lived: on a busy machine the others would end before Keystone has checked them.
@@ -134,7 +134,11 @@ def test_a_connection_goes_on_without_keystone(cloud: Cloud, libraries: Librarie
     cloud.keystone.stop()
     try:
         made = sdk.image.create_image(
-            fresh("offline"), filename=str(data), allow_duplicates=True, disk_format="raw", container_format="bare"
+            unique_name("offline"),
+            filename=str(data),
+            allow_duplicates=True,
+            disk_format="raw",
+            container_format="bare",
         )
         assert sdk.image.get_image(made["id"])["status"] == "active"
         assert len(sdk.image.images()) == len(list_before) + 1

@@ -67,7 +67,7 @@ async def test_servers_and_volumes_are_clones_and_outlive_their_images(
         await ams.drained()
         if is_cut_off:
             await cluster.stop("a")
-            await ams.cut_off()
+            await ams.wait_degraded()
         read = count_bytes(ams, monkeypatch)
         first = await to_thread(boot, nova, base)
         assert await to_thread(cinder.volume_from, first, base["id"])

@@ -22,7 +22,7 @@ from ops.dev.keystone import PASSWORD, REGION
 from tests.harness.clients.cloud import Cloud
 from tests.harness.clients.driving import Libraries, Library, Refused
 from tests.harness.clients.nova_and_cinder import ACCOUNT
-from tests.harness.clients.zone import DATA, fresh, soon
+from tests.harness.clients.zone import DATA, soon, unique_name
 
 pytestmark = pytest.mark.needs("openstack")
 
@@ -103,7 +103,7 @@ def data(tmp_path: Path) -> Path:
 
 def snapshot(nova: Library, data: Path, **properties: str) -> str:
     """Snapshot an instance as Nova does: its API creates the image, its compute service adds the data."""
-    made = nova.create({"name": fresh("snapshot"), "is_public": False, "properties": properties})
+    made = nova.create({"name": unique_name("snapshot"), "is_public": False, "properties": properties})
     assert made["status"] == "queued"
     # Nova sends the formats together with the data.
     nova.update(made["id"], {"name": made["name"], "status": "active", **RAW, "properties": properties}, data)
@@ -114,14 +114,14 @@ def snapshot(nova: Library, data: Path, **properties: str) -> str:
 def boot(nova: Library, image: str, directory: Path) -> None:
     """Boot an instance: read the image and write its data to the disk of a hypervisor."""
     assert nova.get(image)["status"] == "active"
-    disk = directory / fresh("instance")
+    disk = directory / unique_name("instance")
     nova.download(image, dest_path=str(disk))
     assert disk.read_bytes() == DATA
 
 
 def test_nova_boots_an_instance_and_snapshots_it(nova: Library, data: Path, tmp_path: Path) -> None:
     base = nova.create(
-        {"name": fresh("base"), "is_public": False, "properties": {"hw_disk_bus": "virtio"}, **RAW}, data
+        {"name": unique_name("base"), "is_public": False, "properties": {"hw_disk_bus": "virtio"}, **RAW}, data
     )
     boot(nova, base["id"], tmp_path)
     instance = str(uuid.uuid4())
@@ -154,7 +154,7 @@ def test_nova_deletes_the_oldest_backups(nova: Library, data: Path) -> None:
 
 def test_nova_has_an_image_copied_to_another_store(cloud: Cloud, services: Services, data: Path) -> None:
     nova = services("nova", "admin", "admin")
-    image = nova.create({"name": fresh("copied"), "is_public": False, "properties": {}, **RAW}, data)["id"]
+    image = nova.create({"name": unique_name("copied"), "is_public": False, "properties": {}, **RAW}, data)["id"]
     nova.copy_image_to_store(image, "ams")
 
     def copied() -> bool:
@@ -167,7 +167,7 @@ def test_nova_has_an_image_copied_to_another_store(cloud: Cloud, services: Servi
 
 def test_cinder_makes_a_volume_from_an_image_and_an_image_from_a_volume(cinder: Library, data: Path) -> None:
     properties = {"cinder_encryption_key_id": str(uuid.uuid4()), "signature_verified": "False"}
-    made = cinder.create({"name": fresh("volume"), "visibility": "private", "properties": properties, **RAW})
+    made = cinder.create({"name": unique_name("volume"), "visibility": "private", "properties": properties, **RAW})
     image = made["id"]
     cinder.update(image, {}, data, store_id=REGION)
     shown = cinder.show(image)
@@ -188,7 +188,7 @@ def test_cinder_makes_a_volume_from_an_image_and_an_image_from_a_volume(cinder: 
 def test_the_retry_of_a_service_after_a_restart_of_the_gateway_is_refused(cloud, services, service, tmp_path):
     """Both go on where they were in the file. A pipe holds them in the middle of it."""
     library, gateway = services(service), f"{REGION}-1"
-    image = library.create({"name": fresh("broken"), "properties": {}, **RAW})["id"]
+    image = library.create({"name": unique_name("broken"), "properties": {}, **RAW})["id"]
     os.mkfifo(disk := tmp_path / "disk")
     with ThreadPoolExecutor() as threads:
         uploading = threads.submit(library.update, image, {}, disk)
@@ -211,7 +211,7 @@ def status_of(cloud, image):
 
 def test_nova_makes_the_empty_snapshot_of_a_volume_backed_server(nova):
     properties = {"image_type": "snapshot", "block_device_mapping": [{"boot_index": 0}], "bdm_v2": True}
-    made = nova.create({"name": fresh("volumes"), "size": 0, "min_disk": 1, "properties": properties})
+    made = nova.create({"name": unique_name("volumes"), "size": 0, "min_disk": 1, "properties": properties})
     assert (made["status"], made["size"]) == ("active", 0)
 
 
@@ -224,7 +224,7 @@ def test_a_snapshot_finishes_after_the_token_of_its_user_has_ended(
         nova = services("nova")
     finally:
         cloud.keystone.restart()
-    made = nova.create({"name": fresh("long"), "is_public": False, "properties": {}, **RAW})
+    made = nova.create({"name": unique_name("long"), "is_public": False, "properties": {}, **RAW})
     token = nova.options["context"]["auth_token"]
     soon(lambda: not cloud.accepts(token), "the token has ended")
     assert nova.update(made["id"], {}, data)["status"] == "active"
@@ -233,7 +233,7 @@ def test_a_snapshot_finishes_after_the_token_of_its_user_has_ended(
 def test_instances_boot_and_are_snapshotted_without_keystone(
     cloud: Cloud, nova: Library, data: Path, tmp_path: Path
 ) -> None:
-    base = nova.create({"name": fresh("base"), "is_public": False, "properties": {}, **RAW}, data)["id"]
+    base = nova.create({"name": unique_name("base"), "is_public": False, "properties": {}, **RAW}, data)["id"]
     cloud.keystone.stop()
     try:
         boot(nova, base, tmp_path)

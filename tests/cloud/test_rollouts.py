@@ -22,7 +22,7 @@ from ops.cloud import machine
 from ops.dev import setup
 from ops.dev.keystone import PASSWORD, PROJECT, USER, keystone
 from tests.harness import image_manager
-from tests.harness.clients.servers import offering
+from tests.harness.clients.servers import serving_files
 from tests.harness.image_manager import DELETE
 from tests.harness.seeds import SEED
 from zonegw.copies.rollouts import GAP_MAX_S
@@ -182,7 +182,7 @@ class BaseImage:
 def site(tmp_path_factory):
     base = tmp_path_factory.mktemp("rollouts")
     (base / "www").mkdir()
-    with keystone(base) as users, offering(base / "www") as web_url, contextlib.ExitStack() as stack:
+    with keystone(base) as users, serving_files(base / "www") as web_url, contextlib.ExitStack() as stack:
         users.add_user("zonegw", "service", "service")
         users.add_user("alice", "demo", "member")
         site = Site(Cluster(base, proxied=True, peers=("a",), gateways={}), users, web_url)

@@ -12,12 +12,12 @@ from tests.formats.zones import DEDUPLICATING, KEEP_S, disk, replicated
 from tests.harness.dedup.backups import objects, quick_and_small, size_of
 from tests.harness.gateway import running
 from tests.harness.registry import until
-from tests.harness.release_archives import each, with_ams
+from tests.harness.release_archives import for_each_release, with_ams
 from zonegw.servers.model.backups import Backup
 
 __all__ = ["quick_and_small"]  # a fixture
 
-pytestmark = each("servers")
+pytestmark = for_each_release("servers")
 
 
 @pytest.fixture(params=["level as stored", pytest.param("level raised", marks=pytest.mark.slow)])

@@ -12,7 +12,7 @@ from tests.formats.freeze import FIRST, unpack
 from tests.formats.site import data_of
 from tests.harness.gateway import running, until
 from tests.harness.group import group
-from tests.harness.release_archives import downloads, each, founder
+from tests.harness.release_archives import downloads, for_each_release, start_first_gateway
 from zonegw.config import gateway
 from zonegw.config.limits import Limits
 from zonegw.database import adoption
@@ -25,7 +25,7 @@ SHOWN = ("kept", "undeleted", "pending")
 ANY_TIME = 0x200000
 
 
-@each("site")
+@for_each_release("site")
 def test_configurations_tokens_and_certificates_are_accepted(archive, tmp_path):
     unpack(archive, tmp_path)
     peer, fra = config.load(tmp_path / "registry/a"), gateway.load(tmp_path / "fra/zonegw.toml")
@@ -44,20 +44,20 @@ def test_configurations_tokens_and_certificates_are_accepted(archive, tmp_path):
 
 
 @pytest.mark.slow
-@each("site")
+@for_each_release("site")
 async def test_a_gateway_serves_its_image_files(archive, tmp_path):
     (unpack(archive, tmp_path) / "fra/data").rename(tmp_path / "data")
     async with running(tmp_path) as zone:
         assert await downloads(zone) == {name: data_of(name) for name in SHOWN}
 
 
-@each("group")
+@for_each_release("group")
 @pytest.mark.slow
 async def test_a_group_goes_on_and_gives_all_files_their_second_copy(archive, tmp_path, monkeypatch):
     monkeypatch.setattr(adoption, "STEP_ROWS", 2)
     unpack(archive, tmp_path / "a")
     async with group(tmp_path, "") as zone:
-        await founder(zone)
+        await start_first_gateway(zone)
         await zone.add("c")
         files = [data_of(name) for name in (*SHOWN, "trashed", "grouped")]
         await until(lambda: all(zone.holders(data) == ["a", "c"] for data in files), "two copies of each file")

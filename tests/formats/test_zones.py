@@ -10,15 +10,15 @@ from tests.formats.freeze import unpack
 from tests.formats.servers import deleted, in_ams
 from tests.formats.site import site, source_of
 from tests.formats.zones import BORROWED, DAYS, KEEP_S, back_up, disk, replicated
-from tests.harness.cli.in_process import command
+from tests.harness.cli.in_process import zonegw_data
 from tests.harness.dedup.backups import quick_and_small, size_of, swept
 from tests.harness.gateway import FORMATS, OCTETS, until
 from tests.harness.group import group
-from tests.harness.release_archives import downloads, each, founder, with_ams
+from tests.harness.release_archives import downloads, for_each_release, start_first_gateway, with_ams
 
 __all__ = ["quick_and_small"]  # a fixture
 
-pytestmark = each("zones")
+pytestmark = for_each_release("zones")
 LIVE = {f"day {day}": disk(day) for day in range(1, DAYS)}
 
 
@@ -26,11 +26,11 @@ LIVE = {f"day {day}": disk(day) for day in range(1, DAYS)}
 @pytest.mark.parametrize(("zone", "days"), [("fra/a", range(1, DAYS)), ("ams", range(DAYS))])
 async def test_backups_are_extracted_from_their_store_alone(archive, tmp_path, zone, days):
     extract = ("extract", "--directory", unpack(archive, tmp_path) / zone / "images")
-    rows = {row["name"]: row for row in (await command(*extract))["images"]}
+    rows = {row["name"]: row for row in (await zonegw_data(*extract))["images"]}
     assert sorted(rows) == [f"day {day}" for day in days]
     for day in days:
         assert rows[f"day {day}"]["sha512"] == hashlib.sha512(disk(day)).hexdigest()
-        await command(*extract, rows[f"day {day}"]["image"], "--output", tmp_path / str(day))
+        await zonegw_data(*extract, rows[f"day {day}"]["image"], "--output", tmp_path / str(day))
         assert (tmp_path / str(day)).read_bytes() == disk(day)
 
 
@@ -53,7 +53,7 @@ async def test_the_next_backup_builds_on_the_stored_ones_in_both_zones_and_borro
         with_ams(archive, tmp_path) as (cluster, client, ams),
         group(tmp_path / "fra", "", registry=cluster, more=zones.OF_FRA) as fra,
     ):
-        await founder(fra)
+        await start_first_gateway(fra)
         await fra.add("c")
         assert await downloads(fra["c"]) == LIVE | {"borrowed": BORROWED}
         await until(lambda: all(fra.gateway(name).stores.deduplicates("default") for name in "ac"), "known releases")

@@ -45,7 +45,7 @@ class Edge:
             await until(lambda: position(self.ams) >= position(self.fra), "the changes to reach the edge")
 
     @contextlib.asynccontextmanager
-    async def away(self):
+    async def disconnected(self):
         """Partition the edge from the registry during the block, and let it catch up afterwards."""
         await self.ams.uplink.disable()
         self.is_away = True

@@ -23,7 +23,7 @@ def issue(authority: Authority, directory: Path, subject: Subject) -> TlsFiles:
     return certificates.issue(authority, subject, directory / subject.name / "tls")
 
 
-async def greet(server: ssl.SSLContext, client: ssl.SSLContext) -> tuple[Subject | None, Subject | None]:
+async def handshake(server: ssl.SSLContext, client: ssl.SSLContext) -> tuple[Subject | None, Subject | None]:
     """(who the server sees, who the client sees) after one byte each way."""
     seen: asyncio.Future[Subject | None] = asyncio.get_running_loop().create_future()
 

@@ -180,7 +180,7 @@ class Zone:
         for runner in self.gateway.listeners.runners:
             await runner.cleanup()
 
-    async def cut_off(self) -> None:
+    async def wait_degraded(self) -> None:
         """Wait until the gateway has noticed that it cannot reach the registry."""
         await until(lambda: self.gateway.status.state == "degraded", "the link to count as down")
 

@@ -73,7 +73,7 @@ class Group:
         more = f"{self._options.get('more', '')}\n{table}{self._rules}\n[group.timing]\n{_STEADY}"
         return settings(own, **self._options | {"more": more})
 
-    async def found(self, name: str) -> None:
+    async def bootstrap(self, name: str) -> None:
         """Start the first gateway. Without a registry, a new one has the image numbers up to 1000."""
         chosen = self.configure(name)
         if "registry" not in self._options and not chosen.data_dir.exists():
@@ -127,7 +127,7 @@ class Group:
         if peer.failed.done():  # as a process, it would have ended
             peer.failed.result()
 
-    async def away(self, name: str) -> None:
+    async def stop_and_wait(self, name: str) -> None:
         """Stop a gateway, and wait until the others have noticed."""
         await self.stop(name)
         await until(lambda: all(name not in self.gateway(other).peers.linked() for other in self.gateways), "its end")
@@ -208,7 +208,7 @@ async def group(directory: Path, names: str = "abc", *, rules: str = "", **optio
         zone = Group(directory, http, rules, options)
         try:
             for name in names:
-                await (zone.add(name) if zone.running else zone.found(name))
+                await (zone.add(name) if zone.running else zone.bootstrap(name))
             yield zone
         finally:
             for name in reversed(list(zone.running)):

@@ -25,12 +25,12 @@ async def retry(zone: Zone, position: int, **body: Any) -> Any:
     return done
 
 
-def places(zone: Zone) -> list[tuple[int, int | None]]:
+def parked_positions(zone: Zone) -> list[tuple[int, int | None]]:
     """(position, behind) of every parked write."""
     return [(row["write"]["position"], row["behind"]) for row in zone.parked()]
 
 
-async def taken(cluster: Registry, directory: Path, **settings: Any) -> dict[str, Any]:
+async def create_with_taken_uuid(cluster: Registry, directory: Path, **settings: Any) -> dict[str, Any]:
     """An image with data, members and tags that was created offline, and whose UUID another image got."""
     async with running(directory, registry=cluster, **settings) as zone:
         await zone.drained()

@@ -168,7 +168,7 @@ class GroupZone(SingleZone):
         self.group = Group(
             self.directory, self._http, "copies = 3\ncopies_min = 1\ndrain_max_s = 0.1", await self._options()
         )
-        await self.group.found("a")
+        await self.group.bootstrap("a")
         await self._add_others()
 
     async def _add_others(self):
@@ -203,7 +203,7 @@ class GroupZone(SingleZone):
         for lost in "bc":
             shutil.rmtree(self.directory / lost)
         if name is None:
-            await self.group.found("a")
+            await self.group.bootstrap("a")
         else:
             await self.group.command("a", "recover", "--yes")
             await self.group.start("a")
@@ -211,7 +211,7 @@ class GroupZone(SingleZone):
         await self._add_others()
 
     async def rejoin(self, name):
-        await self.group.away(name)
+        await self.group.stop_and_wait(name)
         await self.group.elect()
         self.group.wipe(name)
         await self.group.command(name, "rejoin")

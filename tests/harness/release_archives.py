@@ -12,7 +12,7 @@ from tests.harness.gateway import running
 from tests.harness.registry import registry
 
 
-def each(name):
+def for_each_release(name):
     return pytest.mark.parametrize("archive", sorted(HERE.glob(f"*/{name}.tar.xz")), ids=lambda file: file.parent.name)
 
 
@@ -20,7 +20,7 @@ async def downloads(zone):
     return {image["name"]: await zone.data(image) for image in await zone.all_pages("")}
 
 
-async def founder(zone):
+async def start_first_gateway(zone):
     """Start the stored gateway `a` of a group, with new certificates and addresses."""
     authority, own = certificates.create_authority("valid today"), zone.directory / "a/group"
     certificates.issue(authority, certificates.Subject("a", "peer"), zone.directory / "tls")

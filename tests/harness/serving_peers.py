@@ -30,7 +30,7 @@ def client(directory: Path, **options: Any) -> Client:
     return Client(list(settings.api_peers.values()), ssl=api_client_context(files), learnt=learnt, **options)
 
 
-async def answers(directory: Path) -> dict[str, dict[str, Any]]:
+async def peer_statuses(directory: Path) -> dict[str, dict[str, Any]]:
     """Status of the peers that respond, by name."""
     async with client(directory) as registry:
         statuses = await registry.peer_status(ANSWER_S)
@@ -43,7 +43,7 @@ def wait_until_ready(directory: Path, names: str) -> dict[str, dict[str, Any]]:
     deadline = time.monotonic() + READY_S
     with ThreadPoolExecutor(1) as own_loop:
         while True:
-            found = own_loop.submit(asyncio.run, answers(directory)).result()
+            found = own_loop.submit(asyncio.run, peer_statuses(directory)).result()
             if set(found) >= set(names) and all(_is_ready(found[name]) for name in names):
                 return found
             assert time.monotonic() < deadline, f"not ready: {found}"

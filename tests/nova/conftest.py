@@ -5,7 +5,7 @@ import pytest
 from ops.cloud import opening
 from ops.cloud.cloud import HOME, Plan
 from ops.cloud.user import User
-from tests.harness.nova.operators import empty
+from tests.harness.nova.operators import delete_all_servers
 from tests.nova.projects import tenants
 
 
@@ -33,4 +33,4 @@ def users(cloud):
     members = tenants(cloud)
     yield members
     for member in members:
-        empty(member.operator)
+        delete_all_servers(member.operator)

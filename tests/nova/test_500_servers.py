@@ -8,7 +8,7 @@ import pytest
 from ops.cloud.cloud import HOME, OTHER, Plan
 from ops.cloud.user import User, until
 from tests.harness.nova.marks import NEEDS, TIMEOUT_S
-from tests.harness.nova.operators import ALL, Operator, empty, quiet, request, watched
+from tests.harness.nova.operators import ALL, Operator, delete_all_servers, request, run_watched, wait_for_idle_servers
 from tests.harness.seeds import SEED
 
 pytestmark = [NEEDS, pytest.mark.timeout(5 * TIMEOUT_S), pytest.mark.release]
@@ -36,7 +36,7 @@ def test_500_servers_get_one_backup_and_come_back_once_despite_kills_at_linear_c
             asked = request(user, name=f"{name}-{batch}", min_count=AT_ONCE, max_count=AT_ONCE)
             user.ask(f"{user.nova.url}/servers", {"server": asked})
             until("the builds", lambda: not home.ask(f"{home.nova.url}/servers{ALL}&status=BUILD&limit=1")["servers"])
-    servers = {one["id"]: one["name"] for one in quiet(home) if one["status"] == "ACTIVE"}
+    servers = {one["id"]: one["name"] for one in wait_for_idle_servers(home) if one["status"] == "ACTIVE"}
     assert len(servers) == sum(SERVERS.values())
 
     def check_linear(what, few, many):
@@ -46,14 +46,16 @@ def test_500_servers_get_one_backup_and_come_back_once_despite_kills_at_linear_c
 
     def through_kills(operator, line):
         kills = 0
-        while not watched(operator, line, draw.randint(1, len(servers) // 2)):
+        while not run_watched(operator, line, draw.randint(1, len(servers) // 2)):
             kills += 1
         print(f"{line}: {kills} kills")
         assert kills >= 5, "a run reaches a sixth of the servers at most"
 
-    check_linear("backup", *(watched(home, f"backup --per-host 8 --project {home.project(user)}") for user in SERVERS))
+    check_linear(
+        "backup", *(run_watched(home, f"backup --per-host 8 --project {home.project(user)}") for user in SERVERS)
+    )
     through_kills(home, "backup --type killed --per-host 8")
-    quiet(home)
+    wait_for_idle_servers(home)
     second = [one for one in home.all_backups() if one["backup_type"] == "killed"]
     assert Counter(one["instance_uuid"] for one in second) == Counter(servers.keys())
     assert {one["status"] for one in second} == {"active"}
@@ -64,8 +66,8 @@ def test_500_servers_get_one_backup_and_come_back_once_despite_kills_at_linear_c
     until("all backups in the other zone", lambda: len(other.all_backups()) == 2 * len(servers))
     other.wait_safe(len(servers))
     some = list(servers)
-    check_linear("restore", *(watched(other, f"{RESTORE} {' '.join(part)}") for part in (some[:20], some[20:100])))
-    empty(other)
+    check_linear("restore", *(run_watched(other, f"{RESTORE} {' '.join(part)}") for part in (some[:20], some[20:100])))
+    delete_all_servers(other)
     through_kills(other, RESTORE)
-    found = sorted((one["name"], one["status"], one["tags"]) for one in quiet(other))
+    found = sorted((one["name"], one["status"], one["tags"]) for one in wait_for_idle_servers(other))
     assert found == sorted((name, "ACTIVE", [f"restored-from:{old}"]) for old, name in servers.items())

@@ -15,7 +15,17 @@ from ops.cloud import machine
 from ops.cloud.cloud import HOME, OTHER, Plan
 from ops.cloud.user import User, until
 from tests.harness.nova.marks import NEEDS, TIMEOUT_S
-from tests.harness.nova.operators import Operator, act, create, delete, edit, empty, quiet, settled, watched
+from tests.harness.nova.operators import (
+    Operator,
+    act,
+    create,
+    delete,
+    delete_all_servers,
+    edit,
+    run_watched,
+    settled,
+    wait_for_idle_servers,
+)
 from tests.nova.projects import Tenant
 
 pytestmark = [NEEDS, pytest.mark.timeout(TIMEOUT_S), pytest.mark.release]
@@ -50,7 +60,7 @@ def other(cloud):
     for user in USERS:
         operator.set_quota(user, -1)
     yield operator
-    empty(operator)
+    delete_all_servers(operator)
 
 
 def backups_by_server(operator):
@@ -68,9 +78,9 @@ def test_a_kill_at_each_point_and_a_repetition_give_one_backup_and_one_server(ho
     home.zonegw_server("backup")
     for point in count(1):
         line = f"backup --type point-{point}"
-        has_ended = watched(home, line, point)
+        has_ended = run_watched(home, line, point)
         assert home.results(line)["web"] in ("backed up", "up to date")
-        quiet(home)
+        wait_for_idle_servers(home)
         assert [one["status"] for one in home.all_backups() if one["backup_type"] == f"point-{point}"] == ["active"]
         if has_ended:
             break
@@ -79,29 +89,31 @@ def test_a_kill_at_each_point_and_a_repetition_give_one_backup_and_one_server(ho
     rotating = "backup --keep 1"
     for point in (4, 5, 6):  # of the delete, after the first findings
         newest = home.outcomes("backup --min-age 0")["web"]["backup"]
-        assert watched(home, rotating, point) is None
+        assert run_watched(home, rotating, point) is None
         assert home.results(rotating) == {"web": "up to date"}
         assert [one["id"] for one in home.all_backups() if one["backup_type"] == "scheduled"] == [newest]
 
     other.wait_safe(1)
     other.zonegw_server(f"{RESTORE} web")  # for the user's role
     for point in count(1):
-        empty(other)
-        has_ended = watched(other, f"{RESTORE} web", point)
+        delete_all_servers(other)
+        has_ended = run_watched(other, f"{RESTORE} web", point)
         assert other.results(f"{RESTORE} web")["web"] in ("restored", "there already")
-        assert [(one["status"], one["tags"]) for one in quiet(other)] == [("SHUTOFF", [f"restored-from:{server}"])]
+        assert [(one["status"], one["tags"]) for one in wait_for_idle_servers(other)] == [
+            ("SHUTOFF", [f"restored-from:{server}"])
+        ]
         if has_ended:
             break
     assert point == 10, "the create, the stop and the removal of the tag"
 
-    empty(other)
+    delete_all_servers(other)
     env = machine.variables() | other.variables()
     runs = [subprocess.Popen(other.server_command(f"{RESTORE} web"), env=env, cwd=ROOT) for _ in range(3)]
     assert 0 in [run.wait() for run in runs]
-    assert len(quiet(other)) == 1, "after three runs at once"
+    assert len(wait_for_idle_servers(other)) == 1, "after three runs at once"
 
-    empty(other)
-    assert watched(other, f"restore --from {HOME} --drill --expect FAKE {server}", 3) is None
+    delete_all_servers(other)
+    assert run_watched(other, f"restore --from {HOME} --drill --expect FAKE {server}", 3) is None
     drilled = other.outcomes(f"restore --from {HOME} --drill --expect FAKE {server}")
     assert {name: one["result"] for name, one in drilled.items()} == {
         "web": "passed",
@@ -114,7 +126,7 @@ def test_failures_and_quotas_stop_no_other_server_and_rotate_no_good_backup_away
     bob = User(cloud, HOME, "bob")
     ids = {name: create(alice, name) for name in ("good", "no-snapshot")} | {name: create(bob, name) for name in "ab"}
     ids["no-spawn"] = create(alice, "no-spawn", metadata={"fail": f"spawn on {OTHER}-host"})
-    quiet(home)
+    wait_for_idle_servers(home)
     by_hand = alice.back_up("good", "by-hand")["id"]
     assert home.results("backup --type daily --keep 1") == dict.fromkeys(ids, "backed up")
     first = backups_by_server(home)
@@ -145,7 +157,7 @@ def test_failures_and_quotas_stop_no_other_server_and_rotate_no_good_backup_away
 
     other.set_quota("bob", 2)
     other.zonegw_server(f"{RESTORE} {named}", 1)
-    assert sorted((one["name"], one["status"]) for one in quiet(other)) == sorted(
+    assert sorted((one["name"], one["status"]) for one in wait_for_idle_servers(other)) == sorted(
         (name, "ERROR" if name == "no-spawn" else "ACTIVE") for name in ids
     )
 
@@ -161,7 +173,7 @@ def test_failures_and_quotas_stop_no_other_server_and_rotate_no_good_backup_away
     cloud.wait_state(OTHER, "online")
 
     # The first night's backup is a kept copy now.
-    empty(other)
+    delete_all_servers(other)
     (kept,) = first[ids["a"]]
     earlier = other.outcomes(f"{RESTORE} --at {kept['created_at']} {ids['a']}")
     assert earlier["a"]["backup"] == other.all_servers()[0]["image"]["id"] == kept["id"]
@@ -171,7 +183,7 @@ def test_a_server_that_is_deleted_during_the_run_is_named_and_never_restored(hom
     ids = {
         name: create(alice, name, tags=["nightly"] * (name != "untagged")) for name in ("gone", "untagged", "a", "b")
     }
-    quiet(home)
+    wait_for_idle_servers(home)
     assert set(home.results("backup --tag nightly")) == {"gone", "a", "b"}
     home.zonegw_server("backup --min-age 0 gone")
     command = home.server_command("backup --tag nightly --min-age 0 --parallel 1 --json")
@@ -191,10 +203,10 @@ def test_a_server_that_is_deleted_during_the_run_is_named_and_never_restored(hom
 
 def test_an_edited_description_gains_no_rights_and_an_old_backup_gets_a_flavor_that_fits(cloud, home, other, alice):
     ids = {name: create(alice, name) for name in ("flavor", "network", "mapped", "project", "old")}
-    quiet(home)
+    wait_for_idle_servers(home)
     images = {name: one["backup"] for name, one in home.outcomes("backup flavor network mapped project").items()}
     home.begin_backup(ids["old"], "by-admin")
-    quiet(home)
+    wait_for_idle_servers(home)
     other.add_flavor("bobs", 128, "bob")
     Tenant(cloud, OTHER, "bob").network("secret", "10.9.0.0/24")
     edit(alice, images["flavor"], server_0='{"flavor":["bobs",1,128,1]}')
@@ -214,7 +226,7 @@ def test_an_edited_description_gains_no_rights_and_an_old_backup_gets_a_flavor_t
     restored = other.outcomes(f"{RESTORE} --admin-project {home.keystone.project_id} {' '.join(ids.values())}", 1)
     assert restored["flavor"]["reason"].startswith("missing: flavor 'bobs'")
     assert restored["network"]["reason"] == "missing: shared network 'secret'"
-    found = {one["name"]: one["tenant_id"] for one in quiet(other)}
+    found = {one["name"]: one["tenant_id"] for one in wait_for_idle_servers(other)}
     assert found == dict.fromkeys(("mapped", "project", old := f"restored-{ids['old']}"), other.project("alice"))
     assert (restored[old]["flavor"], "no backup describes it" in restored[old]["notes"][0]) == ("tiny", True)
     assert "no administrator" in alice.zonegw_server("backup", 2)

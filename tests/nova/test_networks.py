@@ -17,7 +17,7 @@ from ops.cloud import machine
 from ops.cloud.cloud import HOME, OTHER, Plan
 from ops.cloud.user import until
 from tests.harness.nova.marks import MARKS
-from tests.harness.nova.operators import act, delete, edit, settled, watched
+from tests.harness.nova.operators import act, delete, edit, run_watched, settled
 from tests.harness.seeds import SEED
 from tests.nova.projects import assert_equal, differences, tenants
 
@@ -300,7 +300,7 @@ def test_a_kill_at_each_request_leaves_no_duplicate_and_no_stray_port(cloud, tmp
     """Each run is killed at its first new write. A kill before a request equals one after the previous write."""
     home, other = with_a_server_in_a_shared_network(cloud)
     line = f"{WHOLE} --parallel 1 --project {other.project}"
-    kills = next(kills for kills in range(80) if watched(other.operator, line, f"{point}:{tmp_path / 'requests'}"))
+    kills = next(kills for kills in range(80) if run_watched(other.operator, line, f"{point}:{tmp_path / 'requests'}"))
     print(f"{kills} kills")
     assert kills >= 30
     assert_restored_once(home, other)

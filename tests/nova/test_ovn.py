@@ -6,7 +6,7 @@ import pytest
 
 from ops.cloud.cloud import HOME, OTHER, Plan
 from tests.harness.nova.marks import MARKS
-from tests.harness.nova.operators import settled, watched
+from tests.harness.nova.operators import run_watched, settled
 from tests.nova.projects import tenants
 
 pytestmark = [*MARKS, pytest.mark.needs("ovn"), pytest.mark.release]
@@ -125,7 +125,7 @@ def test_a_failover_pair_keeps_its_address_pairs_and_its_virtual_port_after_a_ki
     home.back_up_to(other)
 
     line = f"{RESTORE} --parallel 1 --project {other.project}"
-    kills = next(kills for kills in range(40) if watched(other.operator, line, f"3:{tmp_path / 'requests'}"))
+    kills = next(kills for kills in range(40) if run_watched(other.operator, line, f"3:{tmp_path / 'requests'}"))
 
     assert kills >= 7
     ovn = cloud.ovns[OTHER]

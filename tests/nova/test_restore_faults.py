@@ -19,7 +19,7 @@ from ops.cloud.opening import IMAGE
 from ops.cloud.user import until
 from tests.harness.nova.faults import halted
 from tests.harness.nova.marks import MARKS
-from tests.harness.nova.operators import Operator, delete, edit, watched
+from tests.harness.nova.operators import Operator, delete, edit, run_watched
 from tests.nova import volumes
 from tests.nova.projects import assert_equal, differences
 from tests.nova.volumes import disk
@@ -218,7 +218,9 @@ def test_a_small_conversion_directory_is_named_and_suffices_for_one_volume_at_a_
     with conversion_space(cloud, 1536):
         restore = f"{RESTORE} --parallel-gib 1"
         while not volumes.listed(other):  # a killed run leaves a download
-            assert not watched(other.operator, f"{restore} app --project {other.project}", f"3:{tmp_path / 'kills'}")
+            assert not run_watched(
+                other.operator, f"{restore} app --project {other.project}", f"3:{tmp_path / 'kills'}"
+            )
         run(other, restore)
     assert_equal(home.records(), other.records())
     assert [volume["availability_zone"] for volume in volumes.listed(other)] == ["az1"] * 3

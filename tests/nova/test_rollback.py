@@ -14,7 +14,7 @@ from ops.cloud.opening import IMAGE
 from ops.cloud.user import until
 from tests.harness.guide import blocks_of
 from tests.harness.nova.marks import NEEDS, TIMEOUT_S
-from tests.harness.nova.operators import act, delete, settled, start, stop, watched
+from tests.harness.nova.operators import act, delete, run_watched, settled, start, stop
 from tests.nova import volumes
 from tests.nova.projects import assert_equal, tenants
 from tests.nova.volumes import disk
@@ -63,7 +63,10 @@ def without_data(records):
 def kill_at_each_step(user, line, file):
     """Kill the command during each new kind of request, and repeat it until the server's tags are removed."""
     for kills in range(1, 200):
-        assert watched(user.operator, f"{line} --project {user.project}", f"{WHILE_SERVICE_WORKS}:{file}.steps") is None
+        assert (
+            run_watched(user.operator, f"{line} --project {user.project}", f"{WHILE_SERVICE_WORKS}:{file}.steps")
+            is None
+        )
         if '{"tags": []}' in file.with_suffix(".steps").read_text():
             until("the end", lambda: user.servers()[0]["tags"] == [])
             return kills

@@ -18,7 +18,7 @@ from ops.cloud.user import until
 from tests.harness import disk_images
 from tests.harness.nova.faults import Balancer, halted
 from tests.harness.nova.marks import MARKS
-from tests.harness.nova.operators import act, delete, settled, watched
+from tests.harness.nova.operators import act, delete, run_watched, settled
 from tests.nova import volumes
 from tests.nova.projects import assert_equal, tenants
 from tests.nova.volumes import disk
@@ -35,7 +35,7 @@ def plan():
 def kills(user, line, file):
     """Kill the command at each of its requests in turn, until it succeeds. Returns how often."""
     count = 0
-    while not watched(user.operator, f"{line} --project {user.project}", f"2:{file}"):
+    while not run_watched(user.operator, f"{line} --project {user.project}", f"2:{file}"):
         count += 1
         assert count < 100
     return count
@@ -79,7 +79,7 @@ def test_so_do_a_backup_with_a_local_root_disk_and_a_drill(cloud, tmp_path):
     volumes.wait_safe(home)
     drill = f"restore --from {HOME} --drill --expect booted --project {other.project}"
     while not volumes.listed(other):
-        assert not watched(other.operator, drill, f"3:{tmp_path / 'drill'}")
+        assert not run_watched(other.operator, drill, f"3:{tmp_path / 'drill'}")
     assert sorted(other.operator.results(drill).values()) == ["passed", "removed"]
     assert [volumes.everything(user.operator) for user in (home, other)] == before
 

@@ -10,7 +10,7 @@ from ops.dev import setup
 from ops.dev.keystone import PASSWORD
 from tests.harness.guide import blocks_of
 from tests.harness.nova.marks import MARKS
-from tests.harness.nova.operators import act, empty
+from tests.harness.nova.operators import act, delete_all_servers
 from tests.nova import volumes
 from tests.nova.projects import assert_equal, differences, tenants
 from tests.nova.volumes import disk
@@ -74,7 +74,7 @@ def test_linux_is_quiesced_despite_a_full_quota_and_verifies_its_files_after_the
     assert files_of(other, row["new_server"]) == [word.replace("written", "verified") for word in written]
     assert_equal(home.records(), other.records())
     for user in (home, other):
-        empty(user.operator)
+        delete_all_servers(user.operator)
 
 
 def test_shared_excluded_and_encrypted_volumes_with_types_and_quotas(cloud, tmp_path):

@@ -28,4 +28,4 @@ async def test_a_rollout_and_equal_names_show_and_names_stay_text(cloud):
     await cloud.lease_ends("fra")
     await expect(section).to_contain_text("as they last reported: fra.")
     await expect(cloud.page.locator(".tile", has_text="Registry backup")).to_contain_text("none")
-    await cloud.looks_well("base-images")
+    await cloud.audit_page("base-images")

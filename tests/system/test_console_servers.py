@@ -30,7 +30,7 @@ async def test_a_server_is_behind_without_an_alarm_until_its_copy_is_old_or_over
     await cloud.says("good", "All 2 servers are safe")
     await expect(cloud.part("tbody tr")).to_contain_text(["26 h old, in fra", "3 h old, in fra"])
     await expect(cloud.part(".drill")).to_have_text(["No drill yet"] * 2)
-    await cloud.looks_well("safe")
+    await cloud.audit_page("safe")
 
     await back_up(cloud.client, "db-1", "ams", age_h=0)
     await back_up(cloud.client, "new-1", "ams", age_h=0)
@@ -41,7 +41,7 @@ async def test_a_server_is_behind_without_an_alarm_until_its_copy_is_old_or_over
     await expect(cloud.part("tbody b")).to_have_text(["new-1 nightly", "db-1 nightly", "web-1 nightly"])
     await expect(cloud.part(".bars dd")).to_have_text(["1", "0", "0", "1", "0", "0", "1"])
     await cloud.advises(cloud.page.locator("#health"), "kept_max_bytes")
-    await cloud.looks_well("behind")
+    await cloud.audit_page("behind")
 
     await back_up(cloud.client, "stuck-1", "ams", age_h=7)
     await cloud.says("warn", "A server has waited for a copy for over 6 h")
@@ -49,7 +49,7 @@ async def test_a_server_is_behind_without_an_alarm_until_its_copy_is_old_or_over
     await expect(cloud.page.locator("#problems")).to_contain_text("The oldest copy of a server is 10 days old")
     await expect(cloud.part("tbody .badge.warn")).to_have_text(["behind", "safe, old"])
     await cloud.advises(cloud.part("tr").filter(has_text="left-1"), "check the job")
-    await cloud.looks_well("overdue")
+    await cloud.audit_page("overdue")
 
 
 @pytest.mark.release
@@ -66,13 +66,13 @@ async def test_a_server_without_a_rule_or_with_volumes_or_an_unknown_owner_is_at
     await cloud.says("warn", "1 server at risk: no rule covers")
     await expect(cloud.part(".zones li")).to_contain_text(["fra0 safe · 1 at risk", "ams1 safe · oldest 3 h"])
     await cloud.advises(health, "--dry-run")
-    await cloud.looks_well("no_rule")
+    await cloud.audit_page("no_rule")
     await cloud.client.forget_servers([{"server": "db-1", "project": "demo"}])
 
     await cloud.client.set_doubts("fra", {**NO_DOUBTS, "owners": ["demo"]})
     await cloud.says("warn", "1 server at risk: the owner can't log in")
     await cloud.advises(health, "regions.md")
-    await cloud.looks_well("owner_unknown")
+    await cloud.audit_page("owner_unknown")
     await cloud.client.set_doubts("fra", NO_DOUBTS)
 
     of_volumes = {"image_type": "backup", "block_device_mapping": "[]"}
@@ -81,7 +81,7 @@ async def test_a_server_without_a_rule_or_with_volumes_or_an_unknown_owner_is_at
     await cloud.rule_is("without data")
     await expect(cloud.page.locator(".card .bars > div").first).to_have_text("Replicated1")
     await cloud.advises(health, "Cinder")
-    await cloud.looks_well("volumes")
+    await cloud.audit_page("volumes")
 
 
 @pytest.mark.release
@@ -98,7 +98,7 @@ async def test_servers_that_a_run_could_not_protect_are_at_risk_with_the_reason_
         await cloud.advises(cloud.part("tr").filter(has_text=found["server"]), advice)
     await expect(cloud.part("tbody tr").first).to_contain_text(f": {HOSTILE[0]}")
     assert await cloud.page.locator("main img, main script").count() == 0
-    await cloud.looks_well("findings")
+    await cloud.audit_page("findings")
 
 
 @pytest.mark.release
@@ -110,17 +110,17 @@ async def test_exempt_servers_raise_no_alarm_and_a_stopped_run_does(cloud: Cloud
     await expect(cloud.part("tbody .badge")).to_have_text(["safe", "excluded", "deleted"])
     await expect(cloud.part(".zones")).to_contain_text("last run 3 h ago")
     await cloud.says("good", "The only server to back up is safe")
-    await cloud.looks_well("exempt")
+    await cloud.audit_page("exempt")
 
     await cloud.client.report_servers("ams", [], hours_ago(40))
     await cloud.says("warn", "Zone ams has reported no backup run for 40 h")
     await cloud.advises(cloud.page.locator("#health"), "--runs")
-    await cloud.looks_well("stopped")
+    await cloud.audit_page("stopped")
 
     await cloud.client.forget_servers([{"server": "web-1", "project": "demo"}], runs_of="ams")
     await cloud.says("good", "All peers and zones are healthy")
     await expect(cloud.part("tbody tr")).to_have_count(2)
-    await cloud.looks_well("only_exempt")
+    await cloud.audit_page("only_exempt")
 
 
 @pytest.mark.release
@@ -139,10 +139,10 @@ async def test_nothing_is_green_that_depends_on_a_zone_which_is_unreadable_away_
     await cloud.says("bad", "1 server at risk: the copy can't be read")
     await cloud.rule_is("unreadable")
     await cloud.advises(first, "zonegw status")
-    await cloud.looks_well("unreadable")
+    await cloud.audit_page("unreadable")
     await cloud.client.set_doubts("fra", {**NO_DOUBTS, "problem": NOT_COMPARED})
     await expect(cloud.page.locator("#problems")).to_contain_text("in zone fra don't count: it has not compared")
-    await cloud.looks_well("not_compared")
+    await cloud.audit_page("not_compared")
     await cloud.client.set_doubts("fra", NO_DOUBTS)
 
     for zone in ("fra", "ams"):
@@ -153,14 +153,14 @@ async def test_nothing_is_green_that_depends_on_a_zone_which_is_unreadable_away_
         await expect(cloud.part("tbody")).to_contain_text(f"zone {zone} has been unreachable since")
         await cloud.rule_is("zone unreachable")
     await expect(cloud.part("tbody .badge")).to_have_text("zone unreachable")
-    await cloud.looks_well("zone_away")
+    await cloud.audit_page("zone_away")
 
     while (await cloud.client.retire_zone("ams", "fra"))["retired"]["next_number"] is not None:
         pass
     await cloud.says("bad", "1 server of a retired zone")
     await cloud.rule_is("source retired")
     await cloud.advises(first, "zonegw data undelete")
-    await cloud.looks_well("zone_retired")
+    await cloud.audit_page("zone_retired")
 
 
 @pytest.mark.release
@@ -177,9 +177,9 @@ async def test_the_worst_of_many_servers_are_listed_and_their_names_stay_text(cl
     await expect(cloud.part("tbody b")).to_have_text([*shown, *(f"app-{number} nightly" for number in (27, 26, 25))])
     await expect(cloud.part(".zones")).to_contain_text("and 3 zones more")
     assert await cloud.page.locator("main img, main script").count() == 0
-    await cloud.looks_well("many")
+    await cloud.audit_page("many")
     await cloud.page.locator("#verdict-advice button").click()
-    await cloud.looks_well("advice")
+    await cloud.audit_page("advice")
 
 
 @pytest.mark.release
@@ -194,7 +194,7 @@ async def test_servers_have_their_names_and_last_drills_as_text(cloud: Cloud) ->
     await expect(cloud.part(".drill")).to_contain_text([*(f"ago in fra: {one}" for one in shown[:-1]), "Drill passed"])
     assert await cloud.page.locator("main img, main script").count() == 0
     await cloud.advises(cloud.part("tbody tr").first, "--state drill_failed")
-    await cloud.looks_well("drills")
+    await cloud.audit_page("drills")
 
 
 @pytest.mark.release
@@ -209,16 +209,16 @@ async def test_the_page_says_why_it_knows_no_servers(tmp_path: Path, open_page: 
         await cloud.says("warn", "can't tell yet which servers are safe")
         await expect(cloud.part(".panel-head")).to_contain_text("below feature level 5")
         await cloud.advises(cloud.part(".panel-head"), "raftreg level raise")
-        await cloud.looks_well("level_4")
+        await cloud.audit_page("level_4")
 
         await cloud.client.raise_level()
         await expect(cloud.part(".panel-head")).to_contain_text("No server has a backup yet")
         await cloud.says("good", "All peers and zones are healthy")
-        await cloud.looks_well("no_server")
+        await cloud.audit_page("no_server")
 
         await cloud.page.route("**/overview", as_before_servers)
         await expect(cloud.part(".panel-head")).to_contain_text("the registry is of an older release")
-        await cloud.looks_well("older_release")
+        await cloud.audit_page("older_release")
         await cloud.page.unroute_all(behavior="wait")
 
 
@@ -233,7 +233,7 @@ async def test_a_change_that_is_being_applied_is_not_all_well(
         await expect(cloud.part(".value")).to_have_text("1 of 1")
         await cloud.says("lead", "A change has not reached all servers yet")
         await cloud.rule_is("applying")
-        await cloud.looks_well("applying")
+        await cloud.audit_page("applying")
 
 
 async def test_an_old_answer_does_not_stay_green_without_a_leader_or_a_peer(tmp_path: Path, open_page: Open) -> None:
@@ -247,9 +247,9 @@ async def test_an_old_answer_does_not_stay_green_without_a_leader_or_a_peer(tmp_
         await expect(cloud.part(".panel-head .badge")).to_have_text("not current")
         await expect(cloud.part(".past")).to_have_css("filter", "grayscale(1)")
         await cloud.rule_is("unknown")
-        await cloud.looks_well("no_leader")
+        await cloud.audit_page("no_leader")
 
         await cloud.cluster.stop("a")
         await expect(cloud.page.locator("#gone")).to_contain_text("no peer responds")
         await expect(cloud.page.locator("#board")).to_have_css("filter", "grayscale(1)")
-        await cloud.looks_well("not_live")
+        await cloud.audit_page("not_live")

@@ -28,7 +28,7 @@ from raftreg.storage.records import Position
 from raftreg.storage.store import Store
 from raftreg.stored_peer import in_use
 from tests.harness.cli.peers import UUIDS, arguments_of, create, listed, numbers
-from tests.harness.cli.processes import end, new_registry, peer_arguments, raftreg, serving
+from tests.harness.cli.processes import new_registry, peer_arguments, raftreg, serving, terminate
 from tests.harness.registry import free_ports
 from tests.harness.serving_peers import READY_S, client, wait_until_ready
 
@@ -38,7 +38,7 @@ def ran_before(directory: Path, names: str) -> Any:
     """A cluster whose peers run inside the block and are stopped after it."""
     with new_registry(directory, names) as processes:
         yield
-        end(*processes.values())
+        terminate(*processes.values())
 
 
 def offline(directory: Path) -> dict[str, Any]:

@@ -7,7 +7,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from tests.harness.database.zone_list import Listed
+from tests.harness.database.zone_list import ScriptedZoneList
 from tests.harness.keystone.scripted import Keystone, serving
 from zonegw.blobs.remote.client import InterzoneClient, NotThere
 from zonegw.cli.main import main
@@ -54,7 +54,7 @@ async def test_the_header_with_the_invalid_token_is_named(tmp_path, invalid):
 
 
 async def test_revoking_the_last_other_gateway_causes_no_warning(store, caplog):
-    zones = Zones(store, Listed(store), Limits(), "ams-1")
+    zones = Zones(store, ScriptedZoneList(store), Limits(), "ams-1")
     for version, other in enumerate([{}, {"revoked": True}], 1):
         with store.transaction() as txn:
             zones.apply_change(txn, {"zone": "ams", "version": version, "gateways": {"ams-1": {}, "ams-2": other}})

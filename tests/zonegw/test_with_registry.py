@@ -118,7 +118,7 @@ async def test_an_image_of_another_zone_is_changed_with_the_registry_only(
     assert (await fra.get(image["self"]))["name"] == "by fra"
     await ams.seen(image, name="by fra")
     await cluster.stop("a")
-    await fra.cut_off()
+    await fra.wait_degraded()
     async with fra.ask("DELETE", image["self"]) as answer:
         assert answer.status == 503
         assert "zone ams" in await answer.text()

@@ -18,7 +18,7 @@ from raftreg.state.encoding.tables import FEATURE_LEVEL
 from raftreg.state.limits import RETIREMENT_IMAGES_MAX
 from tests.harness.cli.in_process import output, raftreg, retire
 from tests.harness.gateway import FORMATS, PROMPT, Zone, running, until
-from tests.harness.parked import taken
+from tests.harness.parked import create_with_taken_uuid
 from tests.harness.registry import Registry, from_level_1
 from zonegw.api.interzone import READY_PATH
 from zonegw.cli import main as zonegw_command
@@ -187,7 +187,7 @@ async def test_a_retired_zone_that_comes_back_serves_nothing_and_its_writes_can_
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:
     directory, saved = tmp_path / "fra", tmp_path / "saved"
-    parked = await taken(cluster, directory, **PROMPT)
+    parked = await create_with_taken_uuid(cluster, directory, **PROMPT)
     async with running(directory, registry=cluster, **PROMPT) as fra:
         renamed, deleted = await fra.create(name="before"), await fra.create(name="deleted")
         await fra.create(name="safe in the registry")

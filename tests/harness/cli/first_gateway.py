@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftreg.cli.main import main as raftreg
-from tests.harness.cli.in_process import said
+from tests.harness.cli.in_process import run_main
 from tests.harness.cli.processes import peer_arguments, serving
 from tests.harness.serving_peers import wait_until_ready
 from zonegw.cli import init
@@ -18,7 +18,7 @@ from zonegw.cli import init
 @pytest.fixture(scope="module")
 def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     directory = tmp_path_factory.mktemp("first") / "registry"
-    said(raftreg, "init", directory, *peer_arguments("a"))
+    run_main(raftreg, "init", directory, *peer_arguments("a"))
     with serving(directory):
         wait_until_ready(directory, "a")
         yield directory
@@ -26,7 +26,9 @@ def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 @pytest.fixture
 def token(registry: Path) -> str:
-    return str(json.loads(said(raftreg, "gateway", "add", "g", "--zone", "z", "--config", registry, "--json"))["token"])
+    return str(
+        json.loads(run_main(raftreg, "gateway", "add", "g", "--zone", "z", "--config", registry, "--json"))["token"]
+    )
 
 
 @pytest.fixture

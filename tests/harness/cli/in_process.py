@@ -30,7 +30,7 @@ async def run(cluster, line, status=0):
     return SimpleNamespace(out=out.getvalue(), err=err.getvalue())
 
 
-def said(command: Callable[[list[str]], int], *arguments: object, status: int = 0) -> str:
+def run_main(command: Callable[[list[str]], int], *arguments: object, status: int = 0) -> str:
     """Run a command in this process; return its output and errors."""
     output, umask = io.StringIO(), os.umask(0o022)
     with contextlib.redirect_stdout(output), contextlib.redirect_stderr(output):
@@ -71,7 +71,7 @@ async def operator(zone: Zone, capsys: pytest.CaptureFixture[str], *words: str) 
     return json.loads(printed) if status == 0 else None
 
 
-async def command(*arguments, status=0):
+async def zonegw_data(*arguments, status=0):
     """Run `zonegw data ARGUMENT...`, and return its JSON output."""
     chosen = zonegw_cli.parser().parse_args(["data", *map(str, arguments), "--json"])
     with contextlib.redirect_stdout(io.StringIO()) as printed:

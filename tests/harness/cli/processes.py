@@ -71,7 +71,7 @@ def peer_arguments(names: str) -> list[str]:
     return [part for n in names for part in ("--peer", f"{n}=127.0.0.1:{next(ports)},127.0.0.1:{next(ports)}")]
 
 
-def end(*processes: subprocess.Popen[bytes]) -> None:
+def terminate(*processes: subprocess.Popen[bytes]) -> None:
     for process in processes:
         process.send_signal(signal.SIGTERM)
     for process in processes:

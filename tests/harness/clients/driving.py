@@ -112,7 +112,7 @@ class Shell:
     def __init__(self, home: Path) -> None:
         self._driver = Driver("shell_driver.py", home)
 
-    def any(
+    def run(
         self, program: str, *arguments: str, environment: Mapping[str, str] | None = None, stdin: Path | None = None
     ) -> Done:
         """Run a command that may succeed or fail."""
@@ -152,7 +152,7 @@ class Commands:
 
     def _run(self, arguments: tuple[str, ...], stdin: Path | None) -> Done:
         options = (*self.options, *arguments)
-        return self.shell.any(self.program, *options, environment=self.environment, stdin=stdin)
+        return self.shell.run(self.program, *options, environment=self.environment, stdin=stdin)
 
 
 class Refused(Exception):

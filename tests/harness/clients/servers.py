@@ -53,6 +53,6 @@ def serving(handler: Callable[..., Any]) -> Iterator[str]:
         server.server_close()
 
 
-def offering(directory: Path) -> contextlib.AbstractContextManager[str]:
+def serving_files(directory: Path) -> contextlib.AbstractContextManager[str]:
     """The URL of a server that serves the files of a directory."""
     return serving(functools.partial(Files, directory=str(directory)))

@@ -91,6 +91,6 @@ def openstack_of(place: Place, shell: Shell, who: Person, *, version: str = "2",
     return Commands(shell, "openstack", (*where, "--os-image-api-version", version), environment)
 
 
-def fresh(name: str) -> str:
+def unique_name(name: str) -> str:
     """A unique name, because the tests of a module share a zone."""
     return f"{name}-{uuid.uuid4().hex[:12]}"

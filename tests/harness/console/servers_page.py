@@ -54,7 +54,7 @@ class Cloud:
         ending: Any = {"op": "set_zone_lease", "actor": {}, "zone": zone, "live": False}
         await self.cluster.peers["a"].proposer.propose([ending])
 
-    async def looks_well(self, state: str) -> None:
+    async def audit_page(self, state: str) -> None:
         for name, width in (("narrow", 360), ("dark", 1280), ("light", 1280)):
             await self.page.emulate_media(color_scheme="dark" if name == "dark" else "light")
             await self.page.set_viewport_size({"width": width, "height": 800})

@@ -59,7 +59,7 @@ def day(number):
     return NOISE[:at] + b"a change that moves the rest" + NOISE[at:] + bytes(MIB) + b"end"
 
 
-async def cost(ams, fra, data, *, asked=None, user="alice", server="server"):
+async def measure_copy(ams, fra, data, *, asked=None, user="alice", server="server"):
     """The bytes in both directions of one copy from fra to ams."""
     traffic = ams.gateway.machine.traffic
     image = await known_to(ams, fra, data, user=user, instance_uuid=server)

@@ -28,14 +28,14 @@ def update(position: int, **values: Any) -> UpdatePatch:
     }  # fmt: skip
 
 
-class Side:
+class DrivenCatalogue:
     """A catalogue in a store, driven by hand."""
 
     def __init__(self, store: Store, *, owners: tuple[str, ...] | None = None) -> None:
         self.store = store
         self.catalogue = Catalogue(shows=lambda image: owners is None or image["owner"] in owners, now_us=lambda: 5)
 
-    def lay(self, patch: Patch) -> None:
+    def add_patch(self, patch: Patch) -> None:
         with self.store.transaction() as txn:
             self.catalogue.add_patch(txn, UUID, patch)
         self.check()

@@ -10,7 +10,7 @@ from zonegw.database.local_store import LocalStore
 from zonegw.sync.zones import Zones
 
 
-class Listed:
+class ScriptedZoneList:
     """A gateway's zones, and a registry whose list arrives when the test says so."""
 
     def __init__(self, store: LocalStore, refresh_s: float = 0.001) -> None:

@@ -7,7 +7,7 @@ from tests.harness.dedup.simulated_store import pieces
 from tests.harness.gateway import running, until
 
 
-def spoil(directory, data):
+def corrupt_pack(directory, data):
     """Change a byte of these data in the pack that has them."""
     (pack,) = (file for file in objects(directory, "*.pack") if data in file.read_bytes())
     pack.write_bytes(pack.read_bytes().replace(data, bytes([data[0] ^ 1]) + data[1:]))
@@ -21,7 +21,7 @@ def with_flips(data, offsets):
     return bytes(changed)
 
 
-async def withheld(zone, count):
+async def wait_marked_corrupt(zone, count):
     await until(lambda: len(zone.gateway.blobs.scrub.damaged()) == count, f"{count} images to be withheld")
 
 
@@ -47,14 +47,14 @@ async def late_repair(directory, cluster, settings):
         intact = b"".join([piece async for piece in store.read(pack, 0, size)])
         await store.write(pack, pieces(with_flips(intact, [0, 200_000])), size)
         await zone.gateway.blobs.scrub.begin()
-        await withheld(zone, 1)
+        await wait_marked_corrupt(zone, 1)
         write, pack_store.write = pack_store.write, hold
         await zone.create_active(data[:100_000], instance_uuid="server")
         late_name, late_data = await held
         await zone.create_active(data, instance_uuid="server")
     async with running(directory, registry=cluster, more=settings) as zone:
         store = zone.gateway.blobs.own_stores.get("default")
-        await withheld(zone, 0)
+        await wait_marked_corrupt(zone, 0)
         await removed(pack)
         await store.write(late_name, pieces(late_data), len(late_data))
         assert await zone.data(image) == data

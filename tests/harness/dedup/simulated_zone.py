@@ -308,7 +308,7 @@ class World:
         assert not owners.damaged(self.database.read())
 
 
-def mixed():
+def mixed_data():
     """Image data with a random part, zeros, and a part that compresses and repeats."""
     rng = random.Random(5)
     return rng.randbytes(70_000) + bytes(200_000) + rng.randbytes(30_000).hex().encode() * 2

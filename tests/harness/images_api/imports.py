@@ -55,7 +55,7 @@ async def status_becomes(zone: Zone, image: dict[str, Any], status: str) -> None
             await asyncio.sleep(0.01)
 
 
-async def status_becomes_visible(zone: Zone, image: dict[str, Any]) -> None:
+async def wait_until_active(zone: Zone, image: dict[str, Any]) -> None:
     async with asyncio.timeout(60):
         while await zone.status("GET", image["self"]) != 200:  # noqa: ASYNC110 - clients poll
             await asyncio.sleep(0.01)

@@ -9,7 +9,7 @@ from tests.harness.gateway import Zone
 NAMESPACES = "/v2/metadefs/namespaces"
 
 
-async def sent(zone: Zone, method: str, path: str, body: Any = None, *, user: str = "root", status: int = 200) -> Any:
+async def send(zone: Zone, method: str, path: str, body: Any = None, *, user: str = "root", status: int = 200) -> Any:
     """The answer to a request that must have this status."""
     async with zone.ask(method, path, json=body, user=user) as answer:
         assert answer.status == status, await answer.text()

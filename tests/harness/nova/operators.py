@@ -110,13 +110,13 @@ def delete(user, server_id):
     until("the delete", lambda: server_id not in str(user.ask(f"{user.nova.url}/servers{ALL * (user.name == ADMIN)}")))
 
 
-def empty(operator):
+def delete_all_servers(operator):
     for server in operator.all_servers():
         operator.ask(f"{operator.nova.url}/servers/{server['id']}", method="DELETE")
     until("the deletes", lambda: not operator.ask(f"{operator.nova.url}/servers{ALL}&limit=1")["servers"])
 
 
-def watched(operator, line, kill_at=0):
+def run_watched(operator, line, kill_at=0):
     """None if the command was killed; else it has succeeded, and these are its figures."""
     command = python_command("tests.harness.nova.watched", kill_at, *operator.server_command(line)[3:])
     env = machine.variables() | operator.variables()
@@ -125,7 +125,7 @@ def watched(operator, line, kill_at=0):
     return None if done.returncode else json.loads(done.stderr.splitlines()[-1])
 
 
-def quiet(operator):
+def wait_for_idle_servers(operator):
     """The servers, once Nova has finished with them."""
     until("Nova", lambda: not any(one[TASK] or one["status"] == "BUILD" for one in operator.all_servers()))
     return operator.all_servers()

@@ -55,7 +55,7 @@ def with_values(make_cluster: MakeCluster, names: str = "ABC", count: int = 6) -
     return cluster
 
 
-def rot(cluster: Cluster, *names: str, value: bytes = b"rotten") -> None:
+def corrupt_row(cluster: Cluster, *names: str, value: bytes = b"rotten") -> None:
     """One row of these voters changes without apply knowing of it."""
     for name in names:
         node = cluster.nodes[name]
@@ -64,7 +64,7 @@ def rot(cluster: Cluster, *names: str, value: bytes = b"rotten") -> None:
         node.digests._noted.clear()
 
 
-def a_period(cluster: Cluster, *, times: int = 1) -> None:
+def pass_digest_period(cluster: Cluster, *, times: int = 1) -> None:
     """The clock passes one comparison and whatever follows from it."""
     rounds = int(PERIOD_S / A_HEARTBEAT_LATER) + 6
     cluster.pump(rounds=rounds * times, step=A_HEARTBEAT_LATER)

@@ -50,10 +50,10 @@ class GrowingCluster(Cluster):
 
 
 def learner(name: str) -> Callable[[Membership], Membership]:
-    return lambda members: members.with_member(name, new(members, name))
+    return lambda members: members.with_member(name, new_learner(members, name))
 
 
-def new(members: Membership, name: str) -> Member:
+def new_learner(members: Membership, name: str) -> Member:
     return Member(votes=False, incarnation=members.incarnation(name) + 1)
 
 
@@ -69,7 +69,7 @@ def make_growing(make_cluster: Any) -> MakeGrowing:
     return lambda names, **options: led(make_cluster, names, kind=GrowingCluster, **options)
 
 
-def done(cluster: GrowingCluster, leader: str, make: Callable[[Membership], Membership]) -> None:
+def complete_change(cluster: GrowingCluster, leader: str, make: Callable[[Membership], Membership]) -> None:
     outcomes = cluster.change(leader, make)
     cluster.settle()
     assert outcomes == [None]

@@ -97,7 +97,7 @@ async def settle_tasks() -> None:
         await asyncio.sleep(0)
 
 
-async def go_on(cluster: Cluster, seconds: float, among: str | None = None) -> None:
+async def pass_time(cluster: Cluster, seconds: float, among: str | None = None) -> None:
     """Let time pass in small steps: the voters exchange everything and the tasks run."""
     for _ in range(round(seconds / _STEP_S)):
         cluster.pump(among, rounds=1, step=_STEP_S)

@@ -126,7 +126,7 @@ def hello(store_id: str = "0" * 16, **changes: Any) -> dict[str, Any]:
     }
 
 
-async def say(address: str, tls: TlsFiles, message: dict[str, Any]) -> dict[str, Any] | None:
+async def send_first_frame(address: str, tls: TlsFiles, message: dict[str, Any]) -> dict[str, Any] | None:
     """What a voter answers to the first frame of a link, or None when it just ends it."""
     host, _, port = address.rpartition(":")
     reader, writer = await asyncio.open_connection(host, int(port), ssl=certificates.client_context(tls))

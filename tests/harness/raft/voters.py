@@ -65,7 +65,7 @@ def staleness(cluster: Cluster, name: str) -> float:
     return reported
 
 
-def ask(cluster: Cluster, name: str) -> list[int | None]:
+def request_read_index(cluster: Cluster, name: str) -> list[int | None]:
     """Ask a voter for a read index; its answer lands in the list."""
     answers: list[int | None] = []
     cluster.nodes[name].read_index(answers.append)

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from raftreg.client.client import Client
 
 
-def first_asks(client: Client, url: str) -> None:
+def prefer_endpoint(client: Client, url: str) -> None:
     """The client tries this endpoint first; normally the choice is random."""
     client.endpoints.preferred = next(endpoint for endpoint in client.endpoints if endpoint.url == url)
 

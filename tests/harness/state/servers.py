@@ -64,7 +64,7 @@ def last_in(life, number):
     return queries.deletion_status(life.view, {"number": number, "uuid": uuid}).get("last_in", [])
 
 
-def doubts(life, zone="ams", **some):
+def report_health(life, zone="ams", **some):
     life.ok({"op": "set_doubts", "zone": zone, "doubts": NO_DOUBTS | some})
     settle(life)
 

@@ -47,7 +47,7 @@ def fill(settings: PeerConfig, images: int = IMAGES) -> None:
     store.close()
 
 
-def made(directory: Path, images: int = IMAGES) -> PeerConfig:
+def create_stopped_peer(directory: Path, images: int = IMAGES) -> PeerConfig:
     """A peer that is stopped and holds these images."""
     peer = cluster_init.PlannedPeer("a", "127.0.0.1:9", "127.0.0.1:10")
     cluster_init.initialise(directory, cluster_init.Plan([peer]), offline=True)

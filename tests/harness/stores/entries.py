@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from raftreg.service.settings import literal
-from tests.harness.cli.in_process import said
+from tests.harness.cli.in_process import run_main
 from tests.harness.gateway import settings
 from tests.harness.stores.swift_server import ACCOUNT, USER, Swift
 from zonegw.cli.main import main
@@ -37,7 +37,7 @@ async def check(at: Path, stores: str, status: int, top: str = "") -> str:
     settings(at, more=stores)
     file = at / "zonegw.toml"
     file.write_text(top + file.read_text())
-    return await asyncio.to_thread(said, main, "config", "check", "--config", file, status=status)
+    return await asyncio.to_thread(run_main, main, "config", "check", "--config", file, status=status)
 
 
 def named_entry(name: str, *, default: bool = False) -> str:

@@ -86,7 +86,7 @@ def case(name, *more):
     return pytest.param(name, *more, marks=[*marks, pytest.mark.release] if name in BEFORE_A_RELEASE else marks)
 
 
-def at(*kinds):
+def for_kinds(*kinds):
     return pytest.mark.parametrize("kind", [*map(case, kinds)], indirect=True)
 
 

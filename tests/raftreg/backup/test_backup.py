@@ -27,7 +27,7 @@ from raftreg.raft.engine import regular_entry
 from raftreg.state import machine
 from raftreg.storage.store import Store
 from tests.harness.cli.processes import peer_arguments, raftreg
-from tests.harness.state.stored_peers import IMAGES, entry_of, image, made
+from tests.harness.state.stored_peers import IMAGES, create_stopped_peer, entry_of, image
 
 REFUSED = r"is corrupt|is not a backup, or is incomplete|has format \d+, this release reads format"
 HEAD_BYTES, FOOTER_BYTES = 16, 28
@@ -35,7 +35,7 @@ HEAD_BYTES, FOOTER_BYTES = 16, 28
 
 @pytest.fixture(scope="module")
 def peer(tmp_path_factory: pytest.TempPathFactory) -> PeerConfig:
-    return made(tmp_path_factory.mktemp("peer") / "my registry")
+    return create_stopped_peer(tmp_path_factory.mktemp("peer") / "my registry")
 
 
 @pytest.fixture(scope="module")
@@ -257,7 +257,7 @@ def test_a_backup_waits_until_a_follower_has_applied_its_committed_entries(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A follower writes the commit index before it applies, but a restore knows only the applied index."""
-    settings = made(tmp_path / "registry", images=1)
+    settings = create_stopped_peer(tmp_path / "registry", images=1)
     entry = entry_of(image(1))
     with closing(Store(settings.data_dir, map_size_bytes=1 << 30)) as store:
         store.delete_log(3, 3)

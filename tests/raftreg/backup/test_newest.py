@@ -8,7 +8,7 @@ import pytest
 from raftreg.backup import newest
 from raftreg.cli.main import main
 from raftreg.console.overview import Overview
-from tests.harness.cli.in_process import said
+from tests.harness.cli.in_process import run_main
 from tests.harness.restoring import command
 
 
@@ -36,9 +36,9 @@ def test_all_voters_must_say_that_they_have_none(others, expected):
 async def test_status_and_console_miss_a_backup_until_one_is_made_by_hand(cluster, client, tmp_path):
     async def shown():
         arguments = "status", "--config", cluster.directory, "--endpoint", cluster.url("a")
-        (document,) = json.loads(await asyncio.to_thread(said, main, *arguments, "--json")).values()
+        (document,) = json.loads(await asyncio.to_thread(run_main, main, *arguments, "--json")).values()
         assert document["errors"] == []
-        text = await asyncio.to_thread(said, main, *arguments)
+        text = await asyncio.to_thread(run_main, main, *arguments)
         return {
             document["recent_backup"],
             (await Overview(client).document())["recent_backup"],

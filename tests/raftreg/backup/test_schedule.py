@@ -33,12 +33,12 @@ from raftreg.cli.connection import format_time
 from raftreg.client.client import Client
 from raftreg.config import MIB, BackupSchedule, ConfigError, PeerConfig
 from raftreg.offline import init as cluster_init
-from tests.harness.cli.processes import end, raftreg, serving
+from tests.harness.cli.processes import raftreg, serving, terminate
 from tests.harness.gateway import until
 from tests.harness.registry import Registry, free_ports
 from tests.harness.registry import until as asked_until
 from tests.harness.serving_peers import READY_S
-from tests.harness.state.stored_peers import made
+from tests.harness.state.stored_peers import create_stopped_peer
 
 HOUR_US = 3_600_000_000
 DAY_US = 24 * HOUR_US
@@ -79,7 +79,7 @@ class Runs:
     """A stopped peer whose backups are made one by one, each at a time of its own."""
 
     def __init__(self, directory: Path) -> None:
-        self.peer = made(directory / "my registry", images=3)
+        self.peer = create_stopped_peer(directory / "my registry", images=3)
         self.directory = directory / "backups"
         self.cluster_id = backup.create(self.peer, directory / "by hand").cluster_id
 
@@ -269,7 +269,7 @@ def scheduled(settings: PeerConfig, directory: Path, *, every_s: float = 0.05, *
 
 @pytest.mark.slow
 async def test_backups_follow_each_other_and_a_later_start_knows_the_last(tmp_path: Path) -> None:
-    peer = made(tmp_path / "my registry", images=3)
+    peer = create_stopped_peer(tmp_path / "my registry", images=3)
     seen: set[str] = set()
 
     def third_is_there() -> bool:
@@ -297,7 +297,7 @@ async def test_backups_follow_each_other_and_a_later_start_knows_the_last(tmp_pa
 
 @pytest.mark.slow
 async def test_failures_are_reported_until_the_next_success(tmp_path: Path) -> None:
-    peer = made(tmp_path / "my registry", images=3)
+    peer = create_stopped_peer(tmp_path / "my registry", images=3)
     directory = tmp_path / "in the way" / "backups"
     directory.parent.write_bytes(b"a file")
     async with keeping(scheduled(peer, directory)) as (keeper, failures):
@@ -314,7 +314,7 @@ async def test_failures_are_reported_until_the_next_success(tmp_path: Path) -> N
 
 
 async def test_a_process_that_is_killed_or_hangs_is_a_failure_and_leaves_the_peer_alone(tmp_path: Path) -> None:
-    peer = made(tmp_path / "my registry", images=3)
+    peer = create_stopped_peer(tmp_path / "my registry", images=3)
     async with keeping(scheduled(peer, tmp_path / "backups", snapshot_reader_max_s=60.0, every_s=3600.0)) as (
         keeper,
         failures,
@@ -459,6 +459,6 @@ def test_a_peer_s_process_follows_its_schedule_and_leaves_no_child_process(toml:
     with_schedule(toml, 'directory = "saved"\nevery_s = 3600')
     with serving(toml.parent) as process:
         assert wait_until(lambda: bool(list((toml.parent / "saved").glob("*.backup"))), READY_S)
-        end(process)
+        terminate(process)
     (file,) = (toml.parent / "saved").glob("*.backup")
     assert "is complete" in raftreg("backup", "verify", file)

@@ -19,8 +19,8 @@ from raftreg.offline.voter_change import change_store
 from raftreg.raft.membership import Member, Membership, entry_of
 from raftreg.storage.store import Store
 from tests.harness.cli.peers import UUIDS, arguments_of, create, listed, numbers
-from tests.harness.cli.processes import COMMAND, end, new_registry, peer_arguments, raftreg, serving
-from tests.harness.serving_peers import READY_S, answers, wait_until_ready
+from tests.harness.cli.processes import COMMAND, new_registry, peer_arguments, raftreg, serving, terminate
+from tests.harness.serving_peers import READY_S, peer_statuses, wait_until_ready
 from tests.harness.state.stored_peers import fill
 
 pytestmark = pytest.mark.slow
@@ -32,7 +32,7 @@ async def test_three_peers_become_five_and_keep_their_state(directory: Path) -> 
         assert await create(directory, UUIDS[0]) == 1
         change = ["peer", "rewrite", directory, *arguments_of(directory, "abcde")]
         assert "is running" in raftreg(*change, status=1)
-        end(*processes.values())
+        terminate(*processes.values())
         done = raftreg(*change)
         assert "generation 2: a, b, c, d, e (was a, b, c)" in done
         assert f"move {directory / 'd'} to its machine" in done
@@ -48,12 +48,12 @@ async def test_three_peers_become_five_and_keep_their_state(directory: Path) -> 
         assert sorted(row["role"] for row in rows.values()) == ["follower"] * 4 + ["leader"]
         assert all(row["match"] and row["raft"] and row["api"] for row in rows.values())
         # A disk of the new set that is replaced later is of the new set too.
-        end(processes["e"])
+        terminate(processes["e"])
         raftreg("rejoin", directory / "e", "--replace")
         stack.enter_context(serving(directory / "e"))
         assert wait_until_ready(directory, "abcde")["e"]["voters"]["generation"] == 2
         # Two may go now: the new ones count.
-        end(*(processes[name] for name in "ab"))
+        terminate(*(processes[name] for name in "ab"))
         wait_until_ready(directory, "cde")
         assert await create(directory, UUIDS[2]) == 3
         assert await numbers(directory) == [1, 2, 3]
@@ -62,7 +62,7 @@ async def test_three_peers_become_five_and_keep_their_state(directory: Path) -> 
 async def test_an_address_changes_without_a_new_voter_set(directory: Path) -> None:
     with new_registry(directory, "abc") as processes, contextlib.ExitStack() as stack:
         assert await create(directory, UUIDS[0]) == 1
-        end(*processes.values())
+        terminate(*processes.values())
         moved = [*arguments_of(directory, "ab"), *peer_arguments("c")]
         assert "the voters are still a, b, c" in raftreg("peer", "rewrite", directory, *moved)
         assert config.load(directory / "a").raft_peers["c"] == moved[-1].split("=")[1].split(",")[0]
@@ -77,7 +77,7 @@ async def test_an_address_changes_without_a_new_voter_set(directory: Path) -> No
 async def test_a_single_peer_becomes_three(directory: Path) -> None:
     with new_registry(directory, "a") as processes, contextlib.ExitStack() as stack:
         assert await create(directory, UUIDS[0]) == 1
-        end(processes["a"])
+        terminate(processes["a"])
         raftreg("peer", "rewrite", directory, *arguments_of(directory, "abc"))
         for name in "abc":
             stack.enter_context(serving(directory / name))
@@ -262,7 +262,7 @@ def test_a_rolled_back_disk_rejoins_with_one_command_and_keeps_the_old_store_asi
     with new_registry(directory, "abc") as processes, contextlib.ExitStack() as stack:
         assert "--replace moves it aside" in raftreg("rejoin", directory / "c", status=1)
         assert "is running" in raftreg("rejoin", directory / "c", "--replace", status=1)
-        end(processes["c"])
+        terminate(processes["c"])
         said = raftreg("rejoin", directory / "c", "--replace")
         assert "store.replaced-1" in said
         assert (directory / "c" / "store.replaced-1" / "data.mdb").exists()
@@ -273,9 +273,11 @@ def test_a_rolled_back_disk_rejoins_with_one_command_and_keeps_the_old_store_asi
 @pytest.mark.release
 def test_a_voter_that_a_majority_needs_keeps_its_store(directory: Path) -> None:
     with new_registry(directory, "abc") as processes:
-        end(processes["b"])
-        end(processes["c"])
-        assert wait_until(lambda: not any(one["leader"] for one in asyncio.run(answers(directory)).values()), READY_S)
+        terminate(processes["b"])
+        terminate(processes["c"])
+        assert wait_until(
+            lambda: not any(one["leader"] for one in asyncio.run(peer_statuses(directory)).values()), READY_S
+        )
         assert "could not help to elect one" in raftreg("rejoin", directory / "c", "--replace", status=1)
         with serving(directory / "c"):
             wait_until_ready(directory, "ac")

@@ -19,7 +19,7 @@ from raftreg.offline import joining
 from raftreg.offline.init import InitError
 from raftreg.offline.joining import Token
 from tests.harness.cli.peers import create, listed, numbers
-from tests.harness.cli.processes import COMMAND, end, new_registry, raftreg, serving
+from tests.harness.cli.processes import COMMAND, new_registry, raftreg, serving, terminate
 from tests.harness.registry import free_ports
 from tests.harness.serving_peers import READY_S
 
@@ -122,7 +122,7 @@ def test_a_moved_registry_is_found_from_every_directory(registry: Path, at: list
         for name in "abd":
             new = addresses()
             assert "correct `listen`" in raftreg("peer", "move", name, *new, *at)
-            end(processes[name])
+            terminate(processes[name])
             file = registry / name / config.FILE_NAME
             before = config.load(file)
             text = file.read_text().replace(f'listen = "{before.raft_listen}"', f'listen = "{new[1]}"')
@@ -146,7 +146,7 @@ async def test_a_registry_that_was_moved_while_it_was_stopped_is_found_by_client
         with waiting("peer", "replace", "a", "b", *addresses(), *at) as token:
             new = running.enter_context(joined(token, tmp_path / "b"))
         assert await numbers(registry) == made
-        end(new)
+        terminate(new)
         moved = addresses()
         assert "b is done" in raftreg("peer", "rewrite", tmp_path / "b", "--peer", f"b={moved[1]},{moved[3]}")
         running.enter_context(serving(tmp_path / "b"))

@@ -16,7 +16,7 @@ from raftreg.client.requests import Attempt
 from raftreg.protocol import wire
 from tests.harness.gateway import until
 from tests.harness.registry import Registry, free_ports, registry
-from tests.harness.registry_api.endpoints import attempts_of, first_asks, server, silent
+from tests.harness.registry_api.endpoints import attempts_of, prefer_endpoint, server, silent
 
 UUID = "0b1c2d3e-0000-4000-8000-00000000000a"
 SESSION = "5e551017-0000-4000-8000-000000000001"
@@ -42,7 +42,7 @@ async def test_an_endpoint_that_refuses_connections_is_left_without_waiting(plai
     dead = [f"http://127.0.0.1:{port}" for port in free_ports(2)]
     for _ in range(5):
         async with Client([*dead, plain.url("a")], attempt_s=3600, connect_s=3600, deadline_s=3600) as client:
-            first_asks(client, dead[0])
+            prefer_endpoint(client, dead[0])
             attempts = attempts_of(client)
             await client.allocate_ids(1)
             assert [url for url, _ in attempts] in ([dead[0], plain.url("a")], [*dead, plain.url("a")])
@@ -50,7 +50,7 @@ async def test_an_endpoint_that_refuses_connections_is_left_without_waiting(plai
 
 async def test_an_endpoint_that_never_answers_is_given_up_within_a_second_and_avoided(plain: Registry) -> None:
     async with server(silent) as black_hole, Client([black_hole, plain.url("a")]) as client:
-        first_asks(client, black_hole)
+        prefer_endpoint(client, black_hole)
         attempts = attempts_of(client)
         await client.status()
         assert attempts[0][0] == black_hole
@@ -66,7 +66,7 @@ async def test_a_write_with_a_key_is_repeated_after_a_lost_answer_and_applied_on
     async with server(swallow) as lossy, Client([lossy, plain.url("a")]) as client, Client([plain.url("a")]) as sure:
         before = (await sure.allocate_ids(1))[1]
         for expected in range(before + 1, before + 6):
-            first_asks(client, lossy)
+            prefer_endpoint(client, lossy)
             client.endpoints.preferred.unhealthy_until = 0.0
             assert await client.allocate_ids(1, key=new_key()) == (expected, expected)
         assert swallow.passed == 5
@@ -74,7 +74,7 @@ async def test_a_write_with_a_key_is_repeated_after_a_lost_answer_and_applied_on
 
 async def test_an_allocation_without_a_key_is_repeated_after_a_lost_answer_and_leaves_a_gap(plain: Registry) -> None:
     async with server(Swallower(plain.url("a"))) as lossy, Client([lossy, plain.url("a")]) as client:
-        first_asks(client, lossy)
+        prefer_endpoint(client, lossy)
         assert await client.allocate_ids(10) == (11, 20)
 
 
@@ -201,7 +201,7 @@ async def test_a_client_with_urls_alone_leaves_a_follower_for_the_leader(tmp_pat
     async with registry(tmp_path, "abc") as cluster:
         for url in cluster.urls:
             async with cluster.client() as client:
-                first_asks(client, url)
+                prefer_endpoint(client, url)
                 async with asyncio.timeout(10):
                     while client.endpoints.preferred.name != await cluster.leader():
                         await client.zones()  # an operator's write would be redirected

@@ -8,7 +8,7 @@ from raftreg import errors
 from raftreg.client import Client
 from raftreg.protocol import wire
 from tests.harness.registry import registry
-from tests.harness.registry_api.endpoints import first_asks
+from tests.harness.registry_api.endpoints import prefer_endpoint
 
 
 async def test_a_peer_of_another_cluster_is_passed_over_and_applies_nothing(tmp_path):
@@ -19,7 +19,7 @@ async def test_a_peer_of_another_cluster_is_passed_over_and_applies_nothing(tmp_
         Client(other.urls) as of_other,
     ):
         for number, url in enumerate([*own.urls, *other.urls], 1):
-            first_asks(client, url)
+            prefer_endpoint(client, url)
             assert await client.allocate_ids() == (number, number)
         assert await of_other.allocate_ids() == (1, 1)
 

@@ -18,7 +18,7 @@ from raftreg.protocol import wire
 from tests.harness.gateway import until
 from tests.harness.registry import registry
 from tests.harness.registry_api.busy import stalled_log
-from tests.harness.registry_api.endpoints import attempts_of, first_asks, server, silent
+from tests.harness.registry_api.endpoints import attempts_of, prefer_endpoint, server, silent
 
 pytestmark = pytest.mark.slow
 
@@ -122,7 +122,7 @@ async def test_a_forwarded_write_shows_the_leader_without_connections_to_all_pee
     async with registry(tmp_path, "abc") as cluster, cluster.client("app") as client:
         leader = await cluster.leader()
         follower = next(name for name in "abc" if name != leader)
-        first_asks(client, cluster.url(follower))
+        prefer_endpoint(client, cluster.url(follower))
         attempts = attempts_of(client)
         await client.allocate_ids()
         await client.allocate_ids()
@@ -144,7 +144,7 @@ async def refusing(refusals, call):
     async with Server(app) as leader, server(silent) as other:
         url = str(leader.make_url(""))
         async with Client([url, other], deadline_s=60) as client:
-            first_asks(client, url)
+            prefer_endpoint(client, url)
             (outcome,) = await asyncio.gather(call(client), return_exceptions=True)
     return outcome, [*seen, (time.monotonic(), seen[0][1])]
 

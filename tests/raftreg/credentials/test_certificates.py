@@ -17,7 +17,7 @@ from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Authority, Subject
 from raftreg.credentials.holder import CertificateHolder
 from raftreg.service.causes import cause_of
-from tests.harness.certificates import greet, issue
+from tests.harness.certificates import handshake, issue
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +30,7 @@ def authority() -> Authority:
 async def test_both_ends_learn_each_others_name_role_and_zone(authority: Authority, tmp_path: Path) -> None:
     peer = issue(authority, tmp_path, Subject("a", "peer"))
     gateway = issue(authority, tmp_path, Subject("ams-1", "gateway", "ams"))
-    seen = await greet(certificates.server_context(peer), certificates.api_client_context(gateway))
+    seen = await handshake(certificates.server_context(peer), certificates.api_client_context(gateway))
     assert seen == (Subject("ams-1", "gateway", "ams"), Subject("a", "peer"))
 
 
@@ -39,7 +39,7 @@ async def test_a_client_of_another_authority_is_refused(authority: Authority, tm
     foreign = issue(certificates.create_authority("c1"), tmp_path, Subject("b", "peer"))
     trusting = TlsFiles(peer.ca, foreign.cert, foreign.key)
     with pytest.raises((ssl.SSLError, ConnectionError, asyncio.IncompleteReadError)):
-        await greet(certificates.server_context(peer), certificates.client_context(trusting))
+        await handshake(certificates.server_context(peer), certificates.client_context(trusting))
 
 
 # First and last day of the certificate, what this end says, and what the other end says.
@@ -68,7 +68,7 @@ def test_both_ends_can_say_why_a_certificate_is_refused(
     contexts = certificates.server_context(files[0]), certificates.client_context(files[1])
     run = uvloop.run if loop == "uvloop" else asyncio.run
     with pytest.raises(ssl.SSLError) as failure:
-        run(greet(*contexts))
+        run(handshake(*contexts))
     here = here.format(today=datetime.datetime.now(datetime.UTC).date())
     if bad == "server":
         assert here in cause_of(failure.value)
@@ -120,14 +120,14 @@ async def test_a_client_without_certificate_is_refused(authority: Authority, tmp
     anonymous = ssl.create_default_context(cafile=str(peer.ca))
     anonymous.check_hostname = False
     with pytest.raises((ssl.SSLError, ConnectionError, asyncio.IncompleteReadError)):
-        await greet(certificates.server_context(peer), anonymous)
+        await handshake(certificates.server_context(peer), anonymous)
 
 
 async def test_a_server_of_another_authority_is_refused(authority: Authority, tmp_path: Path) -> None:
     mine = issue(authority, tmp_path, Subject("me", "client"))
     foreign = issue(certificates.create_authority("c1"), tmp_path, Subject("a", "peer"))
     with pytest.raises(ssl.SSLCertVerificationError):
-        await greet(certificates.server_context(foreign), certificates.api_client_context(mine))
+        await handshake(certificates.server_context(foreign), certificates.api_client_context(mine))
 
 
 @pytest.mark.parametrize("role", ["gateway", "client", "operator"])
@@ -138,18 +138,18 @@ async def test_an_http_client_sends_nothing_to_a_server_that_is_not_a_peer(
     impostor = issue(authority, tmp_path, Subject("x", role, "ams" if role == "gateway" else None))
     mine = issue(authority, tmp_path, Subject("me", "client"))
     with pytest.raises(ssl.SSLError):
-        await greet(certificates.server_context(impostor), certificates.api_client_context(mine))
+        await handshake(certificates.server_context(impostor), certificates.api_client_context(mine))
 
 
 async def test_an_observer_serves_http_clients_but_gets_nothing_forwarded(authority: Authority, tmp_path: Path) -> None:
     observer = certificates.server_context(issue(authority, tmp_path, Subject("o", "observer")))
     mine = issue(authority, tmp_path, Subject("a", "peer"))
-    assert await greet(observer, certificates.api_client_context(mine)) == (
+    assert await handshake(observer, certificates.api_client_context(mine)) == (
         Subject("a", "peer"),
         Subject("o", "observer"),
     )
     with pytest.raises(ssl.SSLError):
-        await greet(observer, certificates.api_client_context(mine, observers=False))
+        await handshake(observer, certificates.api_client_context(mine, observers=False))
 
 
 async def test_old_tls_versions_are_refused(authority: Authority, tmp_path: Path) -> None:
@@ -157,7 +157,7 @@ async def test_old_tls_versions_are_refused(authority: Authority, tmp_path: Path
     old = certificates.client_context(issue(authority, tmp_path, Subject("me", "client")))
     old.minimum_version = old.maximum_version = ssl.TLSVersion.TLSv1_2
     with pytest.raises((ssl.SSLError, ConnectionError)):
-        await greet(certificates.server_context(peer), old)
+        await handshake(certificates.server_context(peer), old)
 
 
 def test_keys_are_readable_by_their_owner_alone_and_never_overwritten(authority: Authority, tmp_path: Path) -> None:

@@ -26,7 +26,7 @@ from raftreg.credentials.certificates import Authority, Subject
 from raftreg.credentials.holder import CertificateHolder, LoadedCertificates
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.credentials.revocations import Revocation
-from tests.harness.certificates import greet, issue
+from tests.harness.certificates import handshake, issue
 from tests.harness.gateway import until
 
 pytestmark = pytest.mark.slow
@@ -96,10 +96,10 @@ async def test_a_voter_whose_certificate_has_ended_renews_it_with_its_present_ad
     voter, key = CertificateHolder(files), files.key.read_bytes()
     listening = voter.server_context()
     with pytest.raises(ssl.SSLError, match=r"clock says [\d-]+, and the certificate of a expired on [\d-]+"):
-        await greet(listening, certificates.client_context(client))
+        await handshake(listening, certificates.client_context(client))
     async with running(voter):
         await until(lambda: voter.problem() is None, "the renewal")
-    assert (await greet(listening, certificates.client_context(client)))[1] == VOTER
+    assert (await handshake(listening, certificates.client_context(client)))[1] == VOTER
     assert files.key.read_bytes() == key
 
     # As curl and Prometheus do it.
@@ -107,11 +107,11 @@ async def test_a_voter_whose_certificate_has_ended_renews_it_with_its_present_ad
     ordinary.verify_flags |= ssl.VERIFY_X509_STRICT
     ordinary.load_cert_chain(client.cert, client.key)
     with pytest.raises(ssl.SSLError, match="IP address mismatch"):
-        await greet(listening, ordinary)
+        await handshake(listening, ordinary)
     before = files.cert.read_bytes()
     async with running(voter, None, "127.0.0.1"):
         await until(lambda: files.cert.read_bytes() != before, "the renewal")
-    assert (await greet(listening, ordinary))[1] == VOTER
+    assert (await handshake(listening, ordinary))[1] == VOTER
 
 
 @pytest.mark.parametrize("subject", [VOTER, GATEWAY], ids=str)
@@ -163,10 +163,12 @@ async def test_a_stolen_voter_can_not_make_another_identity(
     }  # fmt: skip
     thief = forged(stolen, tmp_path, subject, origins[origin])
     with pytest.raises(ENDED):
-        await greet(CertificateHolder(honest).server_context(admits_revoked=True), certificates.client_context(thief))
+        await handshake(
+            CertificateHolder(honest).server_context(admits_revoked=True), certificates.client_context(thief)
+        )
     assert "is forged" in caplog.text
     with pytest.raises(ssl.SSLError, match="is forged"):
-        await greet(certificates.server_context(thief), CertificateHolder(honest).client_context())
+        await handshake(certificates.server_context(thief), CertificateHolder(honest).client_context())
 
 
 async def test_a_blocking_socket_refuses_a_forged_certificate_too(authority: Authority, tmp_path: Path) -> None:
@@ -185,7 +187,7 @@ async def test_a_peer_does_not_become_another_by_an_alternative_name(authority: 
     )
     await witness.renew(None, ["127.0.0.1"])
     with pytest.raises(ssl.SSLError, match=r"not 127\.0\.0\.1"):
-        await greet(witness.server_context(), other.client_context(checks_name=True))
+        await handshake(witness.server_context(), other.client_context(checks_name=True))
 
 
 async def test_no_answer_of_a_stolen_voter_replaces_a_working_certificate(authority: Authority, tmp_path: Path) -> None:
@@ -245,7 +247,9 @@ async def test_a_renewal_that_openssl_reads_differently_locks_no_gateway_out(
     }[trick]  # fmt: skip
     with contextlib.suppress(ValueError):
         await CertificateHolder(files).renew(lambda: asyncio.sleep(0, answer))
-    assert (await greet(certificates.server_context(voter), CertificateHolder(files).client_context()))[0] == GATEWAY
+    assert (await handshake(certificates.server_context(voter), CertificateHolder(files).client_context()))[
+        0
+    ] == GATEWAY
     assert trick != "none" or files.cert.read_bytes() == answer
 
 
@@ -259,7 +263,7 @@ async def test_a_voter_can_not_fill_the_memory_of_others_with_large_renewals_of_
     hosts = [f"{number}.{'x' * 60}" for number in range(200)]
     stolen.cert.write_bytes(renewal.sign(issuer_of(stolen), LoadedCertificates.read(stolen).origin, hosts))
     with pytest.raises(ENDED):
-        await greet(honest.server_context(), certificates.client_context(stolen))
+        await handshake(honest.server_context(), certificates.client_context(stolen))
 
 
 async def test_a_renewal_that_fails_is_shown_and_repeated(
@@ -284,7 +288,7 @@ async def test_a_renewal_that_fails_is_shown_and_repeated(
         await until(
             lambda: "the certificate's directory must be writable" in str(gateway.problem()), "the second reason"
         )
-        assert await greet(certificates.server_context(voter), gateway.client_context()) == (GATEWAY, VOTER)
+        assert await handshake(certificates.server_context(voter), gateway.client_context()) == (GATEWAY, VOTER)
         obstacle.rmdir()
         await until(lambda: gateway.problem() is None, "the renewal")
 
@@ -301,18 +305,18 @@ async def test_the_authority_of_an_earlier_release_goes_on_and_can_be_extended(t
     files.cert.write_bytes(made.pem)
     files.key.write_bytes(certificates.key_pem(made.key))
     gateway = CertificateHolder(files)
-    assert await greet(CertificateHolder(voter).server_context(), gateway.client_context()) == (GATEWAY, VOTER)
+    assert await handshake(CertificateHolder(voter).server_context(), gateway.client_context()) == (GATEWAY, VOTER)
 
     extended = Authority(certificates.extend_authority(old), old.key)
     successor = issue(extended, tmp_path, Subject("b", "peer"))
-    assert (await greet(CertificateHolder(successor).server_context(), gateway.client_context()))[0] == GATEWAY
+    assert (await handshake(CertificateHolder(successor).server_context(), gateway.client_context()))[0] == GATEWAY
     with pytest.raises(ValueError, match="raftreg certificate extend"):
         await gateway.renew(asking(successor, files))
     shutil.copy(successor.ca, files.ca)
     gateway.reload()
     await gateway.renew(asking(successor, files))
     assert gateway.expiry_times()[0] > end.timestamp()
-    assert (await greet(CertificateHolder(successor).server_context(), gateway.client_context()))[0] == GATEWAY
+    assert (await handshake(CertificateHolder(successor).server_context(), gateway.client_context()))[0] == GATEWAY
 
 
 # -- files --------------------------------------------------------------------------------------------------------
@@ -337,12 +341,12 @@ async def test_new_files_are_used_once_they_fit_together(authority: Authority, t
         (issue(authority, tmp_path, Subject("ams-1", "gateway", "ams")), ["cert", "key"], "restart this process"),
     ]:
         assert problem in copy(source, *names)
-        assert await greet(voter.server_context(), dialling) == (GATEWAY, VOTER)
+        assert await handshake(voter.server_context(), dialling) == (GATEWAY, VOTER)
     voter.add_revocations([Revocation.make(authority, "gateway", "fra-1")])
     with pytest.raises(ENDED):
-        await greet(voter.server_context(), dialling)
+        await handshake(voter.server_context(), dialling)
     assert copy(issue(authority, tmp_path / "new", GATEWAY), "cert", "key") == ""
-    assert await greet(voter.server_context(), dialling) == (GATEWAY, VOTER)
+    assert await handshake(voter.server_context(), dialling) == (GATEWAY, VOTER)
     assert "is of another authority than" in str(
         CertificateHolder(TlsFiles(files.ca, foreign.cert, foreign.key)).problem()
     )
@@ -376,7 +380,7 @@ def test_no_byte_passes_an_open_connection_after_a_revocation(
             with pytest.raises(ENDED):
                 await reader.readexactly(1)
             with pytest.raises(ENDED):
-                await greet(*contexts)
+                await handshake(*contexts)
         server.close()
         for _, open_end in ends:
             open_end.transport.abort()
@@ -427,9 +431,9 @@ async def test_a_revocation_covers_later_renewals_and_can_be_neither_forged_nor_
     assert honest.revocations == [revocation]
     await thief.renew(None)
     with pytest.raises(ENDED):
-        await greet(honest.server_context(), thief.client_context())
+        await handshake(honest.server_context(), thief.client_context())
     # What the voter has renewed stays valid: the authority has issued its origin.
-    assert (await greet(honest.server_context(), certificates.client_context(gateway)))[0] == GATEWAY
+    assert (await handshake(honest.server_context(), certificates.client_context(gateway)))[0] == GATEWAY
 
 
 async def test_renewal_resumes_when_a_symlink_returns_to_the_files_in_use(authority: Authority, tmp_path: Path) -> None:

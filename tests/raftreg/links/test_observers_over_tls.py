@@ -19,7 +19,7 @@ from raftreg.peer.peer import Peer
 from raftreg.raft.messages import encode_frame
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import initialise
-from tests.harness.raft.tls_peers import Group, group, hello, propose, say, until
+from tests.harness.raft.tls_peers import Group, group, hello, propose, send_first_frame, until
 from tests.harness.raft.voters import applied_index
 
 _ENDED_S = 10.0
@@ -160,7 +160,7 @@ async def test_the_certificate_decides_who_is_observer_and_who_is_voter(tmp_path
             ("o", "peer", "is not a voter of this cluster"),
             ("o", "client", "peer's certificate"),
         ):
-            answer = await say(cluster.addresses["a"], cluster.tls(name, role), hello(voters=["a"]))
+            answer = await send_first_frame(cluster.addresses["a"], cluster.tls(name, role), hello(voters=["a"]))
             assert answer is not None
             assert reason in answer["error"]
         assert len(cluster.running["a"].raft.observers) == 0

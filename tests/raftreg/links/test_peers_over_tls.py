@@ -21,7 +21,7 @@ from raftreg.raft.slowness import Report
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import initialise
 from raftreg.storage.store import Store
-from tests.harness.raft.tls_peers import WAIT_S, Group, apply_commands, group, hello, propose, say, until
+from tests.harness.raft.tls_peers import WAIT_S, Group, apply_commands, group, hello, propose, send_first_frame, until
 from tests.harness.raft.voters import applied_index
 
 
@@ -201,7 +201,7 @@ async def test_a_hello_that_does_not_fit_is_refused_with_the_reason(
     made = Group(tmp_path, "ab")
     await made.start("a")
     for tls in (made.configs["b"].tls, made.tls("o", "observer")):
-        answer = await say(made.addresses["a"], tls, hello(**changes))
+        answer = await send_first_frame(made.addresses["a"], tls, hello(**changes))
         assert answer is not None
         assert reason in answer["error"]
     assert not made.running["a"].raft.is_connected("b")
@@ -213,13 +213,13 @@ async def test_only_a_peer_s_certificate_of_this_authority_gets_in(tmp_path: Pat
     made = Group(tmp_path, "ab")
     await made.start("a")
     gateway = certificates.issue(made.authority, Subject("b", "gateway", "ams"), tmp_path / "gateway")
-    answer = await say(made.addresses["a"], gateway, hello())
+    answer = await send_first_frame(made.addresses["a"], gateway, hello())
     assert answer is not None
     assert "peer's certificate" in answer["error"]
     stranger = certificates.issue(certificates.create_authority("other"), Subject("b", "peer"), tmp_path / "stranger")
     with contextlib.suppress(OSError):
         mixed = replace(stranger, ca=made.configs["a"].tls.ca)
-        assert await say(made.addresses["a"], mixed, hello()) is None
+        assert await send_first_frame(made.addresses["a"], mixed, hello()) is None
     assert not made.running["a"].raft.is_connected("b")
     await made.stop("a")
 

@@ -29,7 +29,7 @@ from raftreg.stored_peer import require_readable
 from tests.harness.gateway import running
 from tests.harness.gateway import until as gateway_until
 from tests.harness.next_release import pretend
-from tests.harness.raft.tls_peers import Group, hello, say
+from tests.harness.raft.tls_peers import Group, hello, send_first_frame
 from tests.harness.registry import Registry, registry, until
 from tests.harness.state_life import Gateway, Life, a_state, create
 from zonegw.sync import uplink
@@ -298,7 +298,7 @@ async def test_a_peer_that_supports_less_than_the_level_in_force_is_refused_at_i
         store.close()
         await made.start("a")
         try:
-            answer = await say(made.addresses["a"], made.configs["b"].tls, hello(**changes))
+            answer = await send_first_frame(made.addresses["a"], made.configs["b"].tls, hello(**changes))
             assert answer is not None
             assert error in answer["error"] if error else "error" not in answer
         finally:

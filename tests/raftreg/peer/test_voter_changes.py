@@ -14,7 +14,7 @@ from raftreg.links.addresses import Addresses
 from raftreg.peer.voter_changes import VoterChanges
 from raftreg.raft.membership import MEMBERS_MAX
 from raftreg.storage.program import REGISTRY
-from tests.harness.raft.membership import GrowingCluster, MakeGrowing, done, learner, make_growing, without
+from tests.harness.raft.membership import GrowingCluster, MakeGrowing, complete_change, learner, make_growing, without
 from tests.harness.raft.voters import LONG_AFTER, make_cluster, write
 
 __all__ = ["make_cluster", "make_growing"]  # fixtures
@@ -38,7 +38,7 @@ async def test_a_learner_that_has_acknowledged_nothing_is_not_promoted(make_grow
     """A short log is no sign that it has caught up."""
     cluster = make_growing("A")
     assert write(cluster, "A", ["value"]) == []
-    done(cluster, "A", learner("B"))
+    complete_change(cluster, "A", learner("B"))
     cluster.add("B")
     with pytest.raises(Unavailable, match="B still lacks"):
         await changes_of(cluster, "A").promote("B")
@@ -60,8 +60,8 @@ async def test_a_new_leader_first_hears_from_the_others(make_growing: MakeGrowin
 async def test_a_learner_is_not_promoted_for_the_log_of_a_removed_namesake(make_growing: MakeGrowing) -> None:
     """The link to the removed peer lasts a moment longer. The new one has nothing yet, and would have to recover."""
     cluster = make_growing("ABC")
-    done(cluster, "A", without("C"))
-    done(cluster, "A", learner("C"))
+    complete_change(cluster, "A", without("C"))
+    complete_change(cluster, "A", learner("C"))
     assert cluster.nodes["A"].match_index("C") == cluster.nodes["A"].journal.last_index
     with pytest.raises(Unavailable, match="C is not connected yet"):
         await changes_of(cluster, "A").promote("C")
@@ -119,7 +119,7 @@ async def test_a_mistaken_change_is_refused_with_its_remedy(make_growing, action
 async def test_a_repeated_change_succeeds_and_appends_nothing(make_growing):
     cluster = make_growing("ABC")
     changes = changes_of(cluster, "A")
-    done(cluster, "A", without("C"))
+    complete_change(cluster, "A", without("C"))
     await add_learner_d(cluster, changes)
     last_index = cluster.nodes["A"].journal.last_index
     await changes.remove("C")
@@ -176,7 +176,7 @@ async def test_the_outcome_of_a_change_is_unknown_when_leadership_is_lost(make_g
 def test_a_change_that_was_made_from_older_voters_is_refused(make_growing):
     cluster = make_growing("ABC")
     outdated = learner("E")(cluster.nodes["A"].members.effect)
-    done(cluster, "A", learner("D"))
+    complete_change(cluster, "A", learner("D"))
     outcomes = cluster.change("A", lambda _members: outdated)
     cluster.settle()
     assert outcomes == ["the voters have changed meanwhile; try again"]
@@ -186,7 +186,7 @@ def test_a_change_that_was_made_from_older_voters_is_refused(make_growing):
 def test_the_number_of_peers_is_bounded(make_growing):
     cluster = make_growing("A")
     for number in range(MEMBERS_MAX - 1):
-        done(cluster, "A", learner(f"learner{number}"))
+        complete_change(cluster, "A", learner(f"learner{number}"))
     outcomes = cluster.change("A", learner("further"))
     cluster.settle()
     assert outcomes == [f"there can be at most {MEMBERS_MAX} voters and learners"]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.harness.raft.voters import ask, led
+from tests.harness.raft.voters import led, request_read_index
 
 
 def commit(cluster, value):
@@ -39,7 +39,7 @@ def test_writes_after_a_pause_and_large_ones_are_announced_at_once(make_cluster,
 def test_a_read_at_a_follower_does_not_wait_for_the_announcement(make_cluster):
     cluster = led(make_cluster)
     assert [commit(cluster, value) for value in "xy"] == [True, False]
-    indexes = ask(cluster, "B")
+    indexes = request_read_index(cluster, "B")
     cluster.pump(step=0)
     assert indexes == [cluster.nodes["B"].applied]
     assert cluster.values("B") == [*"xy"]

@@ -9,7 +9,7 @@ import pytest
 from raftreg.config import Limits
 from raftreg.raft.damage import Damage
 from raftreg.storage.store import Store
-from tests.harness.raft.digests import a_period, compared_often, rot, with_values
+from tests.harness.raft.digests import compared_often, corrupt_row, pass_digest_period, with_values
 from tests.harness.raft.voters import A_HEARTBEAT_LATER, LONG_AFTER, MakeCluster, with_and_without, write
 
 
@@ -23,7 +23,7 @@ def test_a_deviating_voter_keeps_running_until_the_others_are_a_connected_majori
 ) -> None:
     """C goes away right after its answer: B alone keeps A able to commit, so B must not stop before C is back."""
     cluster = with_values(make_cluster)
-    rot(cluster, "B")
+    corrupt_row(cluster, "B")
     for _ in range(60):
         cluster.tick("A", after=A_HEARTBEAT_LATER)
         if any(m["type"] == "digest_wanted" for m in cluster.in_flight("A", "B")):
@@ -33,7 +33,7 @@ def test_a_deviating_voter_keeps_running_until_the_others_are_a_connected_majori
     cluster.deliver("A", "B")
     cluster.deliver("C", "A")
     cluster.crash("C")
-    a_period(cluster, times=2)
+    pass_digest_period(cluster, times=2)
     assert cluster.dead == {}
     assert cluster.nodes["B"].damage.found is not None
     assert "once the others have a quorum without it" in cluster.nodes["B"].damage.errors()[0]

@@ -19,10 +19,10 @@ from tests.harness.raft import voters
 from tests.harness.raft.digests import (
     LIMITS,
     PERIOD_S,
-    a_period,
     checks,
     compared_often,
-    rot,
+    corrupt_row,
+    pass_digest_period,
     with_values,
 )
 from tests.harness.raft.voters import (
@@ -55,7 +55,7 @@ def restart_is_refused(cluster: Cluster, name: str) -> bool:
 
 def test_all_voters_learn_at_which_index_their_digests_agree_without_an_alarm(make_cluster: MakeCluster) -> None:
     cluster = with_values(make_cluster)
-    a_period(cluster)
+    pass_digest_period(cluster)
     indexes = {node.digests.compared_index for node in cluster.nodes.values()}
     assert indexes == {8}, "the last multiple of four that all have applied"
     for node in cluster.nodes.values():
@@ -68,7 +68,7 @@ def test_all_voters_learn_at_which_index_their_digests_agree_without_an_alarm(ma
 def test_digests_are_compared_at_rest_too_and_while_entries_pass(make_cluster: MakeCluster) -> None:
     """Nothing but a few entries since the last multiple: what is applied is compared then."""
     cluster = with_values(make_cluster, count=6)
-    a_period(cluster, times=2)
+    pass_digest_period(cluster, times=2)
     assert {node.digests.compared_index for node in cluster.nodes.values()} == {cluster.nodes["A"].applied}
     for number in range(60):
         cluster.propose("A", f"more{number}", [])
@@ -114,8 +114,8 @@ def test_a_deviating_follower_stops_and_comes_back_with_a_new_store_only_while_t
     make_cluster: MakeCluster,
 ) -> None:
     cluster = with_values(make_cluster)
-    rot(cluster, "B")
-    a_period(cluster, times=2)
+    corrupt_row(cluster, "B")
+    pass_digest_period(cluster, times=2)
     assert "raftreg rejoin" in cluster.dead["B"]
     assert "differ" not in "".join(cluster.nodes["C"].damage.errors())
     assert set(cluster.nodes) == {"A", "C"}
@@ -127,7 +127,7 @@ def test_a_deviating_follower_stops_and_comes_back_with_a_new_store_only_while_t
     cluster.wipe("B")
     cluster.start_and_connect("B")
     cluster.settle()
-    a_period(cluster, times=2)
+    pass_digest_period(cluster, times=2)
     assert cluster.nodes["B"].role == "follower"
     assert cluster.values("B") == cluster.values("A")
     assert cluster.nodes["B"].digests.compared_index == cluster.nodes["A"].digests.compared_index > 0
@@ -140,8 +140,8 @@ def test_without_comparing_a_deviating_follower_serves_its_damage_for_ever(
     """The rule switched off: the schedule of the tests above shows the fault."""
     monkeypatch.setattr(Digests, "tick", lambda _self: None)
     cluster = with_values(make_cluster)
-    rot(cluster, "B")
-    a_period(cluster, times=4)
+    corrupt_row(cluster, "B")
+    pass_digest_period(cluster, times=4)
     assert cluster.dead == {}
     assert cluster.values("B") != cluster.values("A")
 
@@ -149,7 +149,7 @@ def test_without_comparing_a_deviating_follower_serves_its_damage_for_ever(
 def test_a_deviating_leader_transfers_leadership_before_it_stops(make_cluster: MakeCluster) -> None:
     """The next leader takes over by request, in the next term and without an election timeout."""
     cluster = with_values(make_cluster)
-    rot(cluster, "A")
+    corrupt_row(cluster, "A")
     term = cluster.nodes["A"].term
     for _ in range(60):
         cluster.pump(rounds=1, step=A_HEARTBEAT_LATER)
@@ -170,7 +170,7 @@ def test_a_leader_that_is_about_to_stop_takes_and_confirms_nothing_more(make_clu
     cluster.tick("A")
     assert cluster.nodes["A"].damage.stopping
     acknowledged = write(cluster, "A", ["never"])
-    answers = voters.ask(cluster, "A")
+    answers = voters.request_read_index(cluster, "A")
     cluster.tick("A")
     assert answers == [None]
     assert cluster.nodes["A"].journal.last_index == cluster.nodes["A"].applied
@@ -200,8 +200,8 @@ def test_a_minority_that_deviates_stops(
     """Digests know no truth: a deviating leader stops even if it alone were right."""
     cluster = with_values(make_cluster, names)
     for name, value in rotten.items():
-        rot(cluster, name, value=value)
-    a_period(cluster, times=2)
+        corrupt_row(cluster, name, value=value)
+    pass_digest_period(cluster, times=2)
     assert cluster.dead.keys() == set(stopped)
     assert takes_a_write(cluster, next(name for name, node in cluster.nodes.items() if node.is_leader))
 
@@ -213,8 +213,8 @@ def test_two_voters_with_different_digests_raise_an_alarm_until_the_third_decide
     """C is away: which of the two is right cannot be known."""
     cluster = with_values(make_cluster)
     cluster.crash("C")
-    rot(cluster, "B")
-    a_period(cluster, times=3)
+    corrupt_row(cluster, "B")
+    pass_digest_period(cluster, times=3)
     assert cluster.dead == {}
     for name in "AB":
         (alarm,) = cluster.nodes[name].damage.errors()
@@ -225,7 +225,7 @@ def test_two_voters_with_different_digests_raise_an_alarm_until_the_third_decide
         assert cluster.nodes[name].digests.mismatches > 0
     cluster.start_and_connect("C")
     cluster.settle()
-    a_period(cluster, times=2)
+    pass_digest_period(cluster, times=2)
     assert cluster.dead.keys() == {"B"}
     assert cluster.nodes["C"].damage.errors() == []
     (reported,) = cluster.nodes["A"].damage.errors()
@@ -234,9 +234,9 @@ def test_two_voters_with_different_digests_raise_an_alarm_until_the_third_decide
 
 def test_three_different_digests_raise_an_alarm_and_no_voter_stops(make_cluster: MakeCluster) -> None:
     cluster = with_values(make_cluster)
-    rot(cluster, "B", value=b"rotten in one way")
-    rot(cluster, "C", value=b"rotten in another")
-    a_period(cluster, times=3)
+    corrupt_row(cluster, "B", value=b"rotten in one way")
+    corrupt_row(cluster, "C", value=b"rotten in another")
+    pass_digest_period(cluster, times=3)
     assert cluster.dead == {}
     for node in cluster.nodes.values():
         assert any("no majority" in error for error in node.damage.errors())
@@ -250,10 +250,10 @@ def test_a_majority_is_one_of_all_voters_not_of_those_heard(make_cluster: MakeCl
     assert majority_digest({"A": "x", "B": "y"}, 2) is None
     assert majority_digest({}, 1) is None
     cluster = with_values(make_cluster, "ABCDE")
-    rot(cluster, "B")
+    corrupt_row(cluster, "B")
     for name in "DE":
         cluster.nodes[name].digests._checks = checks(version=2)
-    a_period(cluster, times=3)
+    pass_digest_period(cluster, times=3)
     assert list(cluster.dead) == ([] if rule else ["B"]), "digests of another version do not count either"
     assert any("no majority" in error for error in cluster.nodes["A"].damage.errors()) is rule
 
@@ -271,8 +271,8 @@ def test_a_recovering_voter_makes_no_majority(
     cluster.nodes["C"].begin_recovery("a test says so")
     cluster.settle()
     assert cluster.nodes["C"].role == "recovering"
-    rot(cluster, "B", "C")
-    a_period(cluster, times=3)
+    corrupt_row(cluster, "B", "C")
+    pass_digest_period(cluster, times=3)
     assert cluster.dead == {}, "nor would it stop: with C recovering there is no quorum without it"
     assert (cluster.nodes["A"].damage.found is None) is rule
     assert any("no majority" in error for error in cluster.nodes["A"].damage.errors()) is rule
@@ -285,14 +285,14 @@ def test_a_recovering_voter_that_differs_from_the_majority_is_damaged_too(
     cluster = with_values(make_cluster)
     cluster.nodes["C"].begin_recovery("a test says so")
     cluster.settle()
-    rot(cluster, "C")
-    a_period(cluster, times=3)
+    corrupt_row(cluster, "C")
+    pass_digest_period(cluster, times=3)
     assert cluster.dead.keys() == {"C"}
 
 
 def test_answers_and_verdicts_of_another_term_index_or_version_are_ignored(make_cluster: MakeCluster) -> None:
     cluster = with_values(make_cluster)
-    a_period(cluster)
+    pass_digest_period(cluster)
     leader, follower = cluster.nodes["A"], cluster.nodes["B"]
     index, term = follower.digests.compared_index, follower.term
     wrong = {"A": "0" * 32, "C": "0" * 32}
@@ -320,7 +320,7 @@ def test_a_snapshot_discards_the_digests_of_the_previous_state(make_cluster: Mak
     cluster = led(make_cluster, limits=replace(LIMITS, log_keep_entries=1))
     write(cluster, "A", [f"value{number}" for number in range(8)])
     cluster.pump(rounds=8, step=0.01)
-    rot(cluster, "C")
+    corrupt_row(cluster, "C")
     cluster.nodes["C"].digests.want(cluster.nodes["C"].applied)
     old = cluster.nodes["C"].applied
     assert old in cluster.nodes["C"].digests.noted()
@@ -331,7 +331,7 @@ def test_a_snapshot_discards_the_digests_of_the_previous_state(make_cluster: Mak
     cluster.settle()
     assert cluster.nodes["C"].snapshots.installed == 1
     assert old not in cluster.nodes["C"].digests.noted()
-    a_period(cluster, times=3)
+    pass_digest_period(cluster, times=3)
     assert cluster.dead == {}
     assert cluster.values("C") == cluster.values("A")
     assert cluster.nodes["C"].digests.compared_index > old
@@ -355,7 +355,7 @@ def test_a_leader_whose_snapshot_contradicts_its_digest_sends_none_and_stops(
     write(cluster, "A", [f"value{number}" for number in range(30)])
     cluster.pump("ABDE", rounds=8, step=A_HEARTBEAT_LATER)
     monkeypatch.setattr(Digests, "tick", lambda _self: None)
-    rot(cluster, "A")
+    corrupt_row(cluster, "A")
     cluster.heal("C")
     cluster.pump(rounds=60, step=A_HEARTBEAT_LATER)
     assert "a copy of it for another peer failed" in cluster.dead["A"]

@@ -3,7 +3,7 @@
 import pytest
 
 from raftreg.peer.proposer import ENTRY_COMMANDS_MIN
-from tests.harness.raft.services import Request, Services, entries, go_on, written
+from tests.harness.raft.services import Request, Services, entries, pass_time, written
 from tests.harness.raft.voters import led
 
 
@@ -14,7 +14,7 @@ async def test_commands_that_are_slow_to_apply_get_smaller_entries(make_cluster,
     leader.proposer.record_apply(100, 100 * command_s)
     values = [str(number) for number in range(4 * ENTRY_COMMANDS_MIN)]
     writes = [leader.write(value) for value in values]
-    await go_on(cluster, 1.0)
+    await pass_time(cluster, 1.0)
     assert not any(write.waits for write in writes)
     assert written(cluster, "A") == values
     assert len(entries(cluster, "A")) == entry_count
@@ -29,6 +29,6 @@ async def test_single_commands_overtake_all_batches_but_the_oldest_and_a_session
         for value, count in batches.items()
     ]
     requests += [leader.write("an ID"), leader.write("a lease")]
-    await go_on(cluster, 1.0)
+    await pass_time(cluster, 1.0)
     assert list(dict.fromkeys(written(cluster, "A"))) == ["first", "an ID", "a lease", "second", "third"]
     assert [(await request.outcome())[0]["ok"] for request in requests] == [*batches, "an ID", "a lease"]

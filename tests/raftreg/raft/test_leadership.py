@@ -11,7 +11,7 @@ import pytest
 from raftreg import errors
 from raftreg.peer.leadership import CONNECTING_MAX_S
 from raftreg.service.logs import LINES_MAX, RepeatFilter
-from tests.harness.raft.services import Request, Services, go_on, settle_tasks, written
+from tests.harness.raft.services import Request, Services, pass_time, settle_tasks, written
 from tests.harness.raft.voters import (
     A_HEARTBEAT_LATER,
     LONG_AFTER,
@@ -38,7 +38,7 @@ async def test_during_a_transfer_entries_under_way_commit_and_waiting_commands_g
     cluster.tick("A")
     transfer = await a.transfer("B").started()
     held = await a.write("held").started()
-    await go_on(cluster, 1)
+    await pass_time(cluster, 1)
     result = await transfer.outcome()
     assert (result["from"], result["to"]) == ("A", "B")
     assert 0 < result["took_s"] < 1
@@ -47,7 +47,7 @@ async def test_during_a_transfer_entries_under_way_commit_and_waiting_commands_g
     assert isinstance(sent_on, errors.NotLeader)
     assert (sent_on.leader, sent_on.definite) == ("B", True)
     after = await b.write("after").started()
-    await go_on(cluster, 1)
+    await pass_time(cluster, 1)
     assert await after.outcome() == [{"ok": "after"}]
     assert written(cluster, "A") == written(cluster, "C") == ["under way", "after"]
 
@@ -69,7 +69,7 @@ async def test_without_holding_new_commands_a_transfer_leaves_some_of_them_in_do
     cluster.queues[("A", "B")].clear()
     cluster.nodes["B"].receive("A", asked)
     cluster.tick("B")
-    await go_on(cluster, 1)
+    await pass_time(cluster, 1)
     assert isinstance(await write.outcome(), errors.NotLeader if rule else errors.OutcomeUnknown)
 
 
@@ -79,11 +79,11 @@ async def test_leadership_goes_to_the_voter_with_the_longest_log_that_does_not_r
     a = Services(cluster, "A")
     cluster.isolate("C")
     write = await a.write("only on A and B").started()
-    await go_on(cluster, 1, among="AB")
+    await pass_time(cluster, 1, among="AB")
     assert await write.outcome() == [{"ok": "only on A and B"}]
     cluster.heal("C")
     transfer = await a.transfer().started()
-    await go_on(cluster, 1)
+    await pass_time(cluster, 1)
     assert (await transfer.outcome())["to"] == "B"
     # C catches up; B, which leads now, counts it as one that may have forgotten promises.
     cluster.nodes["B"].status.recovering_peers.add("C")
@@ -92,7 +92,7 @@ async def test_leadership_goes_to_the_voter_with_the_longest_log_that_does_not_r
     assert isinstance(refused, errors.TransferFailed)
     assert "C is recovering" in refused.message
     transfer = await b.transfer().started()
-    await go_on(cluster, 1)
+    await pass_time(cluster, 1)
     assert (await transfer.outcome())["to"] == "A"
 
 
@@ -101,13 +101,13 @@ async def test_a_lagging_voter_is_asked_to_lead_only_when_it_has_the_whole_log(c
     cluster.isolate("C")
     for number in range(5):
         write = await a.write(f"without C {number}").started()
-        await go_on(cluster, 0.2, among="AB")
+        await pass_time(cluster, 0.2, among="AB")
         assert await write.outcome() == [{"ok": f"without C {number}"}]
     cluster.heal("C")
     transfer = await a.transfer("C").started()
     cluster.tick("A")
     assert not any(message["type"] == "timeout_now" for message in cluster.in_flight("A", "C"))
-    await go_on(cluster, 1)
+    await pass_time(cluster, 1)
     assert (await transfer.outcome())["to"] == "C"
     assert written(cluster, "C") == written(cluster, "B")
 
@@ -121,9 +121,9 @@ async def test_a_transfer_without_a_successor_ends_in_time_and_waiting_commands_
     began = cluster.clock.now
     transfer = await a.transfer("B").started()
     held = await a.write("held").started()
-    await go_on(cluster, TIMING.transfer_max_s - 0.2, among="AC")
+    await pass_time(cluster, TIMING.transfer_max_s - 0.2, among="AC")
     assert (transfer.waits, held.waits) == (True, True)
-    await go_on(cluster, 0.6, among="AC")
+    await pass_time(cluster, 0.6, among="AC")
     refused = await transfer.outcome()
     assert isinstance(refused, errors.TransferFailed)
     assert "B did not take over" in refused.message
@@ -155,7 +155,7 @@ async def test_a_leader_that_stops_waits_for_a_transfer_that_is_under_way(cluste
     assert isinstance(second, errors.TransferFailed)
     leaving = await Request(a.leadership.leave()).started()
     assert leaving.waits
-    await go_on(cluster, 1)
+    await pass_time(cluster, 1)
     assert (await transfer.outcome())["to"] == "B"
     assert await leaving.outcome() is None
     assert cluster.nodes["B"].is_leader
@@ -179,10 +179,10 @@ async def test_a_write_that_finds_no_leader_is_done_by_the_one_that_is_elected_n
     cluster = leaderless(make_cluster)
     b, c = Services(cluster, "B"), Services(cluster, "C")
     here, there = await b.write("here").started(), await c.write("there").started()
-    await go_on(cluster, WAIT_S / 2)
+    await pass_time(cluster, WAIT_S / 2)
     assert (here.waits, there.waits) == (True, True)
     cluster.elect("B", voters="C")
-    await go_on(cluster, A_HEARTBEAT_LATER * 2)
+    await pass_time(cluster, A_HEARTBEAT_LATER * 2)
     assert await here.outcome() == [{"ok": "here"}]
     sent_on = await there.outcome()
     assert isinstance(sent_on, errors.NotLeader)
@@ -195,10 +195,10 @@ async def test_a_read_that_finds_no_leader_is_confirmed_by_the_one_that_is_elect
     cluster = leaderless(make_cluster)
     b, c = Services(cluster, "B"), Services(cluster, "C")
     here, there = await b.read().started(), await c.read().started()
-    await go_on(cluster, WAIT_S / 2)
+    await pass_time(cluster, WAIT_S / 2)
     assert (here.waits, there.waits) == (True, True)
     cluster.elect("B", voters="C")
-    await go_on(cluster, A_HEARTBEAT_LATER * 2)
+    await pass_time(cluster, A_HEARTBEAT_LATER * 2)
     assert [await here.outcome(), await there.outcome()] == [None, None]
 
 
@@ -207,11 +207,11 @@ async def test_requests_wait_longer_for_a_slow_election_among_a_linked_majority(
     cluster = leaderless(make_cluster)
     b = Services(cluster, "B")
     write, read = await b.write("late").started(), await b.read().started()
-    await go_on(cluster, WAIT_S + TIMING.transfer_max_s - 0.2)
+    await pass_time(cluster, WAIT_S + TIMING.transfer_max_s - 0.2)
     assert (write.waits, read.waits) == (True, True)
     if is_elected:
         cluster.elect("B", voters="C")
-    await go_on(cluster, 0.4)
+    await pass_time(cluster, 0.4)
     outcomes = [await write.outcome(), await read.outcome()]
     if is_elected:
         assert outcomes == [[{"ok": "late"}], None]
@@ -227,9 +227,9 @@ async def test_without_a_quorum_writes_and_reads_are_refused_after_the_wait_with
     cluster.tick("C")
     cluster.isolate("C")
     write, read = await c.write("never").started(), await c.read().started()
-    await go_on(cluster, WAIT_S - 0.1, among="C")
+    await pass_time(cluster, WAIT_S - 0.1, among="C")
     assert (write.waits, read.waits) == (True, True)
-    await go_on(cluster, 0.2, among="C")
+    await pass_time(cluster, 0.2, among="C")
     for request in (write, read):
         refused = await request.outcome()
         assert isinstance(refused, errors.NoQuorum)
@@ -243,12 +243,12 @@ async def test_a_peer_that_has_just_started_holds_requests_until_it_has_connecte
     cluster.isolate("C")
     c = Services(cluster, "C")
     read = await c.read().started()
-    await go_on(cluster, 2 * WAIT_S, among="AB")
+    await pass_time(cluster, 2 * WAIT_S, among="AB")
     cluster.tick("C")
     await settle_tasks()
     assert read.waits
     cluster.heal("C")
-    await go_on(cluster, 0.4)
+    await pass_time(cluster, 0.4)
     assert await read.outcome() is None
 
 
@@ -256,10 +256,10 @@ async def test_a_peer_that_cannot_connect_after_its_start_soon_refuses_requests_
     cluster.isolate("C")
     c = Services(cluster, "C")
     first = await c.read().started()
-    await go_on(cluster, CONNECTING_MAX_S)
+    await pass_time(cluster, CONNECTING_MAX_S)
     assert isinstance(await first.outcome(), errors.NoQuorum)
     later = await c.read().started()
-    await go_on(cluster, WAIT_S + 0.1)
+    await pass_time(cluster, WAIT_S + 0.1)
     assert isinstance(await later.outcome(), errors.NoQuorum)
 
 
@@ -273,9 +273,9 @@ async def test_a_lagging_follower_refuses_a_read_when_there_is_no_leader_to_catc
     c.node.receive("A", {"type": "read_index_reply", "id": number, "index": c.node.applied + 10})
     cluster.tick("C")
     cluster.isolate("C")
-    await go_on(cluster, TIMING.raft_max_timeout_s + WAIT_S - 0.2, among="C")
+    await pass_time(cluster, TIMING.raft_max_timeout_s + WAIT_S - 0.2, among="C")
     assert read.waits
-    await go_on(cluster, 0.4, among="C")
+    await pass_time(cluster, 0.4, among="C")
     refused = await read.outcome()
     assert isinstance(refused, errors.NoQuorum)
     assert "C knows no leader" in refused.message
@@ -289,7 +289,7 @@ async def test_a_read_that_a_deposed_leader_abandons_is_confirmed_by_its_success
     for peer in "BC":
         cluster.queues[("A", peer)].clear()
     cluster.elect("B")
-    await go_on(cluster, A_HEARTBEAT_LATER * 2)
+    await pass_time(cluster, A_HEARTBEAT_LATER * 2)
     assert [await here.outcome(), await there.outcome()] == [None, None]
 
 
@@ -299,7 +299,7 @@ async def test_commands_that_wait_for_a_leader_are_bounded_by_the_queue(make_clu
     waiting = [await c.write(f"{number}").started() for number in range(3)]
     assert isinstance(await c.write("one too many").outcome(), errors.Overloaded)
     cluster.elect("C", voters="B")
-    await go_on(cluster, A_HEARTBEAT_LATER * 2)
+    await pass_time(cluster, A_HEARTBEAT_LATER * 2)
     assert [await request.outcome() for request in waiting] == [[{"ok": "0"}], [{"ok": "1"}], [{"ok": "2"}]]
 
 
@@ -308,11 +308,11 @@ async def test_a_leader_that_is_silent_for_an_election_timeout_is_no_longer_name
     cluster.isolate("C")
     c = cluster.nodes["C"]
     assert c.leader == "A"
-    await go_on(cluster, AN_ELECTION_S, among="C")
+    await pass_time(cluster, AN_ELECTION_S, among="C")
     assert c.leader is None
     assert c.role == "candidate"
     cluster.heal("C")
-    await go_on(cluster, A_HEARTBEAT_LATER * 2)
+    await pass_time(cluster, A_HEARTBEAT_LATER * 2)
     assert c.leader == "A"
     await settle_tasks()
 
@@ -323,7 +323,7 @@ async def test_each_of_many_elections_passes_the_filter_of_repeated_log_lines(cl
     services = {name: Services(cluster, name) for name in "AB"}
     for leader, successor in ["AB", "BA"] * LINES_MAX:
         transfer = await services[leader].transfer(successor).started()
-        await go_on(cluster, 1)
+        await pass_time(cluster, 1)
         assert (await transfer.outcome())["to"] == successor
     repeats = RepeatFilter()
     logged = {record.getMessage() for record in caplog.records if repeats.filter(record)}

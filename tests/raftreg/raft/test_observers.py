@@ -20,7 +20,7 @@ from tests.harness.raft.voters import (
     TIMING,
     Cluster,
     MakeCluster,
-    ask,
+    request_read_index,
     staleness,
     stand,
     with_and_without,
@@ -85,7 +85,7 @@ def test_an_observer_of_a_single_voter_follows_it(make_cluster: MakeCluster) -> 
     cluster.settle()
     acknowledged = write(cluster, "A", ["alone"])
     cluster.settle()
-    answers = ask(cluster, "O")
+    answers = request_read_index(cluster, "O")
     cluster.settle()
     assert acknowledged == cluster.values("O") == ["alone"]
     assert answers == [cluster.nodes["A"].journal.last_index]
@@ -156,7 +156,7 @@ def test_observers_confirm_no_read_of_a_leader_without_a_majority(make_cluster: 
     for name in "OP":
         cluster.disconnect("B", name)
         cluster.disconnect("C", name)
-    answers = ask(cluster, "A")
+    answers = request_read_index(cluster, "A")
     cluster.pump("AOP", rounds=6, step=A_HEARTBEAT_LATER)
     assert cluster.nodes["A"].is_leader
     assert (answers == []) is rule
@@ -383,17 +383,17 @@ def test_an_observer_that_hears_no_leader_for_an_election_knows_none(make_cluste
     assert cluster.nodes["O"].leader == "A"
     cluster.tick("O", after=TIMING.raft_max_timeout_s)
     assert cluster.nodes["O"].leader is None
-    assert ask(cluster, "O") == [None]
+    assert request_read_index(cluster, "O") == [None]
 
 
 def test_an_observer_s_reads_go_on_through_a_change_of_leaders(make_cluster: MakeCluster) -> None:
     """What the old leader owes is answered by none; the new one's index covers what it has acknowledged since."""
     cluster = observed(make_cluster, limits=LONG_LOG)
-    owed = ask(cluster, "O")
+    owed = request_read_index(cluster, "O")
     cluster.crash("A")
     cluster.tick("O")
     assert owed == [None]
-    assert ask(cluster, "O") == [None]
+    assert request_read_index(cluster, "O") == [None]
     cluster.elect("B", voters="C", after=LONG_AFTER)
     cluster.settle()
     acknowledged = write(cluster, "B", ["newer"])
@@ -401,7 +401,7 @@ def test_an_observer_s_reads_go_on_through_a_change_of_leaders(make_cluster: Mak
     cluster.exchange("B", "C")
     assert acknowledged == ["newer"]
     assert cluster.values("O") == []
-    answers = ask(cluster, "O")
+    answers = request_read_index(cluster, "O")
     cluster.settle()
     (index,) = answers
     assert index is not None
@@ -423,7 +423,7 @@ def test_the_old_leader_answers_no_read_of_an_observer_that_alone_still_hears_it
     assert cluster.values("C") == ["newer"]
     cluster.pump("AO", rounds=2, step=A_HEARTBEAT_LATER)
     assert cluster.nodes["O"].leader == "A"
-    answers = ask(cluster, "O")
+    answers = request_read_index(cluster, "O")
     cluster.pump("AO", rounds=10, step=A_HEARTBEAT_LATER)
     assert answers == []
     cluster.pump("AO", rounds=4, step=TIMING.leader_fallback_s)

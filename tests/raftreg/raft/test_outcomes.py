@@ -7,7 +7,7 @@ from typing import Any
 
 from raftreg import errors
 from raftreg.state.encoding.tables import View
-from tests.harness.raft.services import Request, Services, entries, go_on, written
+from tests.harness.raft.services import Request, Services, entries, pass_time, written
 from tests.harness.raft.voters import A_HEARTBEAT_LATER, LONG_AFTER, SMALL_SNAPSHOTS, Cluster, write
 
 
@@ -23,7 +23,7 @@ async def test_an_entry_under_way_has_an_unknown_outcome_when_leadership_is_lost
     assert isinstance(await under_way.outcome(), errors.OutcomeUnknown)
     assert waiting.waits, "the next leader may accept it"
     cluster.isolate("A")
-    await go_on(cluster, SMALL_SNAPSHOTS.leader_wait_s + A_HEARTBEAT_LATER, among="A")
+    await pass_time(cluster, SMALL_SNAPSHOTS.leader_wait_s + A_HEARTBEAT_LATER, among="A")
     refused = await waiting.outcome()
     assert isinstance(refused, errors.NoQuorum)
     assert refused.definite

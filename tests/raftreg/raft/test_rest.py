@@ -11,9 +11,9 @@ from tests.harness.raft.voters import (
     HEARTBEAT_S,
     SMALL_SNAPSHOTS,
     Cluster,
-    ask,
     behind_a_snapshot,
     led,
+    request_read_index,
 )
 
 MakeCluster = Callable[..., Cluster]
@@ -58,7 +58,7 @@ def test_a_read_that_waited_for_a_place_gets_its_round_at_once(make_cluster: Mak
     cluster = led(make_cluster)
     leader = cluster.nodes["A"]
     for _ in range(ROUNDS_IN_FLIGHT_MAX + 1):
-        last = ask(cluster, "A")
+        last = request_read_index(cluster, "A")
         assert not leader.tick()
     cluster.deliver("A", "B")
     cluster.tick("B")

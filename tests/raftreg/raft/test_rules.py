@@ -16,9 +16,9 @@ from tests.harness.raft.voters import (
     TIMING,
     Cluster,
     MakeCluster,
-    ask,
     behind_a_snapshot,
     led,
+    request_read_index,
     stand,
     takes_a_write,
     write,
@@ -47,7 +47,7 @@ def test_a_leader_that_was_paused_answers_no_linearizable_read_from_its_old_stat
         cluster.queues[link].clear()
         cluster.queues[link].extend(old_echoes[link])
     assert cluster.nodes["A"].is_leader
-    answers = ask(cluster, "A")
+    answers = request_read_index(cluster, "A")
     for peer in "BC":
         cluster.deliver(peer, "A")
     assert answers == []
@@ -61,7 +61,7 @@ def test_a_leader_without_a_majority_confirms_no_read_and_gives_them_up_when_it_
 ) -> None:
     for peer in "BC":
         cluster.cut |= {("A", peer), (peer, "A")}
-    answers = ask(cluster, "A")
+    answers = request_read_index(cluster, "A")
     cluster.pump("A", rounds=20, step=A_HEARTBEAT_LATER)
     assert answers == []
     cluster.pump("A", rounds=2, step=TIMING.leader_fallback_s)
@@ -77,7 +77,7 @@ def test_a_read_index_covers_every_write_acknowledged_before_it_was_asked_for(cl
     cluster.exchange("A", "C")
     assert acknowledged == ["one", "two"]
     assert cluster.values("B") == []
-    answers = ask(cluster, asked_at)
+    answers = request_read_index(cluster, asked_at)
     cluster.settle()
     (index,) = answers
     assert index is not None
@@ -98,7 +98,7 @@ def test_a_new_leader_confirms_reads_only_when_it_has_applied_all_earlier_commit
     cluster.exchange("B", "C")
     assert cluster.nodes["B"].is_leader
     assert cluster.values("B") == []
-    answers = ask(cluster, "B")
+    answers = request_read_index(cluster, "B")
     cluster.settle()
     (index,) = answers
     assert index is not None
@@ -107,14 +107,14 @@ def test_a_new_leader_confirms_reads_only_when_it_has_applied_all_earlier_commit
 
 
 def test_a_follower_s_read_index_request_fails_when_the_link_to_the_leader_breaks(cluster: Cluster) -> None:
-    answers = ask(cluster, "B")
+    answers = request_read_index(cluster, "B")
     cluster.disconnect("A", "B")
     cluster.tick("B")
     assert answers == [None]
 
 
 def test_a_leader_gives_up_the_reads_of_followers_when_it_is_deposed(cluster: Cluster) -> None:
-    answers = ask(cluster, "B")
+    answers = request_read_index(cluster, "B")
     cluster.deliver("B", "A")
     cluster.nodes["A"].receive("C", {"type": "term", "term": cluster.nodes["A"].term + 1})
     cluster.tick("A")

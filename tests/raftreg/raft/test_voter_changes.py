@@ -16,7 +16,15 @@ from raftreg.raft.membership_changes import MembershipChanges
 from raftreg.raft.positions import Positions
 from raftreg.raft.status import Status
 from raftreg.raft.voter_set import VoterSet
-from tests.harness.raft.membership import GrowingCluster, MakeGrowing, done, learner, make_growing, new, without
+from tests.harness.raft.membership import (
+    GrowingCluster,
+    MakeGrowing,
+    complete_change,
+    learner,
+    make_growing,
+    new_learner,
+    without,
+)
 from tests.harness.raft.voters import A_HEARTBEAT_LATER, LONG_AFTER, stand, with_and_without, write
 
 __all__ = ["make_growing"]  # a fixture
@@ -30,13 +38,15 @@ AT_ANY_DEADLINE = Status, "may_stand", lambda _status: True
 
 
 def voter(name: str) -> Callable[[Membership], Membership]:
-    return lambda members: members.with_member(name, members.members.get(name, new(members, name))._replace(votes=True))
+    return lambda members: members.with_member(
+        name, members.members.get(name, new_learner(members, name))._replace(votes=True)
+    )
 
 
 def grown(make_growing: MakeGrowing, names: str, new: str) -> GrowingCluster:
     """Voters of which A leads, with a learner that has the log."""
     cluster = make_growing(names)
-    done(cluster, "A", learner(new))
+    complete_change(cluster, "A", learner(new))
     cluster.add(new)
     cluster.settle()
     return cluster
@@ -48,7 +58,7 @@ def grown(make_growing: MakeGrowing, names: str, new: str) -> GrowingCluster:
 def test_a_learner_gets_the_log_and_counts_when_it_has_become_a_voter(make_growing: MakeGrowing) -> None:
     cluster = make_growing("ABC")
     assert write(cluster, "A", ["before"]) == []
-    done(cluster, "A", learner("D"))
+    complete_change(cluster, "A", learner("D"))
     cluster.add("D")
     cluster.settle()
     assert cluster.values("D") == ["before"]
@@ -61,7 +71,7 @@ def test_a_learner_gets_the_log_and_counts_when_it_has_become_a_voter(make_growi
     cluster.settle()
     assert held == ["held"]
 
-    done(cluster, "A", voter("D"))
+    complete_change(cluster, "A", voter("D"))
     assert [cluster.voters(name) for name in "ABD"] == ["ABCD"] * 3
     cluster.isolate("B")
     held = write(cluster, "A", ["held by two of four"])
@@ -82,11 +92,11 @@ def test_a_new_voter_that_lost_its_disk_is_noticed_by_one_that_it_never_met(
 ) -> None:
     """`raftreg join` with the same token makes a new store, which has made no promises. C and B never met before."""
     cluster = make_growing("AB")
-    done(cluster, "A", lambda members: members.with_member("C", Member(votes=False, incarnation=5)))
+    complete_change(cluster, "A", lambda members: members.with_member("C", Member(votes=False, incarnation=5)))
     cluster.crash("B")
     cluster.add("C", incarnation=5)
     cluster.settle()
-    done(cluster, "A", voter("C"))
+    complete_change(cluster, "A", voter("C"))
     cluster.crash("C")
     cluster.start_and_connect("B")
     cluster.stand("A", "AB")
@@ -118,11 +128,11 @@ def test_a_new_voter_that_lost_its_disk_is_noticed_by_one_that_it_never_met(
 def test_the_second_store_of_a_new_voter_elects_nobody(make_growing: MakeGrowing, rule: bool) -> None:
     """C takes D for a learner when it says hello with its second store, and learns of the promotion from A later."""
     cluster = make_growing("AC")
-    done(cluster, "A", lambda members: members.with_member("D", Member(votes=False, incarnation=5)))
+    complete_change(cluster, "A", lambda members: members.with_member("D", Member(votes=False, incarnation=5)))
     cluster.isolate("C")
     cluster.add("D", incarnation=5, near="A")
     cluster.settle()
-    done(cluster, "A", voter("D"))
+    complete_change(cluster, "A", voter("D"))
     assert write(cluster, "A", ["by A and D"]) == []
     cluster.settle()
     assert cluster.values("D") == ["by A and D"]
@@ -139,15 +149,15 @@ def test_the_second_store_of_a_new_voter_elects_nobody(make_growing: MakeGrowing
 def test_one_voter_becomes_three_and_one_again(make_growing: MakeGrowing) -> None:
     cluster = make_growing("A")
     for name in "BC":
-        done(cluster, "A", learner(name))
+        complete_change(cluster, "A", learner(name))
         cluster.add(name)
         cluster.settle()
-        done(cluster, "A", voter(name))
+        complete_change(cluster, "A", voter(name))
     cluster.stand("B", "BC")
     assert "B" in cluster.leaders()
     cluster.settle()
     for name in "AC":
-        done(cluster, "B", without(name))
+        complete_change(cluster, "B", without(name))
     cluster.isolate("B")
     acknowledged = write(cluster, "B", ["alone"])
     cluster.settle("B")
@@ -156,9 +166,9 @@ def test_one_voter_becomes_three_and_one_again(make_growing: MakeGrowing) -> Non
 
 def test_a_set_is_remembered_over_restarts_compaction_and_snapshots(make_growing: MakeGrowing) -> None:
     cluster = grown(make_growing, "ABC", "D")
-    done(cluster, "A", voter("D"))
+    complete_change(cluster, "A", voter("D"))
     cluster.isolate("C")
-    done(cluster, "A", without("C"))
+    complete_change(cluster, "A", without("C"))
     write(cluster, "A", [f"value{number}" for number in range(40)])
     cluster.pump("ABD", rounds=60, step=A_HEARTBEAT_LATER)
     assert cluster.nodes["A"].journal.first_index > cluster.nodes["A"].members.effect.index
@@ -171,7 +181,7 @@ def test_a_set_is_remembered_over_restarts_compaction_and_snapshots(make_growing
     if done_by is None:
         cluster.stand("A", "ABD")
     cluster.settle()
-    done(cluster, "A", learner("E"))
+    complete_change(cluster, "A", learner("E"))
     cluster.add("E")
     cluster.settle(times=6)
     assert cluster.nodes["E"].snapshots.installed == 1
@@ -253,7 +263,7 @@ def test_a_new_leader_changes_nothing_before_it_has_committed_an_entry(make_grow
 def test_two_changes_at_once_have_no_two_leaders(make_growing: MakeGrowing, rule: bool) -> None:
     """A adds D and E without waiting. A, D and E are a majority of five, B and C of the three that they know."""
     cluster = grown(make_growing, "ABC", "D")
-    done(cluster, "A", learner("E"))
+    complete_change(cluster, "A", learner("E"))
     cluster.add("E")
     cluster.settle()
     for name in "ADE":
@@ -321,7 +331,7 @@ def test_voters_elect_one_that_they_do_not_know_yet(make_growing: MakeGrowing) -
 def test_a_removed_voter_that_does_not_know_it_disturbs_nobody(make_growing: MakeGrowing) -> None:
     cluster = make_growing("ABCD")
     cluster.isolate("D")
-    done(cluster, "A", without("D"))
+    complete_change(cluster, "A", without("D"))
     cluster.clock.now += LONG_AFTER
     term = cluster.nodes["A"].term
     cluster.heal("D")
@@ -342,13 +352,13 @@ def test_a_learner_never_stands_for_election(make_growing: MakeGrowing) -> None:
 def test_a_new_machine_may_have_the_name_of_a_removed_one(make_growing: MakeGrowing) -> None:
     cluster = make_growing("ABC")
     cluster.crash("C")
-    done(cluster, "A", without("C"))
+    complete_change(cluster, "A", without("C"))
     assert cluster.nodes["B"].members.committed.has_removed("C", 1)
-    done(cluster, "A", learner("C"))
+    complete_change(cluster, "A", learner("C"))
     cluster.directory.joinpath("C").rename(cluster.directory / "the dead machine")
     cluster.add("C", incarnation=2)
     cluster.settle()
-    done(cluster, "A", voter("C"))
+    complete_change(cluster, "A", voter("C"))
     assert not cluster.nodes["C"].recovering
     assert not cluster.nodes["B"].members.committed.has_removed("C", 2)
     cluster.elect("C")
@@ -435,14 +445,14 @@ def test_a_new_machine_is_not_counted_as_the_removed_voter_of_its_name(make_grow
     majority, although C knows nothing else."""
     cluster = make_growing("ABC")
     cluster.isolate("C")
-    done(cluster, "A", learner("D"))
+    complete_change(cluster, "A", learner("D"))
     cluster.add("D")
     cluster.disconnect("C", "D")
     cluster.settle()
-    done(cluster, "A", voter("D"))
+    complete_change(cluster, "A", voter("D"))
     cluster.crash("B")
-    done(cluster, "A", without("B"))
-    done(cluster, "A", learner("B"))
+    complete_change(cluster, "A", without("B"))
+    complete_change(cluster, "A", learner("B"))
     cluster.directory.joinpath("B").rename(cluster.directory / "the dead machine")
     cluster.add("B", incarnation=2)
     for name in "AD":
@@ -460,7 +470,7 @@ def test_a_new_machine_is_not_counted_as_the_removed_voter_of_its_name(make_grow
 def test_only_a_voter_whose_promises_are_complete_stands(make_growing: MakeGrowing, rule: bool) -> None:
     """The registry began with A alone. With an empty disk, that is all that A knows; it must not lead on its own."""
     cluster = grown(make_growing, "A", "B")
-    done(cluster, "A", voter("B"))
+    complete_change(cluster, "A", voter("B"))
     cluster.elect("B")
     cluster.settle()
     cluster.crash("A")

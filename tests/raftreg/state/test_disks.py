@@ -14,11 +14,11 @@ from tests.harness.state.servers import (
     ADMIN,
     HOUR_US,
     backup,
-    doubts,
     finding,
     last_in,
     life,
     listed,
+    report_health,
     restores_from,
     states,
     sums,
@@ -130,7 +130,7 @@ def test_a_point_with_an_unreadable_last_copy_supersedes_nothing(life):
     named = {name: life.image(monday[0])[name] for name in ("uuid", "created_at", "backup_of")}
     remove(life, monday + tuesday[:2], rotated=True)
     assert [len(point) for point in standing.standing_of(life.view, "ams", named)["successors"]] == [3]
-    doubts(life, kept=[tuesday[1]])
+    report_health(life, kept=[tuesday[1]])
     assert standing.standing_of(life.view, "ams", named)["standing"] == "unrecorded"
 
 

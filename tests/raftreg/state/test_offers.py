@@ -9,7 +9,7 @@ from raftreg.archive.directory import Directory
 from raftreg.state import queries
 from raftreg.state.servers.standing import standing_of
 from tests.harness.state.replication import copy, joining, lease, offer, retire, rule, settle
-from tests.harness.state.servers import backup, doubts, last_in, life, listed, the_server
+from tests.harness.state.servers import backup, last_in, life, listed, report_health, the_server
 from tests.harness.state_life import RAISES, Gateway, Life, a_state, create, delete, location, update, uuid_of
 
 __all__ = ["life"]  # a fixture
@@ -21,7 +21,7 @@ WEB = {"server": "web", "project": "p"}
 @pytest.fixture
 def state(life):
     life.ok(RESTORE)
-    doubts(life)
+    report_health(life)
     return life
 
 
@@ -64,7 +64,7 @@ def test_a_copy_that_is_missing_at_its_rotation_neither_counts_nor_replaces_anot
     life.ok(update(image["number"], add_locations=[there | {"status": "pending"}], actor={"zone": "ams"}))
     backup(life)
     life.do(delete(older["number"]), delete(image["number"]))
-    doubts(life)  # a health report from before the zone has heard of the delete
+    report_health(life)  # a health report from before the zone has heard of the delete
 
     server = the_server(life)
     assert (server["restorable"], server["copy"] and server["copy"]["uuid"]) == (
@@ -173,7 +173,7 @@ def test_no_server_is_safe_after_a_restore_until_the_zone_of_its_copy_has_report
     backup(state, to=["ams"])
     state.ok({"op": "begin_epoch", "epoch": 3})
     assert (the_server(state)["state"], the_server(state)["restorable"]) == ("unreadable", False)
-    doubts(state)
+    report_health(state)
     assert the_server(state)["state"] == "safe"
 
 

@@ -14,11 +14,11 @@ from tests.harness.state.servers import (
     NO_DOUBTS,
     TENANT,
     backup,
-    doubts,
     last_in,
     life,
     listed,
     naming,
+    report_health,
     the_server,
 )
 from tests.harness.state_life import RAISES, Life, a_state, create, delete, location, update
@@ -201,12 +201,12 @@ def test_what_zones_doubt_and_what_the_registry_cannot_know_is_never_safe(life):
         )
         return {(one["state"], one["restorable"]) for one in listed(life)}
 
-    doubts(life, owners=["p"])
+    report_health(life, owners=["p"])
     assert states() == {("owner_unknown", False)}
-    doubts(life, problem="store s3 is empty")
+    report_health(life, problem="store s3 is empty")
     assert states() == {("unreadable", False)}
     assert "store s3 is empty" in listed(life)[0]["reason"]
-    doubts(life)
+    report_health(life)
     for zone, restorable in (("fra", True), ("ams", False)):
         assert states() == {("safe", True)}
         life.ok(lease(zone, False))
@@ -226,7 +226,7 @@ def test_a_copy_has_the_scrub_time_of_its_own_store_also_as_a_last_copy(life):
     backup(life)
     life.ok(delete(monday))
     assert the_server(life)["scrubs"] == [never | {"verified_at": 7}]
-    doubts(life)
+    report_health(life)
     assert the_server(life)["scrubs"] == [never]
 
 
@@ -235,7 +235,7 @@ def test_a_last_copy_that_is_lost_is_not_named(life, loss):
     monday, _ = backup(life, to=["ams"]), backup(life)
     life.ok(delete(monday))
     if loss == "doubted":
-        doubts(life, kept=[monday])
+        report_health(life, kept=[monday])
     elif loss == "purged":
         life.ok({"op": "confirm_deletions", "zone": "ams", "numbers": [monday]})
     else:
@@ -285,9 +285,9 @@ def test_the_list_has_the_least_protected_first_and_its_filters_and_sums_agree(l
         "ab",
         "",
     )
-    doubts(life, owners=["q"])
+    report_health(life, owners=["q"])
     assert names() == "bca"
-    doubts(life)
+    report_health(life)
     sums = Report(life.view, life.now_us).sums()
     assert (sums["oldest_s"], sums["without_copy"], sums["zones"]["lon"]["oldest_s"]) == (29 * 3600, 1, 19 * 3600)
     assert [one["servers"] for one in sums["ages"]] == [0, 0, 1, 1, 0, 0]

@@ -10,7 +10,7 @@ import pytest
 from raftreg.client.client import Client
 from tests.harness.gateway import Zone, running, until
 from tests.harness.group import group
-from tests.harness.parked import taken
+from tests.harness.parked import create_with_taken_uuid
 from tests.harness.registry import Registry
 from tests.harness.registry import until as eventually
 
@@ -19,7 +19,7 @@ OVERVIEW, PARKED = "/zonegw/v1/overview", "/zonegw/v1/parked"
 
 @pytest.mark.slow
 async def test_a_tenant_learns_nothing_of_the_gateway_and_decides_nothing(tmp_path: Path, cluster: Registry) -> None:
-    await taken(cluster, tmp_path / "fra")
+    await create_with_taken_uuid(cluster, tmp_path / "fra")
     async with running(tmp_path / "fra", registry=cluster) as zone:
         await zone.drained_but_parked()
         before = zone.parked()
@@ -74,7 +74,7 @@ async def test_heartbeats_report_the_zone_and_go_on_when_its_status_fails(
 async def test_a_follower_of_a_group_lists_and_retries_parked_writes(
     tmp_path: Path, cluster: Registry, client: Client
 ) -> None:
-    image = await taken(cluster, tmp_path / "fra" / "a")
+    image = await create_with_taken_uuid(cluster, tmp_path / "fra" / "a")
     async with group(tmp_path / "fra", "ab", registry=cluster) as gateways:
         leader = await gateways.leader()
         follower = gateways[next(name for name in "ab" if name != leader)]

@@ -73,7 +73,7 @@ async def test_a_request_is_stored_whole_and_only_if_it_is_valid_and_an_administ
 @pytest.mark.release
 async def test_the_largest_findings_outlast_a_partition_and_a_restart(site):
     await site.links["fra"].disable()
-    await site.fra.cut_off()
+    await site.fra.wait_degraded()
     long = "\N{GRINNING FACE}" * 254
     largest = {"project": long, "name": long + "\0", "reason": long + "\0", "lacks": ["vtpm"] * 3}
     rows = [finding(f"{number:0255}", time=findings._TIME_US_MAX, **largest) for number in range(400)]

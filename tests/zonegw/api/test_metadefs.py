@@ -11,7 +11,7 @@ import pytest
 
 from raftreg.api import metadefs
 from tests.harness.gateway import Zone, running, until
-from tests.harness.images_api.metadefs import NAMESPACES, sent
+from tests.harness.images_api.metadefs import NAMESPACES, send
 from tests.harness.registry import Registry
 from tests.harness.registry import registry as a_registry
 from zonegw.access.identity import Identity
@@ -62,7 +62,7 @@ async def zone(tmp_path: Path, registry: Registry) -> AsyncIterator[Zone]:
 async def test_properties_have_the_names_that_a_resource_type_gives_them(
     zone: Zone, resource_type: str, prefix: str
 ) -> None:
-    await sent(zone, "POST", NAMESPACES, PINNING, status=201)
+    await send(zone, "POST", NAMESPACES, PINNING, status=201)
     shown = await zone.get(f"{PINNED}?resource_type={resource_type}")
     assert list(shown["properties"]) == [f"{prefix}cpu_policy"]
     (threads,) = shown["objects"]
@@ -76,7 +76,7 @@ async def test_properties_have_the_names_that_a_resource_type_gives_them(
 async def test_lists_are_filtered_sorted_and_in_pages(zone: Zone) -> None:
     for name, kind in (("b", "OS::Nova::Flavor"), ("a", "OS::Glance::Image"), ("c", "OS::Nova::Flavor")):
         body = {"namespace": name, "visibility": "public", "resource_type_associations": [{"name": kind}]}
-        await sent(zone, "POST", NAMESPACES, body, status=201)
+        await send(zone, "POST", NAMESPACES, body, status=201)
 
     async def names(query: str) -> list[str]:
         return [one["namespace"] for one in (await zone.get(f"{NAMESPACES}?{query}"))["namespaces"]]
@@ -98,69 +98,69 @@ async def test_lists_are_filtered_sorted_and_in_pages(zone: Zone) -> None:
 
 @pytest.mark.parametrize("part", ["objects", "properties"])
 async def test_objects_and_properties_are_added_changed_and_removed_one_by_one(zone: Zone, part: str) -> None:
-    await sent(zone, "POST", NAMESPACES, {"namespace": "n"}, status=201)
+    await send(zone, "POST", NAMESPACES, {"namespace": "n"}, status=201)
     path, fields = f"{NAMESPACES}/n/{part}", {"title": "T", "type": "string"} if part == "properties" else {}
-    await sent(zone, "POST", path, {"name": "one", **fields}, status=201)
-    await sent(zone, "POST", path, {"name": "one", **fields}, status=409)
-    await sent(zone, "POST", path, {"name": "two", **fields}, status=201)
-    await sent(zone, "PUT", f"{path}/one", {"name": "two", **fields}, status=409)
-    renamed = await sent(zone, "PUT", f"{path}/one", {"name": "uno", "description": "D", **fields})
+    await send(zone, "POST", path, {"name": "one", **fields}, status=201)
+    await send(zone, "POST", path, {"name": "one", **fields}, status=409)
+    await send(zone, "POST", path, {"name": "two", **fields}, status=201)
+    await send(zone, "PUT", f"{path}/one", {"name": "two", **fields}, status=409)
+    renamed = await send(zone, "PUT", f"{path}/one", {"name": "uno", "description": "D", **fields})
     assert (renamed["name"], renamed["description"]) == ("uno", "D")
-    await sent(zone, "GET", f"{path}/one", status=404)
-    assert (await sent(zone, "GET", f"{path}/uno"))["description"] == "D"
-    await sent(zone, "DELETE", f"{path}/uno", status=204)
-    await sent(zone, "DELETE", f"{path}/uno", status=404)
-    assert len((await sent(zone, "GET", path))[part]) == 1
-    await sent(zone, "DELETE", path, status=204)
-    assert not (await sent(zone, "GET", path))[part]
+    await send(zone, "GET", f"{path}/one", status=404)
+    assert (await send(zone, "GET", f"{path}/uno"))["description"] == "D"
+    await send(zone, "DELETE", f"{path}/uno", status=204)
+    await send(zone, "DELETE", f"{path}/uno", status=404)
+    assert len((await send(zone, "GET", path))[part]) == 1
+    await send(zone, "DELETE", path, status=204)
+    assert not (await send(zone, "GET", path))[part]
 
 
 async def test_tags_are_replaced_appended_and_renamed(zone: Zone) -> None:
-    await sent(zone, "POST", NAMESPACES, {"namespace": "n"}, status=201)
+    await send(zone, "POST", NAMESPACES, {"namespace": "n"}, status=201)
     path = f"{NAMESPACES}/n/tags"
 
     async def names() -> list[str]:
-        return [tag["name"] for tag in (await sent(zone, "GET", path))["tags"]]
+        return [tag["name"] for tag in (await send(zone, "GET", path))["tags"]]
 
-    await sent(zone, "POST", path, {"tags": [{"name": "a"}, {"name": "b"}]}, status=201)
-    await sent(zone, "POST", path, {"tags": [{"name": "c"}, {"name": "d"}]}, status=201)
+    await send(zone, "POST", path, {"tags": [{"name": "a"}, {"name": "b"}]}, status=201)
+    await send(zone, "POST", path, {"tags": [{"name": "c"}, {"name": "d"}]}, status=201)
     assert await names() == ["c", "d"]
     append = {"X-Openstack-Append": "True"}
     assert await zone.status("POST", path, json={"tags": [{"name": "e"}]}, headers=append, user="root") == 201
-    await sent(zone, "POST", f"{path}/f", status=201)
-    await sent(zone, "POST", f"{path}/f", status=409)
-    await sent(zone, "PUT", f"{path}/f", {"name": "g"})
+    await send(zone, "POST", f"{path}/f", status=201)
+    await send(zone, "POST", f"{path}/f", status=409)
+    await send(zone, "PUT", f"{path}/f", {"name": "g"})
     assert await names() == ["c", "d", "e", "g"]
-    await sent(zone, "DELETE", f"{path}/g", status=204)
-    await sent(zone, "DELETE", path, status=204)
+    await send(zone, "DELETE", f"{path}/g", status=204)
+    await send(zone, "DELETE", path, status=204)
     assert await names() == []
 
 
 async def test_a_namespace_is_associated_with_resource_types(zone: Zone) -> None:
-    await sent(zone, "POST", NAMESPACES, {"namespace": "n"}, status=201)
+    await send(zone, "POST", NAMESPACES, {"namespace": "n"}, status=201)
     path = f"{NAMESPACES}/n/resource_types"
-    await sent(zone, "POST", path, {"name": "OS::My::Thing", "prefix": "my:"}, status=201)
-    (found,) = (await sent(zone, "GET", path))["resource_type_associations"]
+    await send(zone, "POST", path, {"name": "OS::My::Thing", "prefix": "my:"}, status=201)
+    (found,) = (await send(zone, "GET", path))["resource_type_associations"]
     assert (found["name"], found["prefix"]) == ("OS::My::Thing", "my:")
-    assert {"name": "OS::My::Thing"} in (await sent(zone, "GET", "/v2/metadefs/resource_types"))["resource_types"]
-    await sent(zone, "DELETE", f"{path}/OS::My::Thing", status=204)
-    assert (await sent(zone, "GET", path))["resource_type_associations"] == []
+    assert {"name": "OS::My::Thing"} in (await send(zone, "GET", "/v2/metadefs/resource_types"))["resource_types"]
+    await send(zone, "DELETE", f"{path}/OS::My::Thing", status=204)
+    assert (await send(zone, "GET", path))["resource_type_associations"] == []
 
 
 async def test_an_update_keeps_what_is_in_the_namespace_and_a_protected_one_can_not_be_deleted(zone: Zone) -> None:
-    await sent(zone, "POST", NAMESPACES, PINNING | {"protected": True}, status=201)
-    await sent(zone, "DELETE", PINNED, status=403)
-    await sent(zone, "DELETE", f"{PINNED}/tags/numa", status=403)
-    before = await sent(zone, "GET", PINNED)
-    updated = await sent(zone, "PUT", PINNED, {"namespace": PINNING["namespace"], "description": "D"})
+    await send(zone, "POST", NAMESPACES, PINNING | {"protected": True}, status=201)
+    await send(zone, "DELETE", PINNED, status=403)
+    await send(zone, "DELETE", f"{PINNED}/tags/numa", status=403)
+    before = await send(zone, "GET", PINNED)
+    updated = await send(zone, "PUT", PINNED, {"namespace": PINNING["namespace"], "description": "D"})
     assert (updated["visibility"], updated["protected"], updated["owner"]) == ("private", False, "admin")
-    after = await sent(zone, "GET", PINNED)
+    after = await send(zone, "GET", PINNED)
     assert "display_name" not in after
     for part in ("properties", "tags", "resource_type_associations"):
         assert len(after[part]) == len(before[part])
-    await sent(zone, "PUT", PINNED, {"namespace": "renamed"}, status=400)
-    await sent(zone, "DELETE", PINNED, status=204)
-    await sent(zone, "GET", PINNED, status=404)
+    await send(zone, "PUT", PINNED, {"namespace": "renamed"}, status=400)
+    await send(zone, "DELETE", PINNED, status=204)
+    await send(zone, "GET", PINNED, status=404)
 
 
 @pytest.mark.parametrize(
@@ -191,15 +191,15 @@ async def test_a_name_that_no_namespace_can_have_is_not_found(zone: Zone, name: 
 
 async def test_a_name_may_have_80_characters_of_four_bytes(zone: Zone) -> None:
     name = "\U0001f600" * 80
-    await sent(zone, "POST", NAMESPACES, {"namespace": name}, status=201)
-    assert (await sent(zone, "GET", f"{NAMESPACES}/{name}"))["namespace"] == name
-    await sent(zone, "DELETE", f"{NAMESPACES}/{name}", status=204)
+    await send(zone, "POST", NAMESPACES, {"namespace": name}, status=201)
+    assert (await send(zone, "GET", f"{NAMESPACES}/{name}"))["namespace"] == name
+    await send(zone, "DELETE", f"{NAMESPACES}/{name}", status=204)
 
 
 async def test_only_administrators_write_and_only_the_owner_sees_a_private_namespace(zone: Zone) -> None:
-    await sent(zone, "POST", NAMESPACES, {"namespace": "n", "owner": "demo"}, status=201)
-    await sent(zone, "POST", NAMESPACES, {"namespace": "mine"}, user="alice", status=403)
-    await sent(zone, "GET", f"{NAMESPACES}/n", user="alice")
+    await send(zone, "POST", NAMESPACES, {"namespace": "n", "owner": "demo"}, status=201)
+    await send(zone, "POST", NAMESPACES, {"namespace": "mine"}, user="alice", status=403)
+    await send(zone, "GET", f"{NAMESPACES}/n", user="alice")
     for method, path, body in (
         ("PUT", "", {"namespace": "n"}),
         ("DELETE", "", None),
@@ -207,9 +207,9 @@ async def test_only_administrators_write_and_only_the_owner_sees_a_private_names
         ("POST", "/tags/t", None),
         ("POST", "/resource_types", {"name": "OS::Nova::Flavor"}),
     ):
-        await sent(zone, method, f"{NAMESPACES}/n{path}", body, user="alice", status=403)
-        await sent(zone, method, f"{NAMESPACES}/n{path}", body, user="bob", status=404)
-    await sent(zone, "GET", f"{NAMESPACES}/n", user="bob", status=404)
+        await send(zone, method, f"{NAMESPACES}/n{path}", body, user="alice", status=403)
+        await send(zone, method, f"{NAMESPACES}/n{path}", body, user="bob", status=404)
+    await send(zone, "GET", f"{NAMESPACES}/n", user="bob", status=404)
     assert (await zone.get(NAMESPACES, user="bob"))["namespaces"] == []
     assert len((await zone.get(NAMESPACES, user="alice"))["namespaces"]) == 1
 
@@ -217,11 +217,11 @@ async def test_only_administrators_write_and_only_the_owner_sees_a_private_names
 async def test_zones_have_the_same_definitions_and_keep_them_without_the_registry(
     registry: Registry, zone: Zone, tmp_path: Path
 ) -> None:
-    await sent(zone, "POST", NAMESPACES, PINNING, status=201)
+    await send(zone, "POST", NAMESPACES, PINNING, status=201)
     async with running(tmp_path / "ams", registry=registry, zone="ams") as ams:
         await ams.drained()  # this one reads them all at its start
         assert (await ams.get(PINNED))["tags"] == (await zone.get(PINNED))["tags"]
-        added = [sent(at, "POST", f"{PINNED}/tags/{n}", status=201) for n, at in enumerate((zone, ams) * 2)]
+        added = [send(at, "POST", f"{PINNED}/tags/{n}", status=201) for n, at in enumerate((zone, ams) * 2)]
         await asyncio.gather(*added)  # none undoes another
         rows = [at.gateway.metadata.metadefs for at in (zone, ams)]
 
@@ -230,7 +230,7 @@ async def test_zones_have_the_same_definitions_and_keep_them_without_the_registr
 
         await until(lambda: tags() == [{"numa", "0", "1", "2", "3"}] * 2, "the same tags in both zones")
         await registry.stop("a")
-        await ams.cut_off()
+        await ams.wait_degraded()
         assert len((await ams.get(PINNED))["tags"]) == 5
         async with ams.ask("DELETE", PINNED, user="root") as answer:
             assert answer.status == 503
@@ -240,7 +240,7 @@ async def test_zones_have_the_same_definitions_and_keep_them_without_the_registr
 
 
 async def test_a_record_that_can_not_be_read_leaves_the_last_good_one(zone: Zone) -> None:
-    await sent(zone, "POST", NAMESPACES, PINNING, status=201)
+    await send(zone, "POST", NAMESPACES, PINNING, status=201)
     feed, catalogue, store = zone.gateway.sync.feed, zone.gateway.db.catalogue, zone.gateway.store
     epoch, revision = catalogue.position(store.read()) or (0, 0)
     good = zone.gateway.metadata.metadefs.show(ROOT, PINNING["namespace"])

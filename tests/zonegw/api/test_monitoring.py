@@ -69,7 +69,7 @@ async def test_a_client_with_another_address_needs_a_token_except_at_the_monitor
 
 
 async def test_a_zone_that_is_cut_off_is_ready(zone: Zone) -> None:
-    await zone.cut_off()
+    await zone.wait_degraded()
     assert await said(zone.http, f"{zone.url}/readyz") == (200, ["ok"])
     lines = ["[+]ping ok", "[+]zone ok", "[+]catalogue ok", "[+]database ok", "readyz check passed"]
     assert await said(zone.http, f"{zone.url}/readyz?verbose") == (200, lines)
@@ -113,7 +113,7 @@ async def test_the_peers_of_a_group_are_ready_while_they_have_a_majority(tmp_pat
 
 
 async def test_metrics_show_the_state_and_its_errors_and_what_is_unknown_as_nan(zone: Zone) -> None:
-    await zone.cut_off()
+    await zone.wait_degraded()
     seen = await scraped(zone.http, zone.url)
     assert (seen['zonegw_state{state="degraded"}'], seen['zonegw_state{state="online"}']) == (1, 0)
     assert seen['zonegw_error{part="uplink"}'] == 1

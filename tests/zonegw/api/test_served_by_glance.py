@@ -9,7 +9,7 @@ import pytest
 from yarl import URL
 
 from tests.harness.gateway import running, seed_block
-from tests.harness.images_api.metadefs import NAMESPACES, sent
+from tests.harness.images_api.metadefs import NAMESPACES, send
 from tests.harness.registry import registry as a_registry
 from zonegw.database import markers
 
@@ -76,14 +76,14 @@ async def test_any_name_that_can_be_stored_works_in_a_path(tmp_path):
             await ask("GET", f"/v1/shared-images/{step}")
             await ask("DELETE", f"{image['self']}/members/{step}")
             if name in (".", ".."):
-                await sent(zone, "POST", NAMESPACES, {"namespace": name}, status=400)
+                await send(zone, "POST", NAMESPACES, {"namespace": name}, status=400)
                 continue
             body = {"namespace": name, "owner": "", "objects": [{"name": name, "description": None}]}
             made = await ask("POST", NAMESPACES, body)
             assert (await ask("GET", made["objects"][0]["self"]))["name"] == name
             await ask("DELETE", f"{NAMESPACES}/{step}")
         wrong = {"namespace": "n", "properties": {"p": {"title": "t", "type": "integer", "minimum": "n/a"}}}
-        await sent(zone, "POST", NAMESPACES, wrong, status=400)
+        await send(zone, "POST", NAMESPACES, wrong, status=400)
 
 
 @pytest.mark.parametrize("stores", [[], ""])

@@ -6,7 +6,7 @@ import ssl
 import pytest
 
 from tests.harness.cli.first_gateway import edit
-from tests.harness.cli.in_process import said
+from tests.harness.cli.in_process import run_main
 from tests.harness.gateway import FORMATS, running
 from tests.harness.private_ca import by_openssl
 from zonegw import main
@@ -30,12 +30,12 @@ async def test_it_serves_clients_and_commands_and_takes_a_renewed_certificate(tm
         by_openssl(tmp_path, "intermediate")
         edit(file, "127.0.0.1:0", zone.url.removeprefix("https://"))
         assert "fra-1" in await asyncio.to_thread(
-            said, zonegw, "status", "--config", file
+            run_main, zonegw, "status", "--config", file
         )  # it trusts the new one only
         await main._reload(zone.gateway, lambda: zone.gateway.config)
         (tmp_path / "authority.key").replace(tmp_path / "server.key")
         with pytest.raises(ConfigError, match="matching key"):
             await main._reload(zone.gateway, lambda: zone.gateway.config)
-        assert "matching key" in said(zonegw, "config", "check", "--config", file, status=2)
-        assert "fra-1" in await asyncio.to_thread(said, zonegw, "status", "--config", file)
+        assert "matching key" in run_main(zonegw, "config", "check", "--config", file, status=2)
+        assert "fra-1" in await asyncio.to_thread(run_main, zonegw, "status", "--config", file)
         assert await zone.data(image, ssl=trust) == DATA, "on the connection from before"

@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from tests.harness.cli.in_process import command
+from tests.harness.cli.in_process import zonegw_data
 from tests.harness.dedup.backups import (
     PLAIN,
     SIZE,
@@ -20,7 +20,7 @@ from tests.harness.dedup.backups import (
     swept,
     upgraded,
 )
-from tests.harness.dedup.corruption import spoil
+from tests.harness.dedup.corruption import corrupt_pack
 from tests.harness.gateway import FORMATS, OCTETS, running, until
 from tests.harness.group import group
 from tests.harness.images_api.imports import imported, method
@@ -38,14 +38,14 @@ async def test_backups_cost_what_changed_and_the_last_is_extracted_without_a_gat
         assert (status["dedup_uploaded_bytes"], status["dedup_stored_bytes"]) == (SIZE, size_of(tmp_path))
     shutil.rmtree(tmp_path / "data")
     extract, output = ("extract", "--directory", tmp_path / "images"), tmp_path / "disk"
-    (row,) = (await command(*extract))["images"]
+    (row,) = (await zonegw_data(*extract))["images"]
     assert (row["image"], row["name"], row["sha512"]) == (image["id"], "day 3", image["os_hash_value"])
-    await command(*extract, image["id"], "--output", output)
+    await zonegw_data(*extract, image["id"], "--output", output)
     assert output.read_bytes() == day(3)
-    pack = spoil(tmp_path, day(3)[-50:])
+    pack = corrupt_pack(tmp_path, day(3)[-50:])
     (lost,) = (file for file in objects(tmp_path, "*.pack") if day(3)[:50] in file.read_bytes())
     lost.unlink()
-    gaps = (await command(*extract, row["key"], "--output", tmp_path / "rest", status=1))["gaps"]
+    gaps = (await zonegw_data(*extract, row["key"], "--output", tmp_path / "rest", status=1))["gaps"]
     assert [gap["object"] for gap in gaps] == [f"pack {file.name[:48]}" for file in (lost, pack)]
     rest = bytearray(day(3))
     for gap in gaps:
@@ -104,7 +104,7 @@ async def test_a_store_is_converted_in_both_directions_and_outlives_its_database
     async with running(tmp_path, registry=cluster, more=STORE) as zone:
         await zone.drained()
         assert await zone.data(images[0]) == day(0)
-        assert [(await command(*convert))["converted"] for _ in range(2)] == [3, 0]
+        assert [(await zonegw_data(*convert))["converted"] for _ in range(2)] == [3, 0]
         await until(lambda: not objects(tmp_path, "?" * 32), "the whole files to go")
         assert await swept(zone.gateway, 3) == size_of(tmp_path) < 1.4 * SIZE
     shutil.rmtree(tmp_path / "data")
@@ -120,7 +120,7 @@ async def test_a_store_is_converted_in_both_directions_and_outlives_its_database
         await until(lambda: not objects(tmp_path, "?" * 32), "the staged file to go")
     async with running(tmp_path, registry=cluster, more=PLAIN) as zone:
         await zone.drained()
-        assert (await command(*convert))["converted"] == 4
+        assert (await zonegw_data(*convert))["converted"] == 4
         assert await swept(zone.gateway, 0) == 0
         assert {file.read_bytes() for file in objects(tmp_path)} == set(map(day, range(4)))
         assert [await zone.data(image) for image in images] == list(map(day, range(4)))
@@ -140,7 +140,7 @@ async def test_the_scrub_has_damaged_backups_repaired_from_another_zone(tmp_path
             await ams.seen(image, status="active")
             await imported(ams, image, method("copy-image"))
             await fra.seen(image, stores={"fra", "ams"})
-        pack = spoil(tmp_path / "fra", day(0)[-50:])
+        pack = corrupt_pack(tmp_path / "fra", day(0)[-50:])
         await fra.gateway.blobs.scrub.begin()
         await until(lambda: not pack.exists() and not fra.gateway.blobs.scrub.damaged(), "the repair")
         await swept(fra.gateway, 2)
@@ -174,7 +174,7 @@ async def test_a_backup_outlives_the_parent_that_the_leader_deletes_during_its_u
         go_on.set()
         image = await upload
         assert await swept(role, 1) < 1.1 * SIZE
-        await zone.away("b")
+        await zone.stop_and_wait("b")
         assert [await zone[name].data(image) for name in "ac"] == [day(2)] * 2
 
 
@@ -184,17 +184,17 @@ async def test_a_group_replaces_damaged_and_lost_copies_of_packs(tmp_path):
         await upgraded(zone)
         image = await back_up(zone["b"], 0)
         good = {file: file.read_bytes() for file in objects(tmp_path / "b")}
-        pack = spoil(tmp_path / "b", day(0)[:50])
+        pack = corrupt_pack(tmp_path / "b", day(0)[:50])
         assert await zone["b"].data(image) == day(0)
         await until(lambda: pack.read_bytes() == good[pack], "the pack to be replaced")
-        await zone.away("b")
+        await zone.stop_and_wait("b")
         for file in good:
             file.unlink()
         await zone.start("b")
         patterns = [f"*/images/??/{file.name}" for file in good]
         await until(lambda: all(len([*tmp_path.glob(pattern)]) >= 2 for pattern in patterns), "two copies")
         await zone.settled()
-        await zone.away("c")
+        await zone.stop_and_wait("c")
         assert await zone["a"].data(image) == day(0)
         leader = zone.gateway("a")
         assert not await leader.repair.is_needed(leader.roles.current.store, "c")

@@ -93,7 +93,7 @@ async def test_a_new_leader_lists_nothing(tmp_path, cluster, reads):
         await until(lambda: all(zone.gateway(name).stores.pack_stores["default"].is_accounted for name in "abc"), "it")
         before = await swept(zone.gateway("a").roles.current, 6)
         reads.clear()
-        await zone.away("a")
+        await zone.stop_and_wait("a")
         leader = await zone.leader()
         assert await zone["b"].status("DELETE", oldest[0]["self"]) == 204
         assert await swept(zone.gateway(leader).roles.current, 5) < before - 20_000

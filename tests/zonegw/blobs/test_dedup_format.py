@@ -11,7 +11,7 @@ from blake3 import blake3
 
 from tests.harness.dedup.corruption import with_flips
 from tests.harness.dedup.simulated_store import KEY, Disk, pieces, read
-from tests.harness.dedup.simulated_zone import mixed, no_pause, small_and_repeatable
+from tests.harness.dedup.simulated_zone import mixed_data, no_pause, small_and_repeatable
 from tests.harness.seeds import SEED
 from zonegw.blobs.dedup import chunks, layout, writer
 from zonegw.blobs.dedup.full_pass import FullPass
@@ -29,7 +29,7 @@ async def stored(directory, data):
     return disk
 
 
-@pytest.mark.parametrize("data", [b"", b"\0", b"x", bytes(300_000), b"\xff" * 300_000, mixed()], ids=len)
+@pytest.mark.parametrize("data", [b"", b"\0", b"x", bytes(300_000), b"\xff" * 300_000, mixed_data()], ids=len)
 async def test_a_reader_written_from_the_design_page_gets_the_image(tmp_path, data):
     disk = await stored(tmp_path, data)
 
@@ -52,7 +52,7 @@ async def test_a_reader_written_from_the_design_page_gets_the_image(tmp_path, da
 
 
 async def test_no_change_of_an_object_gives_wrong_bytes_or_passes_a_check(tmp_path):
-    rng, data = random.Random(SEED), mixed()
+    rng, data = random.Random(SEED), mixed_data()
     disk = await stored(tmp_path, data)
     good = dict(disk.objects)
     for _ in range(40):
@@ -90,7 +90,7 @@ def test_cuts_do_not_depend_on_how_the_data_arrive():
         batches = [[data[at : at + size]] for at in range(0, len(data), size)]
         return [chunk.size for batch in [*batches, []] for chunk in cutter.take(batch)]
 
-    whole = cuts(data := mixed(), len(data))
+    whole = cuts(data := mixed_data(), len(data))
     assert [cuts(data, size) for size in (999, 4096, 65_537)] == [whole] * 3
     assert cuts(data[whole[0] :], 5000) == whole[1:]
 

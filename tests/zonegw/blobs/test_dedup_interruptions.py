@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.harness.dedup.simulated_zone import World, mixed, small_and_repeatable
+from tests.harness.dedup.simulated_zone import World, mixed_data, small_and_repeatable
 from tests.harness.seeds import SEED
 from zonegw.blobs.dedup.sweep import Sweep
 from zonegw.blobs.ledger import manifests
@@ -81,7 +81,7 @@ async def test_sweeps_alone_free_all_that_was_deleted_or_left_unfinished(tmp_pat
 
 
 async def test_a_backup_that_ends_while_its_servers_last_one_is_removed_keeps_its_chunks(tmp_path, store, monkeypatch):
-    remove_one, data = Sweep._remove_one, mixed()
+    remove_one, data = Sweep._remove_one, mixed_data()
     for seed in range(5):
         world = World(random.Random(seed), store, tmp_path)
         world.is_accounted = True

@@ -13,7 +13,7 @@ import pytest
 from tests.harness.copies.cache import PUBLIC, ams_of, cached
 from tests.harness.gateway import until
 from tests.harness.group import group
-from tests.harness.images_api.imports import status_becomes_visible
+from tests.harness.images_api.imports import wait_until_active
 from tests.harness.stores.data_files import files
 from zonegw.blobs.cache import incoming
 from zonegw.blobs.remote.expected import WrongData, expected_of
@@ -174,7 +174,7 @@ async def test_an_image_crosses_the_link_once_for_three_gateways(cluster, tmp_pa
         first, second = [await ams.create_active(DATA) for _ in range(2)]
         for name in "abc":
             link.lead(fra.gateway(name))
-            await status_becomes_visible(fra[name], second)
+            await wait_until_active(fra[name], second)
         assert await asyncio.gather(*(fra[name].data(first) for name in "abc" * 3)) == [DATA] * 9
         assert link.bytes < 1.1 * len(DATA)
 

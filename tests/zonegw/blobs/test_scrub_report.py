@@ -72,7 +72,7 @@ async def test_the_report_has_the_beginning_of_the_pass_until_the_zones_database
         await reports(client, began_us := await scrubbed(ams.gateway))
         await client.set_doubts("ams", NO_DOUBTS)  # as in an older backup of the registry
         await cluster.stop_all()
-        await ams.cut_off()
+        await ams.wait_degraded()
         for name in cluster.configs:
             await cluster.start(name)
         await reports(client, began_us)

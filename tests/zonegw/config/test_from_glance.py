@@ -8,7 +8,7 @@ import pytest
 
 from raftreg.service.settings import to_toml
 from tests.harness.cli.first_gateway import file, registry, token
-from tests.harness.cli.in_process import said
+from tests.harness.cli.in_process import run_main
 from tests.harness.gateway import FORMATS, OCTETS, running
 from tests.harness.guide import Guide
 from zonegw.access.identity import Identity
@@ -45,10 +45,10 @@ def written(directory, text, beside=None):
 def test_a_gateway_gets_the_settings_and_copies_of_secrets_and_policy(token, file, tmp_path):
     conf = written(tmp_path, SAMPLE.replace("/srv", str(tmp_path)).replace("/etc/ceph", str(tmp_path)), BESIDE)
     (tmp_path / "old").mkdir()
-    output = said(zonegw, "init", "--join", token, "--from-glance", conf)
+    output = run_main(zonegw, "init", "--join", token, "--from-glance", conf)
     assert "[database] connection" in output
     assert "SECRET" not in output + file.read_text()
-    assert "nothing was changed" in said(zonegw, "init", "--join", token, "--from-glance", conf)
+    assert "nothing was changed" in run_main(zonegw, "init", "--join", token, "--from-glance", conf)
     (tmp_path / "policy.yaml").write_text('"publicize_image": "!"')
 
     made, member = load(file), Identity("alice", "demo", frozenset({"member"}))
@@ -73,7 +73,7 @@ def test_a_gateway_gets_the_settings_and_copies_of_secrets_and_policy(token, fil
 
 
 def test_each_option_that_is_left_out_is_listed(tmp_path):
-    output = said(zonegw, "init", "--dry-run", "--json", "--from-glance", written(tmp_path, SAMPLE))
+    output = run_main(zonegw, "init", "--dry-run", "--json", "--from-glance", written(tmp_path, SAMPLE))
     assert "SECRET" not in output
     assert set(json.loads(output)["not_carried_over"]) == {
         "[DEFAULT] bind_port", "[DEFAULT] workers", "[DEFAULT] enabled_backends: web", "[DEFAULT] image_property_quota",
@@ -115,7 +115,7 @@ def test_what_cannot_be_translated_allows_nothing(tmp_path):
      "public_endpoint = $public_endpoint", "user_storage_quota = 2 GiB"],
 )  # fmt: skip
 def test_a_mistake_is_named_by_its_line_and_not_quoted(line, tmp_path):
-    output = said(zonegw, "init", "--dry-run", "--from-glance", written(tmp_path, f"[DEFAULT]\n{line}"), status=2)
+    output = run_main(zonegw, "init", "--dry-run", "--from-glance", written(tmp_path, f"[DEFAULT]\n{line}"), status=2)
     assert "glance-api.conf:2" in output
     assert "SECRET" not in output
 
@@ -159,7 +159,7 @@ def test_deprecated_names_and_variables_mean_what_they_do_in_oslo(text, later, e
 
 def test_an_empty_file_is_refused_also_beside_that_for_imports(tmp_path):
     conf = written(tmp_path, "", {"glance-image-import.conf": BESIDE["glance-image-import.conf"]})
-    assert "sets no option" in said(zonegw, "init", "--dry-run", "--from-glance", conf, status=2)
+    assert "sets no option" in run_main(zonegw, "init", "--dry-run", "--from-glance", conf, status=2)
 
 
 def test_the_delay_of_deletion_is_the_scrubbers(tmp_path):
@@ -200,7 +200,7 @@ paste.filter_factory = """
      ("[a]\nb = c", {"schema-image.json": '{"properties": {}, "required": ["licence"]}'}, "licence")],
 )  # fmt: skip
 def test_what_changes_who_may_do_what_is_a_problem_and_stops_no_dry_run(text, beside, named, tmp_path):
-    output = said(zonegw, "init", "--dry-run", "--json", "--from-glance", written(tmp_path, text, beside))
+    output = run_main(zonegw, "init", "--dry-run", "--json", "--from-glance", written(tmp_path, text, beside))
     (problem,) = json.loads(output)["problems"]
     assert named in problem
 
@@ -210,7 +210,7 @@ def test_a_problem_makes_the_exit_status_1_and_lost_protections_allow_nothing(to
     text = f"{PROTECTED}[glance_store]\nfilesystem_store_datadir = {tmp_path}\n"
     text += "[keystone_authtoken]\nservice_token_roles = a"
     arguments = ("--from-glance", written(tmp_path, text), "--keystone", "http://127.0.0.1:1/v3")
-    assert "problem: [DEFAULT] property_prot" in said(zonegw, "init", "--join", token, *arguments)
+    assert "problem: [DEFAULT] property_prot" in run_main(zonegw, "init", "--join", token, *arguments)
     made = load(file)
     assert not made.protections.allows("read", Identity("alice", "demo", frozenset({"member"})), "a")
     assert made.auth.keystone.service_token_roles == ("a",)

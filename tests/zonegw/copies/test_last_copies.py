@@ -29,7 +29,7 @@ async def test_the_zone_burns_between_rotation_and_copy(site, home, target):
     await site.stop("ams")
     if home == "cut off":
         await site.links["fra"].disable()
-        await site.fra.cut_off()
+        await site.fra.wait_degraded()
     elif home == "over its quota":
         await site.client.set_quota("demo", images_max=1)
     for day in (1, 2) if home != "over its quota" else (1,):
@@ -69,7 +69,7 @@ async def test_a_server_that_is_given_up_in_a_cut_off_zone_leaves_no_last_copy(s
     await site.rotate(0)
     await site.server("safe")
     await site.links["fra"].disable()
-    await site.fra.cut_off()
+    await site.fra.wait_degraded()
     assert await site.fra.status("DELETE", (await site.rotate(1))["self"]) == 204
     await site.links["fra"].enable()
     await until(lambda: not files(site.ams), "the removal")
@@ -103,7 +103,7 @@ async def test_no_token_and_no_command_of_the_registry_shortens_the_delay(site, 
 async def test_a_copy_that_the_home_zone_has_put_there_is_not_withdrawn_behind_the_back_of_the_rule(site):
     await site.fra.gateway.sync.zones.refresh()
     await site.links["ams"].disable()
-    await site.ams.cut_off()
+    await site.ams.wait_degraded()
     monday = await site.fra.create(
         disk_format="raw", container_format="bare", image_type="backup", instance_uuid="server"
     )
@@ -141,7 +141,7 @@ async def test_an_undeleted_backup_keeps_its_place_and_its_protection(site, is_c
     await site.client.set_quota("demo")
     if is_cut_off:
         await site.links["ams"].disable()
-        await site.ams.cut_off()
+        await site.ams.wait_degraded()
     uuid = json.loads(await site.zonegw("data", "undelete", monday["id"], "--json"))["image"]
     back = {"id": uuid, "self": f"/v2/images/{uuid}"}
     if not is_cut_off:

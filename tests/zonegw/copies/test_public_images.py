@@ -172,7 +172,7 @@ async def test_a_copy_keeps_its_space_if(tmp_path, why):
             assert (await edge.ams.zonegw("cache", "pin", image["id"]))["state"] == "stored"
         if why == "partitioned":
             await edge.partition()
-            await edge.ams.clients.cut_off()
+            await edge.ams.clients.wait_degraded()
         if "lost" in why:
             await edge.fra.stop()
         path = (await edge.ams.clients.create(**FORMATS))["file"]
@@ -232,7 +232,7 @@ async def test_a_file_repairs_lost_data(tmp_path, loss):
         else:
             (stored,) = edge.files(image := await edge.held(await edge.publish()))
             await edge.partition()
-            await edge.ams.clients.cut_off()
+            await edge.ams.clients.wait_degraded()
             stored.unlink() if loss == "deleted" else stored.write_bytes(b"x" * SIZE)
             assert await edge.ams.clients.status("GET", image["file"]) == 503
             await until(edge.lacking, "the status")

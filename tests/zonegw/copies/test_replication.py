@@ -141,7 +141,7 @@ async def test_the_next_leader_of_a_group_works_off_the_backlog_of_an_outage_in_
         await client.set_rule("backups", {"copies": 2})
         await until(lambda: "replication" in ams.gateway("b").status.document()["errors"], "a failed attempt")
         await reported(client, 18, missing=18)
-        await ams.away("a")
+        await ams.stop_and_wait("a")
         async with running(tmp_path / "fra", registry=cluster, **PROMPT):
             await reported(client, 18)
         for day, image in enumerate(images):

@@ -141,7 +141,7 @@ async def test_a_vacant_name_is_bridged_through_a_partition_and_ends_after_it(tm
         await edge.publish(f"{NAME} (2)")
         await edge.change(old, name=f"{NAME} (1)")
         await edge.partition()
-        await edge.ams.clients.cut_off()
+        await edge.ams.clients.wait_degraded()
         monkeypatch.setattr(rollouts, "GAP_MAX_S", 0.1)
         await asyncio.sleep(0.5)
         assert await edge.boot() == old["id"]

@@ -139,7 +139,7 @@ async def test_a_store_that_hangs_is_unreadable_and_the_registry_is_told_again_a
             await servers_are(client, "unreadable")
             await client.set_doubts("ams", {"problem": None, "owners": [], "kept": []})  # as a restore might
             await cluster.stop_all()
-            await ams.cut_off()
+            await ams.wait_degraded()
             for name in cluster.configs:
                 await cluster.start(name)
             await servers_are(client, "unreadable", reason="data store default can't be read")

@@ -111,7 +111,7 @@ async def test_a_zone_that_has_caught_up_serves_no_withdrawn_build(tmp_path, zon
                         await edge.synced()
                     if position == fault_at and fault not in ("none", "restore"):
                         print(fault)
-                        await faults.enter_async_context(edge.away())
+                        await faults.enter_async_context(edge.disconnected())
                     if position == backup_at and "restore" in fault:
                         print("backup")
                         await edge.registry.save(f"month {month}")
@@ -150,7 +150,7 @@ async def test_a_deleted_build_stands_in_only_while_its_last_state_is_known(tmp_
         assert await edge.boot() == old["id"]
         await reported(edge, "In ams, its predecessor stands in until")
         if doubt == "restore":
-            async with edge.away():
+            async with edge.disconnected():
                 await edge.restore("before the delete")
                 await edge.ask("POST", f"{old['self']}/actions/deactivate")
                 await edge.ask("DELETE", old["self"])
@@ -175,7 +175,7 @@ async def test_a_withdrawal_in_a_partition_lasts_until_the_operator_undoes_it(tm
         await edge.registry.save("backup")
         uuids = current["id"], deleted["id"]
         config = edge.ams.directory / ("c" if zone == "group" else "a") / "zonegw.toml"
-        async with edge.away():
+        async with edge.disconnected():
             assert (await edge.boot("Rocky"), await edge.boot()) == uuids
             for uuid in uuids:
                 await output(zonegw_command.main, ["data", "withdraw", uuid.upper(), "--config", config], 0)

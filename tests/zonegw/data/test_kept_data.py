@@ -17,7 +17,7 @@ import pytest
 from raftreg.config import Limits
 from tests.harness.gateway import FORMATS, Zone, running, until
 from tests.harness.images_api.imports import imported, method, staged
-from tests.harness.parked import operator, places, retry, taken
+from tests.harness.parked import create_with_taken_uuid, operator, parked_positions, retry
 from tests.harness.registry import Registry, registry
 from tests.harness.restoring import restorable, zone_of
 from tests.harness.stores.data_files import files, no_bytes
@@ -181,11 +181,11 @@ async def test_an_older_copy_of_the_database_discards_no_data_of_an_image_that_w
     """It was retried with a new UUID after the copy, in which its writes are still parked."""
     more = f'[[stores]]\nname = "default"\ntype = "filesystem"\ndirectory = "{tmp_path}/images"\n'
     database, backup = tmp_path / "fra/data/store/data.mdb", tmp_path / "backup.mdb"
-    await taken(cluster, tmp_path / "fra", more=more)
+    await create_with_taken_uuid(cluster, tmp_path / "fra", more=more)
     async with running(tmp_path / "fra", registry=cluster, more=more) as fra:
         await fra.drained_but_parked()
         backup.write_bytes(database.read_bytes())
-        (first, _), *_ = places(fra)
+        (first, _), *_ = parked_positions(fra)
         uuid = (await retry(fra, first, new_uuid=True))["uuid"]
         await fra.drained()
     shutil.copy(backup, database)

@@ -325,7 +325,7 @@ async def test_in_a_group_an_upload_waits_for_stores_a_second_gateway_and_a_lead
             with away(*(tmp_path / name / "data" / "data" for name in names)):
                 sending = await waiting(image)
             assert (await sending)[0] == 204
-        await zone.away("a")
+        await zone.stop_and_wait("a")
         await zone.elect("b")
         sending = await waiting(images[2])
         await zone.stop("C")

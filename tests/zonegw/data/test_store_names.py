@@ -13,7 +13,7 @@ from raftreg.client.client import Client
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
 from tests.harness.images_api.imports import BLOB, imported, job_is_over, last_message, method, staged, start
 from tests.harness.images_api.uploads import TO_AMS
-from tests.harness.parked import places, retry
+from tests.harness.parked import parked_positions, retry
 from tests.harness.registry import Registry
 from tests.harness.stores.data_files import files, no_bytes
 from tests.harness.uplink import hold
@@ -190,7 +190,7 @@ async def test_a_copy_is_removed_by_its_zone_after_the_registry_removed_the_loca
     await fra.drained()
     await ams.seen(image, stores={"fra", "ams"})
     await cluster.stop("a")
-    await fra.cut_off()
+    await fra.wait_degraded()
     assert await fra.status("DELETE", f"/v2/stores/ams/{image['id']}") == 204
     assert (await fra.get(image["self"]))["stores"] == "fra"
     assert len(files(ams)) == 1
@@ -203,7 +203,7 @@ async def test_a_copy_is_removed_by_its_zone_after_the_registry_removed_the_loca
 @pytest.mark.release
 async def test_data_reach_another_zone_while_the_registry_is_away(fra: Zone, ams: Zone, cluster: Registry) -> None:
     await cluster.stop("a")
-    await fra.cut_off()
+    await fra.wait_degraded()
     image = await fra.create(name="n", **FORMATS)
     assert await fra.status("PUT", f"{image['self']}/file", data=BLOB, headers=TO_AMS) == 204
     assert await fra.data(image) == BLOB
@@ -282,7 +282,7 @@ async def test_data_in_another_zone_follow_an_image_that_was_created_again(
     await client.create_image(uuid=uuid, attributes={"name": "first", "visibility": "public"})
     gate.set()
     await fra.drained_but_parked()
-    uuid = (await retry(fra, places(fra)[0][0], new_uuid=True))["uuid"]
+    uuid = (await retry(fra, parked_positions(fra)[0][0], new_uuid=True))["uuid"]
     again = {"id": uuid, "self": f"/v2/images/{uuid}"}
     await ams.seen(again, status="active")
     assert await ams.data(again) == BLOB

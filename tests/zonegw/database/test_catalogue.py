@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.database.catalogue import UUID, Side, image, update
+from tests.harness.database.catalogue import UUID, DrivenCatalogue, image, update
 from zonegw.database import listing, overlay
 from zonegw.database.catalogue import key_of
 from zonegw.database.store import Store, Txn
@@ -19,12 +19,12 @@ def create(position: int, made: Image) -> Patch:
 
 
 @pytest.fixture
-def side(store: Store) -> Side:
-    return Side(store)
+def side(store: Store) -> DrivenCatalogue:
+    return DrivenCatalogue(store)
 
 
-def test_a_pending_create_is_seen_until_the_feed_has_brought_it(side: Side) -> None:
-    side.lay(create(1, image(0, number=None)))
+def test_a_pending_create_is_seen_until_the_feed_has_brought_it(side: DrivenCatalogue) -> None:
+    side.add_patch(create(1, image(0, number=None)))
     assert side.seen() == image(0, number=None) | {"parked": False}
     side.ack(1, 10, image(1, number=70))
     assert (side.seen() or {})["number"] == 70
@@ -34,8 +34,8 @@ def test_a_pending_create_is_seen_until_the_feed_has_brought_it(side: Side) -> N
     assert not side.overlaid()
 
 
-def test_the_feed_may_be_faster_than_the_ack(side: Side) -> None:
-    side.lay(create(1, image(0)))
+def test_the_feed_may_be_faster_than_the_ack(side: DrivenCatalogue) -> None:
+    side.add_patch(create(1, image(0)))
     side.change(10, image(1))
     side.change(12, image(2, name="other side"))
     side.ack(1, 10, image(1))
@@ -43,26 +43,26 @@ def test_the_feed_may_be_faster_than_the_ack(side: Side) -> None:
     assert not side.overlaid()
 
 
-def test_pending_writes_still_apply_over_changes_of_others(side: Side) -> None:
+def test_pending_writes_still_apply_over_changes_of_others(side: DrivenCatalogue) -> None:
     side.change(1, image(1))
-    side.lay(update(1, name="mine"))
+    side.add_patch(update(1, name="mine"))
     side.change(5, image(2, name="theirs", min_ram=3))
     assert ((side.seen() or {})["name"], (side.seen() or {})["min_ram"]) == ("mine", 3)
 
 
-def test_an_acked_write_is_not_applied_over_a_later_one_of_another_side(side: Side) -> None:
+def test_an_acked_write_is_not_applied_over_a_later_one_of_another_side(side: DrivenCatalogue) -> None:
     side.change(1, image(1))
-    side.lay(update(1, name="mine"))
+    side.add_patch(update(1, name="mine"))
     side.ack(1, 5, image(2, name="mine"))
     side.change(6, image(3, name="theirs"))
     assert (side.seen() or {})["name"] == "theirs"
     assert not side.overlaid()
 
 
-def test_an_acked_write_stays_visible_while_the_feed_lags(side: Side) -> None:
+def test_an_acked_write_stays_visible_while_the_feed_lags(side: DrivenCatalogue) -> None:
     side.change(1, image(1))
-    side.lay(update(1, name="one"))
-    side.lay(update(2, name="two"))
+    side.add_patch(update(1, name="one"))
+    side.add_patch(update(2, name="two"))
     side.ack(1, 8, image(2, name="one"))
     side.change(3, image(1))
     assert (side.seen() or {})["name"] == "two"
@@ -74,9 +74,9 @@ def test_an_acked_write_stays_visible_while_the_feed_lags(side: Side) -> None:
     assert not side.overlaid()
 
 
-def test_an_ack_without_its_image_holds_until_the_feed_has_it(side: Side) -> None:
+def test_an_ack_without_its_image_holds_until_the_feed_has_it(side: DrivenCatalogue) -> None:
     side.change(1, image(1))
-    side.lay(update(1, name="mine"))
+    side.add_patch(update(1, name="mine"))
     side.ack(1, 5, None)
     side.change(4, image(2, min_ram=1))
     assert (side.seen() or {})["name"] == "mine"
@@ -84,9 +84,9 @@ def test_an_ack_without_its_image_holds_until_the_feed_has_it(side: Side) -> Non
     assert not side.overlaid()
 
 
-def test_a_deleted_image_stays_deleted_while_the_feed_lags(side: Side) -> None:
+def test_a_deleted_image_stays_deleted_while_the_feed_lags(side: DrivenCatalogue) -> None:
     side.change(1, image(1))
-    side.lay({"position": 1, "state": "pending", "time": 5, "kind": "delete"})
+    side.add_patch({"position": 1, "state": "pending", "time": 5, "kind": "delete"})
     assert side.seen() is None
     side.ack(1, 5, None)
     side.change(3, image(2, name="late news"))
@@ -96,9 +96,9 @@ def test_a_deleted_image_stays_deleted_while_the_feed_lags(side: Side) -> None:
     assert not side.overlaid()
 
 
-def test_a_delete_by_another_client_wins_over_pending_updates(side: Side) -> None:
+def test_a_delete_by_another_client_wins_over_pending_updates(side: DrivenCatalogue) -> None:
     side.change(1, image(1))
-    side.lay(update(1, name="mine"))
+    side.add_patch(update(1, name="mine"))
     side.change(5, None)
     assert side.seen() is None
     side.park(1)
@@ -106,17 +106,17 @@ def test_a_delete_by_another_client_wins_over_pending_updates(side: Side) -> Non
     assert not side.overlaid()
 
 
-def test_after_an_update_is_parked_readers_see_the_registrys_image(side: Side) -> None:
+def test_after_an_update_is_parked_readers_see_the_registrys_image(side: DrivenCatalogue) -> None:
     side.change(1, image(1, name="theirs"))
-    side.lay(update(1, name="mine"))
+    side.add_patch(update(1, name="mine"))
     side.park(1)
     assert (side.seen() or {})["name"] == "theirs"
     assert not side.overlaid()
 
 
-def test_a_parked_create_stays_readable_with_its_updates_until_the_uuid_is_anothers(side: Side) -> None:
-    side.lay(create(1, image(0)))
-    side.lay(update(2, name="later"))
+def test_a_parked_create_stays_readable_with_its_updates_until_the_uuid_is_anothers(side: DrivenCatalogue) -> None:
+    side.add_patch(create(1, image(0)))
+    side.add_patch(update(2, name="later"))
     side.park(1)
     side.park(2)
     seen = side.seen() or {}
@@ -126,9 +126,9 @@ def test_a_parked_create_stays_readable_with_its_updates_until_the_uuid_is_anoth
 
 
 @pytest.mark.parametrize("feed_first", [True, False])
-def test_a_parked_create_whose_image_is_registered_hides_nothing(side: Side, feed_first: bool) -> None:
-    side.lay(create(1, image(0)))
-    side.lay(update(2, name="parked too"))
+def test_a_parked_create_whose_image_is_registered_hides_nothing(side: DrivenCatalogue, feed_first: bool) -> None:
+    side.add_patch(create(1, image(0)))
+    side.add_patch(update(2, name="parked too"))
     if feed_first:
         side.change(9, image(1))
     side.park(1)
@@ -141,7 +141,9 @@ def test_a_parked_create_whose_image_is_registered_hides_nothing(side: Side, fee
 
 
 @pytest.mark.parametrize("feed_first", [True, False])
-def test_a_number_leads_to_the_registered_image_if_a_pending_one_has_it_too(side: Side, feed_first: bool) -> None:
+def test_a_number_leads_to_the_registered_image_if_a_pending_one_has_it_too(
+    side: DrivenCatalogue, feed_first: bool
+) -> None:
     """A copy of this gateway's database has used the number, and the registry takes it from the first that comes."""
     theirs = image(1, uuid=OTHER)
     steps: list[Callable[[Txn], object]] = [lambda txn: side.catalogue.put_bootstrapped(txn, theirs)]
@@ -173,14 +175,14 @@ def test_a_create_without_a_number_is_recognized_by_its_zone_and_time(registered
     assert overlay.same_create(pending, image(1, **{"created_at": 1_000_000_000} | registered)) == same
 
 
-def test_the_feed_position_never_goes_back(side: Side) -> None:
+def test_the_feed_position_never_goes_back(side: DrivenCatalogue) -> None:
     side.change(5, image(1))
     with pytest.raises(AssertionError, match="would decrease"), side.store.transaction() as txn:
         side.catalogue.advance(txn, (1, 4))
     assert side.catalogue.position(side.store.read()) == (1, 5)
 
 
-def test_a_bootstrap_merges_by_version_and_drops_missing_images(side: Side) -> None:
+def test_a_bootstrap_merges_by_version_and_drops_missing_images(side: DrivenCatalogue) -> None:
     other = "00000000-0000-4000-8000-00000000000b"
     side.change(5, image(3, name="new"))
     with side.store.transaction() as txn:
@@ -199,21 +201,21 @@ def test_a_bootstrap_merges_by_version_and_drops_missing_images(side: Side) -> N
     side.check()
 
 
-def test_a_repeated_answer_does_not_turn_versions_of_others_into_own_ones(side: Side) -> None:
+def test_a_repeated_answer_does_not_turn_versions_of_others_into_own_ones(side: DrivenCatalogue) -> None:
     """The answer to a retry shows the image as it is now, with what others did since our write."""
-    side.lay(create(1, image(0)))
-    side.lay(update(2, name="ours"))
+    side.add_patch(create(1, image(0)))
+    side.add_patch(update(2, name="ours"))
     now = image(3, name="theirs", attribute_versions={"name": 3, "min_ram": 2})
     with side.store.transaction() as txn:
         side.catalogue.acknowledge(txn, UUID, 1, 1, 1, now)
     assert side.catalogue.base_for(side.store.read(), UUID, 0, ["name"]) == 0
 
 
-def test_a_repeated_answer_does_not_turn_own_versions_into_those_of_others(side: Side) -> None:
+def test_a_repeated_answer_does_not_turn_own_versions_into_those_of_others(side: DrivenCatalogue) -> None:
     """The image was changed elsewhere since: what we changed before must not look like somebody else's change."""
-    side.lay(create(1, image(0)))
-    side.lay(update(2, name="ours"))
-    side.lay(update(3, name="ours again"))
+    side.add_patch(create(1, image(0)))
+    side.add_patch(update(2, name="ours"))
+    side.add_patch(update(3, name="ours again"))
     now = image(3, name="ours", attribute_versions={"name": 2, "min_ram": 3})
     with side.store.transaction() as txn:
         side.catalogue.acknowledge(txn, UUID, 1, 1, 1, now)
@@ -256,7 +258,7 @@ def test_the_base_version_advances_only_over_own_changes(
     ],
 )
 def test_a_base_version_of_an_earlier_epoch_is_at_most_the_images_version_when_this_one_began(
-    side: Side,
+    side: DrivenCatalogue,
     revision: int,
     epoch_version: int | None,
     own_before: list[int],
@@ -275,9 +277,9 @@ def test_a_base_version_of_an_earlier_epoch_is_at_most_the_images_version_when_t
     assert side.catalogue.base_for(side.store.read(), OTHER, base, ["name"], older_than_revision=30) == 1
 
 
-def test_own_versions_of_an_epoch_that_ended_are_remembered_as_such(side: Side) -> None:
+def test_own_versions_of_an_epoch_that_ended_are_remembered_as_such(side: DrivenCatalogue) -> None:
     for position in (1, 2):
-        side.lay(update(position, name="ours"))
+        side.add_patch(update(position, name="ours"))
     with side.store.transaction() as txn:
         side.catalogue.acknowledge(txn, UUID, 1, 9, 3, image(3))
         side.catalogue.forget_epoch(txn, b"", 99)
@@ -285,12 +287,12 @@ def test_own_versions_of_an_epoch_that_ended_are_remembered_as_such(side: Side) 
     assert (row["own_versions"], row["own_before"]) == ([], [3])
 
 
-def test_a_restored_patch_comes_before_later_ones_and_adds_no_location_twice(side: Side) -> None:
+def test_a_restored_patch_comes_before_later_ones_and_adds_no_location_twice(side: DrivenCatalogue) -> None:
     place: Location = {
         "key": "k", "zone": "fra", "store": "default", "size": 1, "md5": None, "sha512": None, "status": "active",
     }  # fmt: skip
     side.change(1, image(1, name="old", locations=[place]))
-    side.lay(update(7, name="later"))
+    side.add_patch(update(7, name="later"))
     again = update(3, name="earlier") | {"time": 3, "add_locations": [place]}
     for _ in range(2):
         with side.store.transaction() as txn:
@@ -317,19 +319,19 @@ def test_index_places_sort_as_their_values() -> None:
 
 
 @pytest.fixture
-def narrow(side: Side) -> Side:
-    return Side(side.store, owners=("p",))
+def narrow(side: DrivenCatalogue) -> DrivenCatalogue:
+    return DrivenCatalogue(side.store, owners=("p",))
 
 
-def test_an_image_that_leaves_the_tenant_set_goes_at_once_without_own_writes(narrow: Side) -> None:
+def test_an_image_that_leaves_the_tenant_set_goes_at_once_without_own_writes(narrow: DrivenCatalogue) -> None:
     narrow.change(1, image(1))
     assert narrow.leave(2) == [image(1)]
     assert (narrow.seen(), narrow.overlaid(), narrow.outside()) == (None, False, 0)
 
 
-def test_an_image_outside_the_tenant_set_stays_until_its_pending_write_is_answered(narrow: Side) -> None:
+def test_an_image_outside_the_tenant_set_stays_until_its_pending_write_is_answered(narrow: DrivenCatalogue) -> None:
     narrow.change(1, image(1))
-    narrow.lay(update(1, name="mine"))
+    narrow.add_patch(update(1, name="mine"))
     assert narrow.leave(2) == []
     assert (narrow.seen() or {})["name"] == "mine"
     narrow.ack(1, 3, image(3, name="mine", owner="q"))
@@ -338,9 +340,9 @@ def test_an_image_outside_the_tenant_set_stays_until_its_pending_write_is_answer
     assert (narrow.seen(), narrow.overlaid(), narrow.outside()) == (None, False, 0)
 
 
-def test_an_image_that_comes_back_into_the_set_stays(narrow: Side) -> None:
+def test_an_image_that_comes_back_into_the_set_stays(narrow: DrivenCatalogue) -> None:
     narrow.change(1, image(1))
-    narrow.lay(update(1, owner="p"))
+    narrow.add_patch(update(1, owner="p"))
     narrow.leave(2)
     narrow.ack(1, 3, image(3))
     narrow.change(3, image(3))
@@ -349,8 +351,8 @@ def test_an_image_that_comes_back_into_the_set_stays(narrow: Side) -> None:
     assert (narrow.overlaid(), narrow.outside()) == (False, 0)
 
 
-def test_a_create_outside_the_tenant_set_is_dropped_once_the_feed_has_passed_its_ack(narrow: Side) -> None:
-    narrow.lay(create(1, image(0, owner="q")))
+def test_a_create_outside_the_tenant_set_is_dropped_once_the_feed_has_passed_its_ack(narrow: DrivenCatalogue) -> None:
+    narrow.add_patch(create(1, image(0, owner="q")))
     narrow.ack(1, 10, image(1, owner="q"))
     narrow.heartbeat(9)
     assert narrow.seen() == image(1, owner="q")
@@ -358,17 +360,19 @@ def test_a_create_outside_the_tenant_set_is_dropped_once_the_feed_has_passed_its
     assert (narrow.seen(), narrow.overlaid(), narrow.outside()) == (None, False, 0)
 
 
-def test_an_image_outside_the_tenant_set_is_dropped_even_if_the_feed_was_faster_than_the_ack(narrow: Side) -> None:
-    narrow.lay(create(1, image(0, owner="q")))
+def test_an_image_outside_the_tenant_set_is_dropped_even_if_the_feed_was_faster_than_the_ack(
+    narrow: DrivenCatalogue,
+) -> None:
+    narrow.add_patch(create(1, image(0, owner="q")))
     narrow.heartbeat(10)
     narrow.ack(1, 10, image(1, owner="q"))
     assert narrow.heartbeat(11) == [image(1, owner="q")]
     assert (narrow.seen(), narrow.overlaid(), narrow.outside()) == (None, False, 0)
 
 
-def test_a_repeated_answer_that_has_later_changes_stays_until_the_feed_has_them(side: Side) -> None:
+def test_a_repeated_answer_that_has_later_changes_stays_until_the_feed_has_them(side: DrivenCatalogue) -> None:
     side.change(90, image(1, revision=90, name="old"))
-    side.lay(update(1, name="ours"))
+    side.add_patch(update(1, name="ours"))
     side.ack(1, 100, image(3, revision=120, name="theirs"))
     side.change(100, image(2, revision=100, name="ours"))
     shown = side.catalogue.get(side.store.read(), UUID)
@@ -376,29 +380,29 @@ def test_a_repeated_answer_that_has_later_changes_stays_until_the_feed_has_them(
     assert shown["name"] == "theirs"
 
 
-def test_parked_writes_do_not_keep_an_image_that_left_the_set_in_sight(narrow: Side) -> None:
+def test_parked_writes_do_not_keep_an_image_that_left_the_set_in_sight(narrow: DrivenCatalogue) -> None:
     narrow.change(1, image(1))
-    narrow.lay(update(1, name="mine"))
+    narrow.add_patch(update(1, name="mine"))
     narrow.leave(2)
     narrow.park(1)
     narrow.heartbeat(3)
     assert (narrow.seen(), narrow.outside()) == (None, 0)
 
 
-def test_a_narrower_tenant_set_drops_images_without_pending_writes(narrow: Side) -> None:
+def test_a_narrower_tenant_set_drops_images_without_pending_writes(narrow: DrivenCatalogue) -> None:
     for owner, left in (("q", None), ("p", None)):
         narrow.change(1, image(1, owner=owner))
         with narrow.store.transaction() as txn:
             narrow.catalogue.forget(txn, key_of(UUID))
         assert narrow.seen() == left
     narrow.change(1, image(1, owner="q"))
-    narrow.lay(update(1, name="mine"))
+    narrow.add_patch(update(1, name="mine"))
     with narrow.store.transaction() as txn:
         narrow.catalogue.forget(txn, key_of(UUID))
     assert (narrow.seen() or {})["name"] == "mine"
 
 
-def test_a_deleted_uuid_is_remembered_also_if_it_is_the_lowest_or_highest(side: Side) -> None:
+def test_a_deleted_uuid_is_remembered_also_if_it_is_the_lowest_or_highest(side: DrivenCatalogue) -> None:
     with side.store.transaction() as txn:
         for digit in "8970f1":
             uuid = f"{digit}0000000-0000-0000-0000-000000000000"

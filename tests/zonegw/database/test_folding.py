@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.harness.database.catalogue import UUID, Side, image, update
+from tests.harness.database.catalogue import UUID, DrivenCatalogue, image, update
 from zonegw.database import folding, overlay
 from zonegw.database.catalogue import key_of
 from zonegw.database.store import Store
@@ -71,11 +71,11 @@ def test_a_folded_patch_has_the_effect_of_its_updates_while_they_are_acked_one_b
 
 
 @pytest.fixture
-def side(store: Store) -> Side:
-    return Side(store)
+def side(store: Store) -> DrivenCatalogue:
+    return DrivenCatalogue(store)
 
 
-def test_the_hundredth_update_of_an_image_writes_as_little_as_the_twentieth(side: Side) -> None:
+def test_the_hundredth_update_of_an_image_writes_as_little_as_the_twentieth(side: DrivenCatalogue) -> None:
     side.change(1, image(1))
     sizes = []
     with side.store.transaction() as txn:
@@ -90,7 +90,7 @@ def test_the_hundredth_update_of_an_image_writes_as_little_as_the_twentieth(side
     assert side.catalogue.pending_positions(read, UUID, 150, 3) == [151, 152, 153]
 
 
-def test_updates_that_were_folded_are_acked_and_parked_one_by_one_and_leave_nothing(side: Side) -> None:
+def test_updates_that_were_folded_are_acked_and_parked_one_by_one_and_leave_nothing(side: DrivenCatalogue) -> None:
     side.change(1, image(1))
     with side.store.transaction() as txn:
         for position in range(1, 41):
@@ -106,7 +106,7 @@ def test_updates_that_were_folded_are_acked_and_parked_one_by_one_and_leave_noth
     assert side.store.read().count("folded") == 0
 
 
-def test_a_patch_restored_before_folded_updates_stays_before_them(side: Side) -> None:
+def test_a_patch_restored_before_folded_updates_stays_before_them(side: DrivenCatalogue) -> None:
     """As a rewind does it, the newest first."""
     side.change(1, image(1, name="old", min_ram=0))
     with side.store.transaction() as txn:

@@ -11,7 +11,7 @@ import pytest
 
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
 from tests.harness.group import Group, group
-from tests.harness.images_api.imports import DIRECT, status_becomes, status_becomes_visible
+from tests.harness.images_api.imports import DIRECT, status_becomes, wait_until_active
 from tests.harness.registry import Registry
 
 DATA = random.Random(1).randbytes(3_000_000)
@@ -191,7 +191,7 @@ async def test_the_group_is_one_gateway_for_the_registry_and_for_other_zones(tmp
         # Data of another zone that one gateway has fetched are there for all, when that zone is gone.
         theirs = await ams.create_active(DATA)
         await ams.drained()
-        await status_becomes_visible(fra["b"], theirs)
+        await wait_until_active(fra["b"], theirs)
         assert await fra["b"].data(theirs) == DATA
         await until(lambda: bool(fra.gateway("b").machine.blobs.cache.files()), "the data to be cached")
         (key,) = fra.gateway("b").machine.blobs.cache.files()

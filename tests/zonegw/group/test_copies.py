@@ -36,7 +36,7 @@ async def test_with_any_one_gateway_away_all_images_download_and_uploads_go_on(t
     images = await uploaded(three, 12)
     assert {tuple(three.holders(data)) for data in images} == {("a", "b"), ("a", "c")}
     for name in "abc":
-        await three.away(name)
+        await three.stop_and_wait(name)
         for other in three.gateways:
             assert [await three[other].data(image) for image in images.values()] == list(images)
             await three[other].create_active(f"{name} {other}".encode())
@@ -50,7 +50,7 @@ async def test_a_gateway_with_a_slow_disk_gets_a_copy_only_if_no_other_can(three
     three.gateway("b").replica.raft.pace.slowest_s = 3 * three.gateway("a").replica.timing.heartbeat_s
     await until(lambda: three.gateway("a").peers.is_impaired("b"), "the report of b")
     assert {tuple(three.holders(data)) for data in await uploaded(three, 12)} == {("a", "c")}
-    await three.away("c")
+    await three.stop_and_wait("c")
     await three["a"].create_active(b"without c")
     assert three.holders(b"without c") == ["a", "b"]
 
@@ -76,7 +76,7 @@ async def test_downloads_at_a_gateway_without_the_data_keep_their_connections_to
 @pytest.mark.parametrize(("rules", "status"), [("", 503), ("copies_min = 1", 204)])
 async def test_an_upload_is_acknowledged_only_with_enough_copies(tmp_path: Path, rules: str, status: int) -> None:
     async with group(tmp_path, "abW", rules=rules, upload_wait_max_s=1) as zone:
-        await zone.away("b")
+        await zone.stop_and_wait("b")
         image = await zone["a"].create(**FORMATS)
         assert await zone["a"].status("PUT", f"{image['self']}/file", data=DATA, headers=OCTETS) == status
         assert (await zone["a"].get(image["self"]))["status"] == ("active" if status == 204 else "queued")
@@ -133,12 +133,12 @@ async def test_a_wiped_gateway_says_so_and_is_filled_again(three: Group) -> None
     images = await uploaded(three, 8)
     staged = await three["a"].create(**FORMATS)
     assert await three["a"].status("PUT", f"{staged['self']}/stage", data=DATA, headers=OCTETS) == 204
-    await three.away("a")  # it has a copy of each
+    await three.stop_and_wait("a")  # it has a copy of each
     three.wipe("a")
     with pytest.raises(Exception, match=r"is empty: this disk is new or was wiped.*`zonegw rejoin`"):
         await three.start("a")
     with pytest.raises(Exception, match="has been in a group before"):
-        await three.found("a")
+        await three.bootstrap("a")
     await three.command("a", "rejoin")
     await three.start("a")
     await until(lambda: all(len(three.holders(data)) == 2 for data in (*images, DATA)), "two copies of each")
@@ -152,7 +152,7 @@ async def test_a_wiped_gateway_says_so_and_is_filled_again(three: Group) -> None
 async def test_the_copies_of_a_gateway_that_stays_away_are_made_again_elsewhere(tmp_path: Path) -> None:
     async with group(tmp_path, rules="repair_after_s = 0.01") as zone:
         images = await uploaded(zone, 8)
-        await zone.away("c")
+        await zone.stop_and_wait("c")
         await until(lambda: all({"a", "b"} <= set(zone.holders(data)) for data in images), "copies at a and b")
 
 
@@ -184,7 +184,7 @@ async def test_a_damaged_copy_is_not_spread_and_a_short_one_is_replaced(three: G
 async def test_a_gateway_that_was_away_during_a_delete_removes_its_copy_later(tmp_path: Path) -> None:
     async with group(tmp_path, retry_delay_max_s=0.2) as zone:
         images = await uploaded(zone, 8)
-        await zone.away("c")
+        await zone.stop_and_wait("c")
         for image in images.values():
             assert await zone["b"].status("DELETE", image["self"]) == 204
         rows = zone.gateway("a").replica.rows
@@ -201,7 +201,7 @@ async def test_data_whose_gateway_is_away_do_not_count_as_lost(tmp_path: Path) -
         image = await zone["a"].create_active(DATA)
         with pytest.raises(RuntimeError, match="a may have image data that no other connected gateway has"):
             await zone.command("b", "peer", "remove", "a")
-        await zone.away("a")
+        await zone.stop_and_wait("a")
         with pytest.raises(RuntimeError, match="a may have image data that no other connected gateway has"):
             await zone.command("b", "peer", "remove", "a")
         async with zone["b"].ask("GET", f"{image['self']}/file") as answer:
@@ -237,7 +237,7 @@ async def test_a_shared_directory_has_each_file_once_and_a_start_disturbs_no_upl
 async def test_the_status_counts_missing_copies_while_they_are_made(tmp_path: Path) -> None:
     async with group(tmp_path, rules="repair_bytes_per_s = 1") as zone:
         await uploaded(zone, 5)
-        await zone.away("a")
+        await zone.stop_and_wait("a")
         repair = zone.gateway(await zone.leader()).repair
         assert repair.missing is None
         zone.wipe("a")
@@ -253,7 +253,7 @@ async def test_an_import_waits_for_the_restart_of_the_gateway_that_must_take_its
     async with group(tmp_path, "abW", more=more, upload_wait_max_s=3) as zone:
         image = await zone["a"].create(**FORMATS)
         assert await zone["a"].status("PUT", f"{image['self']}/stage", data=b"staged", headers=OCTETS) == 204
-        await zone.away("b")
+        await zone.stop_and_wait("b")
         assert "uploads are refused" in (await zone["a"].get("/zonegw/v1/status"))["errors"]["copies"]
         assert await zone["a"].status("POST", f"{image['self']}/import", json=DIRECT) == 202
         rows = zone.gateway("a").replica.rows

@@ -40,7 +40,7 @@ async def test_leadership_leaves_a_failed_data_store_and_does_not_flap_in_a_cut_
 @pytest.mark.release
 async def test_a_leader_that_alone_is_cut_off_from_the_registry_hands_over(tmp_path, cluster):
     async with group(tmp_path, "ab", registry=cluster, store_probe_keep_s=0.2, uplink_deadline_s=2) as zone:
-        await zone.away("b")
+        await zone.stop_and_wait("b")
         settings = zone.file("b").read_text()
         for url in cluster.urls:
             settings = settings.replace(url, NOWHERE.replace("http:", "https:"))

@@ -19,7 +19,7 @@ async def test_a_gateway_is_elected_although_another_one_has_won_first(tmp_path)
 @pytest.mark.release
 async def test_a_gateway_is_elected_although_its_log_is_shorter(tmp_path):
     async with group(tmp_path) as zone:
-        await zone.away("b")
+        await zone.stop_and_wait("b")
         await zone["a"].create(name="without b")
         await zone.crash("a")
         await zone.start("b")

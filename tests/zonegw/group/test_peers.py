@@ -59,10 +59,10 @@ async def test_founding_is_completed_after_an_interruption(
         with monkeypatch.context() as patch:
             patch.setattr(offline, step, lambda *_: 1 / 0)
             with pytest.raises(ZeroDivisionError):
-                await zone.found("a")
+                await zone.bootstrap("a")
         with pytest.raises(ConfigError, match="`zonegw group init`"):
             await zone.start("a")
-        await zone.found("a")
+        await zone.bootstrap("a")
         assert await zone["a"].names() == ["kept"]
 
 
@@ -192,7 +192,7 @@ async def test_a_survivor_goes_on_alone_and_gives_up_the_numbers_that_others_may
     async with group(tmp_path, rules="leader_wait_s = 0.1") as zone:
         await zone["a"].create(name="kept")
         assert await zone["c"].names() == ["kept"]
-        await zone.away("c")
+        await zone.stop_and_wait("c")
         assert await number_of_new(zone, "a") == 2
         with pytest.raises(ConfigError, match="another peer is still running at"):
             await zone.command("c", "recover", "--yes")

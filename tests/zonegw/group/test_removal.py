@@ -50,7 +50,7 @@ async def give_to_absent_image(store, uuid, state):
 async def test_a_gateway_is_not_removed_while_the_other_copy_is_missing_or_truncated(tmp_path, state):
     async with group(tmp_path, "abW", more="[deletion]\ndelay_h = 1") as zone:
         await store_data(zone, state)
-        await zone.away("b")
+        await zone.stop_and_wait("b")
         (file,) = tmp_path.glob("a/data/data/??/*")
         file.unlink()
         with pytest.raises(RuntimeError, match="b may have image data"):

@@ -116,7 +116,7 @@ async def test_the_import_of_a_gateway_that_stops_goes_on_at_the_leader(tmp_path
         assert await zone["c"].status("POST", f"{image['self']}/import", json={"method": body}) == 202
         await source.half_sent.wait()
         assert [bool(zone.gateway(name).machine.blobs.transfers.imports) for name in "abc"] == [False, False, True]
-        await zone.away("c")
+        await zone.stop_and_wait("c")
         source.released.set()
         await status_becomes(zone["a"], image, "active")
         assert zone.holders(DATA) == ["a", "b"]

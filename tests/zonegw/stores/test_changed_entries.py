@@ -12,7 +12,7 @@ import pytest
 
 from tests.formats.make import HERE
 from tests.harness.ceph import entry as pool_entry
-from tests.harness.cli.in_process import said
+from tests.harness.cli.in_process import run_main
 from tests.harness.gateway import NOWHERE, running, until
 from tests.harness.group import group
 from tests.harness.stores.entries import ACCEPTED, REFUSED, check, directory_entry, entry
@@ -125,7 +125,7 @@ async def test_the_next_file_is_checked_beside_a_running_group(tmp_path):
 def test_the_database_of_a_release_without_addresses_is_checked(tmp_path):
     def checked(name: str, text: str, status: int) -> str:
         (tmp_path / name).write_text(text)
-        return said(main, "config", "check", "--config", tmp_path / name, status=status)
+        return run_main(main, "config", "check", "--config", tmp_path / name, status=status)
 
     with tarfile.open(HERE / "3c86735/group.tar.xz") as archive:
         archive.extractall(tmp_path)

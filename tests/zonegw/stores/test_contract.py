@@ -15,7 +15,7 @@ from tests.harness.stores.kinds import (
     REMOTE,
     SMALL,
     Kind,
-    at,
+    for_kinds,
     kind,
     store,
     store_of,
@@ -104,7 +104,7 @@ async def test_reading_a_missing_key_raises_not_found(store: DataStore) -> None:
     await store.delete(key)
 
 
-@at("filesystem", "rbd", *REMOTE)
+@for_kinds("filesystem", "rbd", *REMOTE)
 async def test_a_store_reports_that_it_is_reachable_and_its_properties(store: DataStore) -> None:
     assert await store.reachable()
     assert await store.properties()
@@ -120,7 +120,7 @@ async def test_data_can_be_read_and_deleted_after_a_restart(kind: Kind) -> None:
         assert await store.size(key) is None
 
 
-@at(*REMOTE)
+@for_kinds(*REMOTE)
 class TestElsewhere:
     """Stores behind a network connection."""
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.harness.base_images import SIZE, edge_site
 from tests.harness.ceph import entry
-from tests.harness.copies.transfers import COPY, NOISE, cost, day, known_to, received
+from tests.harness.copies.transfers import COPY, NOISE, day, known_to, measure_copy, received
 from tests.harness.gateway import running, until
 from tests.harness.images_api.imports import job_is_over, start
 from tests.harness.stores.entries import DEDUPLICATED
@@ -38,8 +38,8 @@ async def test_ceph_gets_images_for_members_and_by_prefetch_and_sends_only_missi
         await fra.seen(await ams.create_active(b"public", user="root", visibility="public"), stores={"ams", "fra"})
         assert len(ceph.rbd("ls", pool).split()) == 2
 
-        await cost(ams, fra, day(0))
-        assert await cost(ams, fra, day(1)) < 0.02 * len(NOISE)
+        await measure_copy(ams, fra, day(0))
+        assert await measure_copy(ams, fra, day(1)) < 0.02 * len(NOISE)
 
 
 @pytest.mark.release

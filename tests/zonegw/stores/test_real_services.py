@@ -14,7 +14,7 @@ from raftreg.service.settings import literal
 from tests.harness.gateway import running, until
 from tests.harness.private_ca import KINDS, by_openssl, certified
 from tests.harness.sizes import MIB
-from tests.harness.stores.kinds import LARGE, LIMITS, REMOTE, SMALL, at, case, kind, store, store_of
+from tests.harness.stores.kinds import LARGE, LIMITS, REMOTE, SMALL, case, for_kinds, kind, store, store_of
 from tests.harness.stores.link import Answer, linked
 from tests.harness.stores.streams import broken, pieces, read
 from tests.harness.stores.swift_server import ACCOUNT, READER
@@ -38,7 +38,7 @@ async def round_trip(store, data=LARGE, size=None):
     assert await read(store, "image", 0, len(data)) == data
 
 
-@at(*MAIN)
+@for_kinds(*MAIN)
 @pytest.mark.parametrize(
     ("request_line", "fault"),
     [
@@ -55,7 +55,7 @@ async def test_a_transfer_outlives_a_request_that_fails(kind, request_line, faul
     assert not left
 
 
-@at(*MAIN)
+@for_kinds(*MAIN)
 @pytest.mark.release
 async def test_a_part_may_take_longer_than_a_stall(kind):
     kind.link.bytes_per_s = 3 * MIB
@@ -65,7 +65,7 @@ async def test_a_part_may_take_longer_than_a_stall(kind):
         assert await store.size("image") == len(LARGE)
 
 
-@at("seaweed")
+@for_kinds("seaweed")
 async def test_an_error_in_an_answer_with_status_200_is_an_error(kind, store):
     left = kind.link.once(COMPLETION, Answer(200, '<?xml version="1.0"?>\n <Error><Code>InternalError</Code></Error>'))
     await round_trip(store)
@@ -87,7 +87,7 @@ async def test_parts_grow_and_a_size_that_can_not_fit_is_refused_before_any_requ
         await round_trip(store, size=size)
 
 
-@at(*REMOTE)
+@for_kinds(*REMOTE)
 @pytest.mark.release
 async def test_objects_of_any_plain_name_are_listed_in_pages_when_they_are_complete(kind, store, monkeypatch):
     for module in (s3, swift):
@@ -108,7 +108,7 @@ async def test_objects_of_any_plain_name_are_listed_in_pages_when_they_are_compl
     assert await kind.everything() == []
 
 
-@at("seaweed", "rgw")
+@for_kinds("seaweed", "rgw")
 @pytest.mark.release
 async def test_300_uploads_of_one_project_succeed_and_the_stalled_ones_hold_up_no_others(store, tmp_path):
     memory, go_on = PartMemory(replace(LIMITS, s3_memory_max_bytes=20 * MIB), tmp_path), asyncio.Event()
@@ -129,7 +129,7 @@ async def test_300_uploads_of_one_project_succeed_and_the_stalled_ones_hold_up_n
     await asyncio.gather(*uploads)
 
 
-@at("swift")
+@for_kinds("swift")
 async def test_a_user_who_has_the_containers_by_acl_can_do_everything(kind):
     user = f"{ACCOUNT}:{READER}"
     for container in (kind.container, f"{kind.container}_segments"):
@@ -141,7 +141,7 @@ async def test_a_user_who_has_the_containers_by_acl_can_do_everything(kind):
     assert await kind.everything() == []
 
 
-@at("swift")
+@for_kinds("swift")
 async def test_no_request_stays_open_while_an_upload_of_unknown_size_pauses(kind, monkeypatch):
     async def pausing():
         yield LARGE[:MIB]
@@ -156,7 +156,7 @@ async def test_no_request_stays_open_while_an_upload_of_unknown_size_pauses(kind
         assert await read(store, "image", 0, MIB + len(SMALL)) == LARGE[:MIB] + SMALL
 
 
-@at("swift", "swift throttling")
+@for_kinds("swift", "swift throttling")
 @pytest.mark.parametrize("kept_bytes", [0, swift.KEPT_MAX_BYTES], ids=["streamed", "kept"])
 @pytest.mark.release
 async def test_containers_that_were_deleted_are_made_again(kind, store, monkeypatch, kept_bytes):
@@ -168,7 +168,7 @@ async def test_containers_that_were_deleted_are_made_again(kind, store, monkeypa
             assert (await kind.server.ask("DELETE", container))[0] == 204
 
 
-@at("swift")
+@for_kinds("swift")
 @pytest.mark.parametrize("listed", [[], [1], [2], [1, 2], [0, 2]])
 @pytest.mark.release
 async def test_segments_that_a_list_lacks_are_deleted_even_after_an_interruption(kind, listed):
@@ -183,7 +183,7 @@ async def test_segments_that_a_list_lacks_are_deleted_even_after_an_interruption
     assert await kind.everything() == []
 
 
-@at(*MAIN)
+@for_kinds(*MAIN)
 @pytest.mark.parametrize("certificate", KINDS)
 @pytest.mark.needs("openssl")
 @pytest.mark.release
@@ -198,7 +198,7 @@ async def test_a_private_certificate_works_with_its_file_and_is_named_without(ki
                 await store.check()
 
 
-@at("seaweed")
+@for_kinds("seaweed")
 @pytest.mark.parametrize("scheme", ["http", "https"])
 @pytest.mark.needs("tinyproxy")
 async def test_every_request_to_s3_uses_the_proxy(kind, tmp_path, monkeypatch, scheme):
@@ -239,7 +239,7 @@ async def test_a_check_names_a_wrong_setting(kind, wrong, named):
             await store.check()
 
 
-@at("rgw")
+@for_kinds("rgw")
 async def test_the_permissions_of_the_manual_suffice_and_a_check_names_one_that_is_missing(kind):
     """This release of RGW may let a user read the objects that it wrote, whatever the policy says."""
     row = re.search(r"^\| S3 \|.*", (ROOT / "docs/guide/stores.md").read_text(), re.MULTILINE)[0]
@@ -266,7 +266,7 @@ async def test_the_permissions_of_the_manual_suffice_and_a_check_names_one_that_
         await round_trip(store)
 
 
-@at(*REMOTE)
+@for_kinds(*REMOTE)
 async def test_the_status_names_a_wrong_secret_before_any_upload_until_it_is_corrected(kind, tmp_path, monkeypatch):
     monkeypatch.setattr(checks, "FAILING_EVERY_S", 0.1)
     (file := tmp_path / "secret").write_text("wrong")

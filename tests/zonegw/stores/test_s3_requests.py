@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from tests.harness.stores.kinds import LARGE, LIMITS, SMALL, at, kind, store, store_of
+from tests.harness.stores.kinds import LARGE, LIMITS, SMALL, for_kinds, kind, store, store_of
 from tests.harness.stores.link import Answer
 from tests.harness.stores.streams import broken, pieces, read
 from zonegw.errors import BadRequest, DataUnavailable
@@ -14,7 +14,7 @@ from zonegw.stores.opening import open_data_store
 
 __all__ = ["kind", "store"]  # fixtures
 
-pytestmark = at("s3", "seaweed", "rgw")
+pytestmark = for_kinds("s3", "seaweed", "rgw")
 
 
 async def use(store):

@@ -21,7 +21,7 @@ from chaos.cluster.processes import python_command, wait_until
 from ops.dev import glance, keystone
 from raftreg.service.settings import to_toml
 from tests.harness.clients.driving import Commands, Libraries, Shell
-from tests.harness.clients.servers import offering
+from tests.harness.clients.servers import serving_files
 from tests.harness.gateway import WAIT_S, running, until
 from tests.harness.group import group
 from tests.harness.guide import Guide
@@ -64,7 +64,7 @@ def site(tmp_path_factory, ceph, users, swift_server, seaweed_server):
         }),
     }  # fmt: skip
     with contextlib.ExitStack() as stack:
-        source = stack.enter_context(offering(base))
+        source = stack.enter_context(serving_files(base))
         settings = {
             "DEFAULT": {"image_property_quota": -1}, "image_format": {"disk_formats": "raw,qcow2,luks2"},
             "import_filtering_opts": {"allowed_hosts": "[127.0.0.1]", "allowed_ports": f"[{source.split(':')[2]}]"},

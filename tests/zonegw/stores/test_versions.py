@@ -8,7 +8,7 @@ from base64 import b64encode
 import pytest
 
 from tests.harness.gateway import until
-from tests.harness.stores.kinds import LIMITS, SMALL, at, kind, store, store_of
+from tests.harness.stores.kinds import LIMITS, SMALL, for_kinds, kind, store, store_of
 from tests.harness.stores.link import Answer
 from tests.harness.stores.streams import pieces, read
 from zonegw.errors import DataUnavailable
@@ -42,7 +42,7 @@ async def works(store):
     assert await store.size("image") is None
 
 
-@at("seaweed", "rgw")
+@for_kinds("seaweed", "rgw")
 @pytest.mark.parametrize("may_ask", [True, False])
 async def test_a_versioned_bucket_is_named_also_without_the_permission_to_ask(kind, store, may_ask):
     asks = re.compile(r"GET .*\?(versioning|lifecycle|object-lock)").match
@@ -54,7 +54,7 @@ async def test_a_versioned_bucket_is_named_also_without_the_permission_to_ask(ki
         assert f"versioning of bucket {kind.container} {effect if may_ask else ''}" in await store.space_kept()
 
 
-@at("rgw")
+@for_kinds("rgw")
 async def test_a_server_that_fails_at_the_other_questions_is_reported_and_not_asked_more_often(kind, store):
     await set_versioning(kind, "Enabled")
     kind.link.fault = lambda line: Answer(500) if "?lifecycle" in line else None
@@ -65,7 +65,7 @@ async def test_a_server_that_fails_at_the_other_questions_is_reported_and_not_as
     assert ("versioning" in checks.space_kept["s"], checks.problems, store.recheck.is_set()) == (True, {}, False)
 
 
-@at("rgw")
+@for_kinds("rgw")
 async def test_only_a_rule_that_expires_all_old_versions_ends_the_report(kind, store):
     await set_versioning(kind, "Enabled")
     for prefix, status, action, frees in (
@@ -79,7 +79,7 @@ async def test_only_a_rule_that_expires_all_old_versions_ends_the_report(kind, s
         assert (await store.space_kept() is None) == frees, rule
 
 
-@at("seaweed", "rgw")
+@for_kinds("seaweed", "rgw")
 async def test_the_retention_of_object_lock_is_named(kind):
     kind.container += "-locked"
     owner = S3Connection(kind.config(), LIMITS)
@@ -95,7 +95,7 @@ async def test_the_retention_of_object_lock_is_named(kind):
         assert "object lock" in await store.space_kept()
 
 
-@at("swift")
+@for_kinds("swift")
 @pytest.mark.parametrize(
     ("suffix", "header", "values", "named"),
     [
@@ -114,7 +114,7 @@ async def test_each_kind_of_versioning_in_swift_is_named(kind, store, suffix, he
     assert f"versioning of container {kind.container}{suffix} {named}" in await store.space_kept()
 
 
-@at("swift", "seaweed")
+@for_kinds("swift", "seaweed")
 async def test_a_failed_transfer_asks_for_a_check_and_missing_data_do_not(kind, store):
     await works(store)
     assert not store.recheck.is_set()

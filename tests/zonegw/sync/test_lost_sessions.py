@@ -9,7 +9,7 @@ import pytest
 
 from raftreg.client.client import Client
 from tests.harness.gateway import Zone, running, seed_block, until
-from tests.harness.parked import operator, places, retry, retry_lost
+from tests.harness.parked import operator, parked_positions, retry, retry_lost
 from tests.harness.registry import Registry
 from tests.harness.uplink import PROMPT_RETRIES, fence, hold, lose
 from zonegw.records import Image
@@ -136,7 +136,7 @@ async def test_writes_retried_together_do_not_override_what_another_client_chang
         await until(lambda: zone.gateway.sync.retries.current_job() is None, "the retry to end")
         await zone.drained_but_parked()
         assert (await client.get_image(same["id"]))["name"] == "theirs again"
-        assert (await retry(zone, places(zone)[0][0]))["retried"] == 2
+        assert (await retry(zone, parked_positions(zone)[0][0]))["retried"] == 2
         assert (await client.get_image(same["id"]))["name"] == "ours again"
 
 
@@ -179,7 +179,7 @@ async def test_writes_of_several_lost_sessions_are_retried_as_successive_changes
             assert await fra.rename(image, name) == 200
             fra.gateway.sync.drainer._sessions.replace_lost("session_diverged: test")
             await until(lambda count=count: len(fra.parked()) == count, "the write to be parked")  # type: ignore[misc]
-        assert [behind for _, behind in places(fra)] == [None, None]
+        assert [behind for _, behind in parked_positions(fra)] == [None, None]
     async with running(tmp_path / "fra", registry=cluster, **PROMPT_RETRIES) as fra:
         await fra.drained()
         assert await retry_lost(fra) == {}

@@ -10,7 +10,7 @@ import pytest
 
 from raftreg.client.client import Client
 from tests.harness.gateway import FORMATS, running, until
-from tests.harness.parked import lost_chain, operator, places, retry, taken
+from tests.harness.parked import create_with_taken_uuid, lost_chain, operator, parked_positions, retry
 from tests.harness.registry import Registry
 from tests.harness.restoring import in_epoch, restorable, zone_of
 from zonegw.cli import main as cli
@@ -44,8 +44,8 @@ async def test_a_retried_update_overrides_the_conflicting_value_and_retries_its_
     image = await conflicting(cluster, tmp_path / "fra", renames=renames, **limits)
     async with running(tmp_path / "fra", registry=cluster, **limits) as zone, cluster.client() as client:
         await zone.drained_but_parked()
-        first = places(zone)[0][0]
-        assert places(zone) == [(first, None), *((first + n, first) for n in range(1, renames + 1))]
+        first = parked_positions(zone)[0][0]
+        assert parked_positions(zone) == [(first, None), *((first + n, first) for n in range(1, renames + 1))]
         assert (await zone.get(image["self"]))["name"] == "theirs"
         assert (await retry(zone, first))["retried"] == renames + 1
         registered = await client.get_image(image["id"])
@@ -59,7 +59,7 @@ async def test_a_dependent_write_is_not_retried_or_discarded_alone(cluster: Regi
     await conflicting(cluster, tmp_path / "fra")
     async with running(tmp_path / "fra", registry=cluster) as zone:
         await zone.drained_but_parked()
-        (first, _), (second, _) = places(zone)
+        (first, _), (second, _) = parked_positions(zone)
         for verb in ("retry", "discard"):
             with pytest.raises(RuntimeError, match=f"depends on position {first}"):
                 await operator(zone, "POST", f"/parked/{second}/{verb}")
@@ -74,11 +74,11 @@ async def test_a_dependent_write_is_not_retried_or_discarded_alone(cluster: Regi
 
 @pytest.mark.slow
 async def test_an_image_whose_uuid_was_taken_gets_a_new_one_everywhere(cluster: Registry, tmp_path: Path) -> None:
-    image = await taken(cluster, tmp_path / "fra")
+    image = await create_with_taken_uuid(cluster, tmp_path / "fra")
     async with running(tmp_path / "fra", registry=cluster) as zone, cluster.client() as client:
         await zone.drained_but_parked()
-        first = places(zone)[0][0]
-        assert [behind for _, behind in places(zone)] == [None, first, first, first]
+        first = parked_positions(zone)[0][0]
+        assert [behind for _, behind in parked_positions(zone)] == [None, first, first, first]
         with pytest.raises(RuntimeError, match="--new-uuid"):
             await operator(zone, "POST", f"/parked/{first}/retry")
         done = await retry(zone, first, new_uuid=True)
@@ -108,7 +108,7 @@ async def test_a_chain_waits_for_room_in_the_queue_and_is_retried_as_a_whole(clu
         with pytest.raises(RuntimeError, match="session_lost are being retried"):
             await operator(zone, "POST", "/parked/retry", reason="conflict")
         with pytest.raises(RuntimeError, match="queue is full"):
-            await retry(zone, places(zone)[0][0])
+            await retry(zone, parked_positions(zone)[0][0])
         assert len(zone.parked()) == 8
     async with running(tmp_path / "fra", registry=cluster, **small) as zone:
         await until(lambda: zone.gateway.sync.retries.current_job() is None, "the end of the retries")
@@ -170,14 +170,14 @@ async def test_a_create_is_not_discarded_while_its_upload_is_unanswered(
         async with running(tmp_path, registry=cluster) as zone:
             await until(lambda: len(zone.parked()) == 1, "the refused create")
     async with running(tmp_path) as zone:
-        ((first, _),) = places(zone)
+        ((first, _),) = parked_positions(zone)
         with pytest.raises(RuntimeError, match="has yet to respond"):
             await operator(zone, "POST", f"/parked/{first}/discard")
         with pytest.raises(Conflict, match="has yet to respond"):
             await zone.gateway.sync.retries.retry(zone.parked()[0], str(uuid4()))
     async with running(tmp_path, registry=cluster) as zone:
         await zone.drained_but_parked()
-        assert places(zone) == [(first, None), (first + 1, first)]
+        assert parked_positions(zone) == [(first, None), (first + 1, first)]
 
 
 @pytest.mark.slow
@@ -206,7 +206,7 @@ async def test_an_unanswered_upload_follows_its_refused_create_after_a_restore_o
         await reg.start_from(file)
         async with zone_of(reg, tmp_path) as zone, reg.cluster.client() as client:
             await in_epoch(zone, 3)
-            ((first, _), (second, behind)) = places(zone)
+            ((first, _), (second, behind)) = parked_positions(zone)
             assert (second, behind) == (first + 1, first)
             other = await client.get_image(uuid)
             assert (other["name"], other["status"]) == ("theirs", "queued")
@@ -234,7 +234,7 @@ async def test_writes_retried_together_delete_no_image_that_was_changed_since(
         await until(lambda: zone.gateway.sync.retries.current_job() is None, "the end of the retries")
         await zone.drained_but_parked()
         assert [image["name"] for image in (await client.list_images())["images"]] == ["changed"]
-        await retry(zone, places(zone)[0][0])
+        await retry(zone, parked_positions(zone)[0][0])
         assert (await client.list_images())["images"] == []
 
 
@@ -252,10 +252,10 @@ async def test_an_image_takes_no_more_changes_than_can_be_retried_together(tmp_p
 async def test_discarding_an_image_with_data_needs_confirmation_and_removes_the_data(
     cluster: Registry, tmp_path: Path
 ) -> None:
-    await taken(cluster, tmp_path / "fra")
+    await create_with_taken_uuid(cluster, tmp_path / "fra")
     async with running(tmp_path / "fra", registry=cluster) as zone:
         await zone.drained_but_parked()
-        first = places(zone)[0][0]
+        first = parked_positions(zone)[0][0]
         with pytest.raises(RuntimeError, match="--yes"):
             await operator(zone, "POST", f"/parked/{first}/discard")
         assert zone.gateway.blobs.own_stores.local.used_bytes == len(b"second's")
@@ -270,10 +270,10 @@ async def test_discarding_an_image_with_data_needs_confirmation_and_removes_the_
 async def test_data_that_a_registered_image_may_own_are_not_removed_while_the_registry_is_away(
     cluster: Registry, tmp_path: Path
 ) -> None:
-    await taken(cluster, tmp_path / "fra")
+    await create_with_taken_uuid(cluster, tmp_path / "fra")
     async with running(tmp_path / "fra", registry=cluster) as zone:
         await zone.drained_but_parked()
-        first = places(zone)[0][0]
+        first = parked_positions(zone)[0][0]
     async with running(tmp_path / "fra") as zone:
         await operator(zone, "POST", f"/parked/{first}/discard", yes=True)
         assert zone.parked() == []
@@ -291,7 +291,7 @@ async def test_operators_list_show_retry_and_discard_on_the_command_line(
     settings = ["--config", str(directory / "zonegw.toml")]
     async with running(directory, registry=cluster) as zone:
         await zone.drained_but_parked()
-        first = str(places(zone)[0][0])
+        first = str(parked_positions(zone)[0][0])
 
         async def said(code: int, *arguments: str) -> str:
             assert await asyncio.to_thread(cli.main, ["parked", *arguments, *settings]) == code
@@ -303,10 +303,10 @@ async def test_operators_list_show_retry_and_discard_on_the_command_line(
         nothing = await said(0, "retry", "--all")
         assert "nothing is parked for session_lost" in nothing
         assert "parked for other reasons: conflict (1). Choose them with --reason CODE" in nothing
-        assert places(zone)
+        assert parked_positions(zone)
         assert "retrying 1 writes in the background" in await said(0, "retry", "--all", "--reason", "conflict")
         await zone.drained()
-        assert places(zone) == []
+        assert parked_positions(zone) == []
         assert "--new-uuid needs a position" in await said(2, "retry", "--all", "--new-uuid")
         await zone.drained()
     await conflicting_again(cluster, directory, image)

@@ -10,7 +10,7 @@ import pytest
 
 from raftreg.client.client import Client
 from tests.harness.gateway import FORMATS, running, until
-from tests.harness.parked import lost_chain, operator, places, retry
+from tests.harness.parked import lost_chain, operator, parked_positions, retry
 from tests.harness.registry import Registry, registry
 from tests.harness.restoring import in_epoch, restorable, zone_of
 from tests.harness.uplink import hold
@@ -58,7 +58,7 @@ async def test_writes_of_others_never_follow_a_parked_create_with_the_same_uuid(
         community = {"op": "replace", "path": "/visibility", "value": "community"}
         assert await fra.patch(mine, community, user="bob") == 409
         assert await fra.status("DELETE", mine["self"], user="bob") == 409
-        ((position, _),) = places(fra)
+        ((position, _),) = parked_positions(fra)
         done = await retry(fra, position, new_uuid=True)
         await fra.drained()
         assert (await fra.get(f"/v2/images/{done['uuid']}"))["visibility"] == "shared"
@@ -82,8 +82,8 @@ async def test_no_part_of_a_long_chain_reaches_another_image_with_the_same_uuid(
     async with running(tmp_path / "fra", registry=cluster, **small) as zone:
         for _ in range(2):
             await zone.drained_but_parked()
-            first = places(zone)[0][0]
-            assert [behind for _, behind in places(zone)] == [None] + [first] * 7
+            first = parked_positions(zone)[0][0]
+            assert [behind for _, behind in parked_positions(zone)] == [None] + [first] * 7
             other = await client.get_image(uuid)
             assert (other["name"], other["status"]) == ("theirs", "queued")
             retry_all = ["retry", "--all", "--reason", "uuid_taken", "--config", str(tmp_path / "fra" / "zonegw.toml")]
@@ -114,7 +114,7 @@ async def test_a_parked_update_reaches_no_other_image_after_a_restore_of_the_reg
             await client.update_image(image["id"], set={"name": "newer"}, force=True)
         async with zone_of(reg, tmp_path) as zone:
             await zone.drained_but_parked()
-            ((position, _),) = places(zone)
+            ((position, _),) = parked_positions(zone)
         await reg.stop()
         await reg.start_from(file)
         if created_in == "registry":
@@ -155,7 +155,7 @@ async def test_staged_data_of_a_discarded_image_don_t_become_those_of_another_on
         await client.delete_image(created["number"])
         await until(lambda: zone.known(image) is None or zone.known(image)["name"] != "theirs", "the delete")
         assert uuid in zone.gateway.activity.staged  # the other image's tombstone is not for them
-        await operator(zone, "POST", f"/parked/{places(zone)[0][0]}/discard")
+        await operator(zone, "POST", f"/parked/{parked_positions(zone)[0][0]}/discard")
         assert uuid not in zone.gateway.activity.staged
 
 
@@ -180,7 +180,7 @@ async def test_an_upload_that_was_begun_for_a_discarded_image_does_not_end_in_an
         await client.create_image(uuid=uuid, attributes={"name": "theirs", "owner": "demo", **FORMATS})
         gate.set()
         await zone.drained_but_parked()
-        await operator(zone, "POST", f"/parked/{places(zone)[0][0]}/discard")
+        await operator(zone, "POST", f"/parked/{parked_positions(zone)[0][0]}/discard")
         await zone.seen(image, name="theirs")
         go_on.set()
         assert await upload == 409
@@ -208,7 +208,7 @@ async def test_staged_data_follow_an_image_that_is_created_again(
             lambda: zone.gateway.db.catalogue.has_uuid_collision(zone.gateway.store.read(), uuid), "the other image"
         )
         zone.gateway.importing.imports._discard_useless()
-        again = (await retry(zone, places(zone)[0][0], new_uuid=True))["uuid"]
+        again = (await retry(zone, parked_positions(zone)[0][0], new_uuid=True))["uuid"]
         self = f"/v2/images/{again}"
         assert await zone.status("POST", f"{self}/import", json={"method": {"name": "glance-direct"}}) == 202
         await zone.seen({"id": again}, status="active")
@@ -240,7 +240,7 @@ async def test_writes_whose_create_is_damaged_reach_no_other_image(
         await zone.drained()
     async with running(tmp_path / "fra") as zone:
         await lost_chain(zone, 1, id=uuid)
-        (first, _), *_ = places(zone)
+        (first, _), *_ = parked_positions(zone)
         with zone.gateway.store.transaction() as txn:
             txn.put("parked", u64(first), b"damaged")
         assert zone.gateway.db.quarantine.quarantine_invalid_rows("parked", zone.gateway.sync.retries.check)
@@ -249,7 +249,7 @@ async def test_writes_whose_create_is_damaged_reach_no_other_image(
         await zone.seen({"id": uuid})
         assert len(zone.parked()) == 2
         with pytest.raises(RuntimeError, match="another image with the UUID"):
-            await retry(zone, places(zone)[0][0])
+            await retry(zone, parked_positions(zone)[0][0])
         zone.gateway.sync.retries.retry_all("session_lost")
         await until(lambda: zone.gateway.sync.retries.current_job() is None, "the end of the retries")
         await zone.drained_but_parked()

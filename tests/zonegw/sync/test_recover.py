@@ -28,7 +28,7 @@ async def test_writes_acknowledged_during_a_recovery_from_a_survivor_are_drained
     before = await fra.create_active(BLOB, name="before")
     await fra.drained()
     await cluster.stop("a")
-    await fra.cut_off()
+    await fra.wait_degraded()
     meanwhile = await fra.create_active(BLOB, name="meanwhile")
     recovery.from_survivor(stored_peer.load_peers(cluster.directory / "a")[0], id_floor=None, now_us=1)
     await cluster.start("a")
@@ -62,7 +62,7 @@ async def test_a_registry_whose_disks_were_put_back_gets_no_writes_before_a_new_
     assert await fra.rename(before, "renamed") == 200
     await fra.drained()
     await cluster.stop("a")
-    await fra.cut_off()
+    await fra.wait_degraded()
     shutil.rmtree(store)
     shutil.copytree(cluster.directory / "snapshot", store)
     await cluster.start("a")
@@ -169,7 +169,7 @@ async def test_a_peer_that_has_not_applied_the_beginning_of_the_epoch_gives_no_i
 
     monkeypatch.setattr(fra.gateway.uplink, "bootstrap", lagging)
     await cluster.stop("a")
-    await fra.cut_off()
+    await fra.wait_degraded()
     recovery.from_survivor(stored_peer.load_peers(cluster.directory / "a")[0], id_floor=None, now_us=1)
     await cluster.start("a")
     await until(lambda: "this zone knows changes" in (fra.gateway.sync.feed.last_error or ""), "the peer to be refused")

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tests.harness.gateway import until
-from tests.harness.parked import parked_create, places
+from tests.harness.parked import parked_create, parked_positions
 from tests.harness.uplink import PROMPT_RETRIES, LossyLink, hold
 from zonegw.errors import Conflict, RegistryRefused
 
@@ -139,6 +139,6 @@ async def test_a_repeated_wait_gets_the_same_result_whether_the_write_is_pending
     assert await drainer.wait_for_result(position, 0) is None
 
     await parked_create(fra, "parked")
-    ((position, _),) = places(fra)
+    ((position, _),) = parked_positions(fra)
     with pytest.raises(Conflict):
         await drainer.wait_for_result(position, 0)

@@ -95,7 +95,7 @@ async def test_zones_continue_after_a_cluster_under_load_is_restored(tmp_path: P
 
         await cluster.stop_all()
         for zone in (fra, ams):
-            await zone.cut_off()
+            await zone.wait_degraded()
         offline = {zone: await zone.create_active(BLOB, name="offline") for zone in (fra, ams)}
         old, said = await restored(cluster, file)
         assert "a begins epoch 3" in said

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.database.zone_list import Listed
+from tests.harness.database.zone_list import ScriptedZoneList
 from tests.harness.gateway import running, until
 from tests.harness.registry import registry
 from zonegw.config.limits import Limits
@@ -24,9 +24,9 @@ def ams(version: int) -> dict[str, Any]:
 
 
 @pytest.fixture
-async def listed(tmp_path: Path) -> AsyncIterator[Listed]:
+async def listed(tmp_path: Path) -> AsyncIterator[ScriptedZoneList]:
     store = LocalStore(tmp_path, Limits())
-    yield Listed(store)
+    yield ScriptedZoneList(store)
     store.close()
 
 
@@ -59,7 +59,7 @@ async def test_a_feed_that_fails_in_any_way_is_not_current(tmp_path: Path, monke
 @pytest.mark.parametrize(("fed", "in_list"), [(2, 3), (3, 2)])
 @pytest.mark.parametrize("is_list_first", [False, True])
 async def test_the_newer_version_counts_whether_list_or_feed_brings_it(
-    listed: Listed, fed: int, in_list: int, is_list_first: bool
+    listed: ScriptedZoneList, fed: int, in_list: int, is_list_first: bool
 ) -> None:
     refreshing = asyncio.create_task(listed.known.refresh())
     await until(lambda: listed.asked == 1, "the request")
@@ -72,7 +72,7 @@ async def test_the_newer_version_counts_whether_list_or_feed_brings_it(
     assert listed.known.endpoints("ams") == ["https://ams:3"]
 
 
-async def test_a_restored_registry_takes_versions_back(listed: Listed) -> None:
+async def test_a_restored_registry_takes_versions_back(listed: ScriptedZoneList) -> None:
     await listed.refresh({"ams": ams(8)})
     await listed.feed(ams(9))
     await listed.refresh({"ams": ams(2)})
@@ -83,7 +83,7 @@ async def test_a_restored_registry_takes_versions_back(listed: Listed) -> None:
 async def test_only_the_leader_says_that_a_zone_is_retired(tmp_path: Path) -> None:
     """A stolen observer could otherwise make this zone refuse the other, and forget the data that it has there."""
     with contextlib.closing(LocalStore(tmp_path, Limits())) as store:
-        listed = Listed(store, refresh_s=3600)
+        listed = ScriptedZoneList(store, refresh_s=3600)
         refreshing = asyncio.create_task(listed.known.run(lambda: True))
         await until(lambda: listed.asked == 1, "the first request")
         await listed.feed(ams(9) | {"retired": {}})
@@ -98,20 +98,20 @@ async def test_only_the_leader_says_that_a_zone_is_retired(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("zone", [None, 7, {}, {"zone": 7}, {"zone": []}, {"zone": "bad", "gateways": ["x"]}])
-async def test_a_zone_of_another_form_stops_no_feed(listed: Listed, zone: Any) -> None:
+async def test_a_zone_of_another_form_stops_no_feed(listed: ScriptedZoneList, zone: Any) -> None:
     await listed.feed(ams(1))
     await listed.feed(zone)
     assert listed.known.with_endpoints() == ["ams"]
 
 
-async def test_a_damaged_row_of_zones_stops_no_feed(listed: Listed) -> None:
+async def test_a_damaged_row_of_zones_stops_no_feed(listed: ScriptedZoneList) -> None:
     with listed.store.transaction() as txn:
         txn.put("meta", b"zones", b"\xc1")
     await listed.feed(ams(1))
 
 
 @pytest.mark.parametrize("current_for", [5, 10**6])
-async def test_the_list_is_read_seldom_while_the_feed_is_current(listed: Listed, current_for: int) -> None:
+async def test_the_list_is_read_seldom_while_the_feed_is_current(listed: ScriptedZoneList, current_for: int) -> None:
     looks = 0
 
     def is_current() -> bool:
@@ -127,7 +127,7 @@ async def test_the_list_is_read_seldom_while_the_feed_is_current(listed: Listed,
     assert looks == min(current_for, FEED_TRUSTED_PERIODS)
 
 
-async def test_after_a_restart_the_list_is_read_only_if_the_stored_one_may_differ(listed: Listed) -> None:
+async def test_after_a_restart_the_list_is_read_only_if_the_stored_one_may_differ(listed: ScriptedZoneList) -> None:
     sent = []
 
     class Source:

@@ -7,10 +7,12 @@ from pathlib import Path
 
 from ops.dev import setup
 
+# A password with characters that are special to shells, Jinja and configuration files.
 AWKWARD = """pa$HOME "w' {{ o }} \\r #%d: é\U0001f511"""
 
 
 def ansible(directory, program, *arguments, cwd=None):
+    """Run one of Ansible's programs with `directory` as its home, and return the completed process."""
     programs = [str(setup.ANSIBLE.path / "bin"), str(Path(sys.executable).parent), os.environ["PATH"]]
     env = os.environ | {
         "PATH": os.pathsep.join(programs), "HOME": str(directory), "ANSIBLE_COLLECTIONS_PATH": str(directory),

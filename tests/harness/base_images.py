@@ -1,4 +1,4 @@
-"""The zone fra publishes base images, and ams is an edge whose links can be partitioned."""
+"""Two zones for tests of base images: fra publishes them, and ams is an edge whose links can be partitioned."""
 
 import contextlib
 import random
@@ -15,11 +15,17 @@ PINS = FILES + '[cache.prefetch]\nvisibility = ["public"]\n'
 
 
 class Edge:
+    """Publishes and changes images in fra, and shows what the edge zone ams has of them."""
+
     def __init__(self, site):
-        self.registry, self.fra, self.ams, self.data = site.registry, site.fra, site.ams, {}
-        self.is_away = False
+        self.registry = site.registry
+        self.fra = site.fra
+        self.ams = site.ams
+        self.data = {}
+        self.is_disconnected = False
 
     async def publish(self, name=NAME, size=SIZE, **attributes):
+        """Upload a public image with random data in fra, wait as `synced` does, and return the image."""
         data = random.Random(len(self.data)).randbytes(size)
         attributes = {"name": name, "visibility": "public", "owner": "other"} | attributes
         image = await self.fra.clients.create_active(data, user="root", **attributes)
@@ -28,29 +34,33 @@ class Edge:
         return image
 
     async def change(self, image, **attributes):
+        """Set attributes of an image in fra, and wait as `synced` does."""
         changes = [{"op": "add", "path": f"/{name}", "value": value} for name, value in attributes.items()]
         assert await self.fra.clients.patch(image, *changes, user="root") == 200
         await self.synced()
 
     async def ask(self, method, path):
+        """Send an administrator's request to fra, expect status 204, and wait as `synced` does."""
         assert await self.fra.clients.status(method, path, user="root") == 204
         await self.synced()
 
     async def synced(self):
+        """Wait until fra has drained its writes and, outside a `disconnected` block, the edge has received them."""
+
         def position(zone):
             return zone.role.db.catalogue.position(zone.role.store.committed())
 
         await self.fra.clients.drained()
-        if not self.is_away:
+        if not self.is_disconnected:
             await until(lambda: position(self.ams) >= position(self.fra), "the changes to reach the edge")
 
     @contextlib.asynccontextmanager
     async def disconnected(self):
         """Partition the edge from the registry during the block, and let it catch up afterwards."""
         await self.ams.uplink.disable()
-        self.is_away = True
+        self.is_disconnected = True
         yield
-        self.is_away = False
+        self.is_disconnected = False
         await self.ams.uplink.enable()
         await self.caught_up()
 
@@ -77,7 +87,10 @@ class Edge:
         await self.synced()
 
     async def swap(self, old, **attributes):
-        """Roll out a build in place of `old`, while no data arrive at the edge. Returns the new build."""
+        """Cut the edge's link to fra, and publish a new build under the name of `old`. Return the new build.
+
+        The link stays cut, so the edge does not get the new build's data.
+        """
         await self.fra.link.disable()
         new = await self.publish(f"{NAME} (2)", **attributes)
         await self.change(old, name=f"{NAME} (1)")
@@ -89,23 +102,29 @@ class Edge:
         return {row["image"]: row["verdict"] for row in self.ams.role.copies.held.details()["predecessors"]}
 
     def holds(self, image):
-        role, read = self.ams.role, self.ams.role.store.committed()
+        """Return whether the edge has the image's data."""
+        role = self.ams.role
+        read = self.ams.role.store.committed()
         known = role.db.catalogue.get(read, image["id"])
         return known is not None and role.blobs.predecessors.holds(read, known)
 
     async def held(self, image):
+        """Wait until the edge has the image's data, and return the image."""
         await until(lambda: self.holds(image), f"the data of {image['name']}")
         return image
 
     async def registered(self, image, *zones):
-        async def is_so():
+        """Wait until the registry lists active locations of the image in exactly these zones."""
+
+        async def has_locations():
             known = await client.get_image(image["id"])
-            return {at["zone"] for at in known["locations"] if at["status"] == "active"} == set(zones)
+            return {location["zone"] for location in known["locations"] if location["status"] == "active"} == set(zones)
 
         async with self.registry.cluster.client() as client:
-            await until_true(is_so, 60)
+            await until_true(has_locations, 60)
 
     def files(self, image):
+        """Return the edge's files that contain the image's data."""
         found = []
         for file in self.ams.directory.glob("[abc]/**/" + "[0-9a-f]" * 32):
             with contextlib.suppress(OSError):
@@ -113,6 +132,7 @@ class Edge:
         return found
 
     async def named(self, name=NAME, user="alice"):
+        """Return the UUIDs of the images that the edge lists under this name."""
         page = await self.ams.clients.get("/v2/images", params={"name": name}, user=user)
         return [image["id"] for image in page["images"]]
 
@@ -124,12 +144,15 @@ class Edge:
         return uuid
 
     async def resolves_to(self, *images):
-        async def is_so():
+        """Wait until the edge lists exactly these images under NAME."""
+
+        async def lists_them():
             return await self.named() == [image["id"] for image in images]
 
-        await until_true(is_so, 60)
+        await until_true(lists_them, 60)
 
     async def partition(self):
+        """Cut the edge's links to fra and to the registry."""
         await self.fra.link.disable()
         await self.ams.uplink.disable()
 
@@ -138,11 +161,13 @@ class Edge:
         await self.ams.uplink.enable()
 
     def lacking(self):
+        """Return the reason for each base image that the edge lacks, by UUID."""
         return {row["image"]: row["why"] for row in self.ams.role.copies.held.details()["lacking"]}
 
 
 @contextlib.asynccontextmanager
 async def edge_site(directory, *, holds=True, limits=None, **options):
+    """Run a registry and both zones, and yield their `Edge`. `holds` is the edge's setting `hold_public`."""
     settings = SOON | (limits or {}) | {"images": f"hold_public = {str(holds).lower()}"}
     async with recovery_site(directory, options=settings, **options) as site:
         yield Edge(site)

@@ -1,4 +1,7 @@
-"""A plugin of pytest: real Ceph clusters. Each process starts its own, so their tests belong in `workers.SHARING`."""
+"""A pytest plugin that provides real Ceph clusters.
+
+Each process starts its own clusters, so their tests belong in `workers.SHARING`.
+"""
 
 import pytest
 
@@ -7,7 +10,7 @@ from raftreg.service.settings import literal
 
 
 def entry(ceph, name="ceph", pool="images"):
-    """TOML of one store."""
+    """Return the `[[stores]]` entry, as TOML, of a data store in this Ceph pool."""
     return "[[stores]]\n" + "".join(f"{key} = {literal(value)}\n" for key, value in ceph.store(name, pool).items())
 
 

@@ -13,6 +13,7 @@ from raftreg.credentials.certificates import Authority, Subject, subject_of
 
 
 def certificate(directory: Path) -> Subject | None:
+    """Return the subject of the certificate in `directory`/tls."""
     import ssl
 
     decoded: Any = ssl._ssl._test_decode_cert(str(directory / "tls" / "cert.pem"))  # type: ignore[attr-defined]
@@ -24,7 +25,10 @@ def issue(authority: Authority, directory: Path, subject: Subject) -> TlsFiles:
 
 
 async def handshake(server: ssl.SSLContext, client: ssl.SSLContext) -> tuple[Subject | None, Subject | None]:
-    """(who the server sees, who the client sees) after one byte each way."""
+    """Exchange one byte over TLS.
+
+    Return the client's subject as the server sees it, and the server's as the client sees it.
+    """
     seen: asyncio.Future[Subject | None] = asyncio.get_running_loop().create_future()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -13,7 +13,7 @@ FRAMINGS = ("length", "chunks", "none")
 
 
 def framed(data: bytes, framing: str) -> bytes:
-    """A whole response with these data."""
+    """Return a complete HTTP response with this body. `framing` is one of FRAMINGS."""
     header = {"length": f"Content-Length: {len(data)}\r\n", "chunks": "Transfer-Encoding: chunked\r\n", "none": ""}
     if framing == "chunks":
         chunks = [data[at : at + 4000] for at in range(0, len(data), 4000)]
@@ -22,7 +22,7 @@ def framed(data: bytes, framing: str) -> bytes:
 
 
 def end_tls(link: ssl.SSLSocket) -> None:
-    """Send close_notify without waiting for that of the other end, as nginx does."""
+    """Send close_notify without waiting for the other end's, as nginx does."""
     select.select([], [link], [], 60)
     link.setblocking(False)
     with contextlib.suppress(ssl.SSLWantReadError):
@@ -31,7 +31,10 @@ def end_tls(link: ssl.SSLSocket) -> None:
 
 @contextlib.contextmanager
 def closing_server(answer: Callable[[bytes], bytes], tls: ssl.SSLContext | None, end: str = "proper") -> Iterator[str]:
-    """Yields the URL. `answer` gets the request. `end` is "proper", "cut" (TLS is not ended) or "reset"."""
+    """Run the server, and yield its URL. `answer` maps the bytes of a request to those of the response.
+
+    `end` says how the connection closes: "proper", "cut" (without close_notify) or "reset".
+    """
 
     class Handler(socketserver.BaseRequestHandler):
         def handle(self) -> None:

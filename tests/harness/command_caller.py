@@ -1,4 +1,4 @@
-"""Has the server of `commands.py` run a command: command_caller.py SOCKET MODULE [ARGUMENT...]
+"""Asks the fork server of `commands.py` to run a command: command_caller.py SOCKET MODULE [ARGUMENT...]
 
 It imports only modules that are written in C, to start quickly.
 """

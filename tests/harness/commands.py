@@ -1,6 +1,6 @@
-"""`raftreg` and `zonegw` without the time of their imports, which is most of what a command or a short run costs.
+"""A fork server that starts `raftreg` and `zonegw` without their imports, which take most of a short run's time.
 
-A server has imported both programs. For each command it forks a process, which takes the arguments, environment,
+The server has imported both programs. For each command it forks a process, which takes the arguments, environment,
 directory, umask and standard streams of the caller, but not its limits. `forked_command` is for shells and passes no
 signals on; `started` gives the process itself. Forks share their hash seed, so the guides, the story and the chaos
 runs start new interpreters.
@@ -35,31 +35,41 @@ from chaos.cluster.processes import python_command
 PROGRAMS = {"raftreg.cli.main": "raftreg", "zonegw.cli.main": "zonegw"}
 CALLER = Path(__file__).with_name("command_caller.py")
 ENVIRONMENT = environment.clean(os.environ)
-_WATCHED, _NUMBER = b"w", struct.Struct("i")
+_WATCHED = b"w"
+_NUMBER = struct.Struct("i")
 
 
 def forked_command(module, *arguments):
-    """As `python_command`."""
+    """Return a command line as `python_command` does, but one that uses the fork server for our two programs."""
     if module not in PROGRAMS:
         return python_command(module, *arguments)
     return [str(programs() / PROGRAMS[module]), *map(str, arguments)]
 
 
 def started(command, *, stdout, cwd=ROOT, env=None, **options):
-    """As `subprocess.Popen` for a program that reads nothing, and writes output and errors into one file."""
+    """Start a process as `subprocess.Popen` does, through the fork server if possible.
+
+    The program must not read its input. Its output and errors go to the file `stdout`.
+    """
     env = os.environ if env is None else env
     is_ours = any(command[:3] == python_command(module) for module in PROGRAMS)
-    needs_own = any(name.startswith(("LD_", "PYTHON")) and env[name] != ENVIRONMENT.get(name) for name in env)
-    if is_ours and not needs_own:
+    needs_new_interpreter = any(
+        name.startswith(("LD_", "PYTHON")) and env[name] != ENVIRONMENT.get(name) for name in env
+    )
+    if is_ours and not needs_new_interpreter:
         return Forked(command, stdout, cwd, env)
     return subprocess.Popen(command, stdout=stdout, cwd=cwd, env=env, **{"stderr": subprocess.STDOUT} | options)
 
 
 class Forked:
-    """What tests use of `subprocess.Popen`. The process is killed when this object is gone."""
+    """A child of the fork server, with the part of `subprocess.Popen` that tests use.
+
+    The process is killed when this object is garbage-collected.
+    """
 
     def __init__(self, command, log, directory, env):
-        self.args, self.returncode = command, None
+        self.args = command
+        self.returncode = None
         self._parent = socket.socket(socket.AF_UNIX)
         weakref.finalize(self, self._parent.close)
         self._parent.connect(str(programs() / "socket"))
@@ -93,7 +103,10 @@ class Forked:
 
 @functools.cache
 def programs():
-    """A directory for PATH with both programs. The first call starts the server, which ends with this process."""
+    """Return a directory for PATH with both programs.
+
+    The first call starts the server, which ends with this process.
+    """
     directory = Path(tempfile.mkdtemp(prefix="raftreg-"))
     address = str(directory / "socket")
     for module, name in PROGRAMS.items():
@@ -111,6 +124,7 @@ def programs():
 
 
 def _serve(listener):
+    """Import both programs, and fork for each caller until standard input is closed."""
     gc.disable()
     for name in PROGRAMS.values():
         for module in pkgutil.iter_modules([str(ROOT / name / "cli")], f"{name}.cli."):
@@ -125,29 +139,30 @@ def _serve(listener):
                 listener.close()
                 signal.signal(signal.SIGCHLD, signal.SIG_DFL)
                 try:
-                    _answer(caller)
+                    _handle_caller(caller)
                 finally:
                     os._exit(0)
 
 
 def _reap(*_):
-    """With SIG_IGN, the processor time of the forks would count for no process."""
+    """Collect the children that have exited. With SIG_IGN instead, their CPU time would count for no process."""
     with contextlib.suppress(ChildProcessError):
         while os.waitpid(-1, os.WNOHANG)[0]:
             pass
 
 
-def _answer(caller):
+def _handle_caller(caller):
+    """Run a caller's command, and send it the exit status. A `Forked` caller first gets the process ID."""
     kind, streams, *_ = socket.recv_fds(caller, 1, 3)
     for number, descriptor in enumerate(streams):
         os.dup2(descriptor, number)
         os.close(descriptor)
     command = marshal.load(caller.makefile("rb"))
     if kind != _WATCHED:
-        _end_with(caller, os.getpid())
+        _kill_on_disconnect(caller, os.getpid())
         caller.sendall(bytes([_run(*command)]))
     elif pid := os.fork():
-        _end_with(caller, pid)
+        _kill_on_disconnect(caller, pid)
         caller.sendall(_NUMBER.pack(pid))
         caller.sendall(_NUMBER.pack(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])))
     else:
@@ -183,7 +198,7 @@ def _run(module, arguments, variables, directory, umask):
     return status or 0
 
 
-def _end_with(caller, pid):
+def _kill_on_disconnect(caller, pid):
     def kill():
         caller.recv(1)
         os.kill(pid, signal.SIGKILL)

@@ -1,7 +1,7 @@
-"""A plugin of pytest: the processor time of each test and test file, with that of the servers that they start.
+"""A pytest plugin that measures the CPU time of each test and test file, including the servers that they start.
 
-Tests are bound by the processor, and several run at once, so their durations say little. A shared server counts for the
-tests during which it works: its start counts for the first one.
+Tests are CPU-bound, and several run at once, so their durations say little. A shared server counts for the tests during
+which it works: its start counts for the first test.
 """
 
 import os
@@ -14,7 +14,7 @@ from chaos.cluster import process_trees
 
 SHOWN_FILES = 10
 
-_before = 0.0
+_last_cpu_s = 0.0
 _seconds = Counter()
 
 
@@ -23,23 +23,24 @@ def pytest_addoption(parser):
 
 
 def pytest_collection_finish():
-    global _before
-    _before = process_trees.cpu_s([os.getpid()])
+    global _last_cpu_s
+    _last_cpu_s = process_trees.cpu_s([os.getpid()])
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item, call):
-    global _before
+    global _last_cpu_s
     report = yield
     if call.when == "teardown" and item.config.getoption("costs"):
         now = process_trees.cpu_s([os.getpid()])
-        report.processor_s, _before = now - _before, now
+        report.cpu_s = now - _last_cpu_s
+        _last_cpu_s = now
     return report
 
 
 def pytest_runtest_logreport(report):
-    if hasattr(report, "processor_s"):
-        _seconds[report.nodeid] += report.processor_s
+    if hasattr(report, "cpu_s"):
+        _seconds[report.nodeid] += report.cpu_s
 
 
 def pytest_terminal_summary(terminalreporter, config):

@@ -1,4 +1,4 @@
-"""For tests: the beginning of disk images in all formats, long enough for their detection."""
+"""Minimal disk images in all formats, just long enough for the format to be detected."""
 
 import struct
 from uuid import UUID
@@ -8,7 +8,7 @@ SECTOR = 512
 
 
 def qcow2(size: int = GIB, *, backing: bool = False, data_file: bool = False, features: int = 0) -> bytes:
-    """A header of version 3 and one empty cluster."""
+    """Return a qcow2 image that has a header of version 3 and empty clusters."""
     features |= 4 if data_file else 0
     header = struct.pack(">4sIQIIQIIQQIIQQQQII", b"QFI\xfb", 3, 1024 if backing else 0, 9 if backing else 0, 16, size,
                          0, 1, 65536, 131072, 1, 0, 0, features, 0, 0, 4, 104)  # fmt: skip
@@ -16,14 +16,14 @@ def qcow2(size: int = GIB, *, backing: bool = False, data_file: bool = False, fe
 
 
 def vmdk(size: int = GIB, extent: str = "disk.vmdk", kind: str = "monolithicSparse") -> bytes:
-    """A sparse header that contains the descriptor."""
+    """Return a sparse VMDK image that contains its descriptor."""
     text = f'# Disk DescriptorFile\nversion=1\ncreateType="{kind}"\nRW {size // SECTOR} SPARSE "{extent}"\n'
     header = struct.pack("<4sIIQQQQIQQ", b"KDMV", 1, 3, size // SECTOR, 128, 1, 20, 512, 21, 26)
     return header.ljust(SECTOR, b"\0") + text.encode().ljust(20 * SECTOR, b"\0") + bytes(65_536)
 
 
 def vmdk_stream(size: int = GIB, *, descriptor_sectors: int = 20) -> bytes:
-    """A stream-optimized image: its footer repeats the position of the descriptor and takes precedence."""
+    """Return a stream-optimized VMDK image. Its footer repeats the descriptor's position, and takes precedence."""
     text = f'# Disk DescriptorFile\nversion=1\ncreateType="streamOptimized"\nRW {size // SECTOR} SPARSE "disk.vmdk"\n'
 
     def header(sectors: int, directory: int) -> bytes:
@@ -36,7 +36,7 @@ def vmdk_stream(size: int = GIB, *, descriptor_sectors: int = 20) -> bytes:
 
 
 def vmdk_text(extent: str, *, comment_bytes: int = 0) -> bytes:
-    """A descriptor without data, which are in another file."""
+    """Return a VMDK descriptor whose data are in the file `extent`."""
     comment = "# long\n" * (comment_bytes // 7)
     return f'# Disk DescriptorFile\nversion=1\n{comment}createType="monolithicFlat"\nRW 8 FLAT "{extent}" 0\n'.encode()
 
@@ -47,20 +47,21 @@ def vdi(size: int = GIB) -> bytes:
 
 
 def fixed_vhd(data: bytes) -> bytes:
-    """A raw disk with the footer of a fixed VHD."""
+    """Return a fixed VHD image: the raw disk `data` with a footer."""
     footer = b"conectix".ljust(40, b"\0") + struct.pack(">QQ", len(data), len(data))
     return data + footer.ljust(SECTOR, b"\0")
 
 
 def dynamic_vhd(size: int = GIB) -> bytes:
-    """The footer, also at the beginning."""
+    """Return a dynamic VHD image, which begins with a copy of its footer."""
     footer = b"conectix".ljust(40, b"\0") + struct.pack(">QQ", size, size)
     return footer.ljust(SECTOR, b"\0") + bytes(65_536) + footer.ljust(SECTOR, b"\0")
 
 
 def vhdx(size: int = GIB) -> bytes:
-    """The layout that tools write: region table at 192 KiB, metadata at 2 MiB, the disk's size 64 KiB after that."""
-    metadata, item = 2 << 20, 65_536
+    """Return a VHDX image as tools write it: region table at 192 KiB, metadata at 2 MiB, the size 64 KiB after that."""
+    metadata = 2 << 20
+    item = 65_536
     data = bytearray(3 << 20)
     data[:8] = b"vhdxfile"
     region = UUID("8B7CA206-4790-4B9A-B8FE-575F050F886E").bytes_le
@@ -81,14 +82,14 @@ def iso(blocks: int = 1000) -> bytes:
     return bytes(32_768) + bytes(volume) + bytes(2048)
 
 
-def partitioned(data: bytes = b"") -> bytes:
-    """A disk with a partition table."""
+def _with_one_partition(data: bytes = b"") -> bytes:
+    """Return a raw disk whose MBR has one Linux partition."""
     entry = struct.pack("<B3BB3BII", 0x80, 0, 2, 0, 0x83, 0, 0, 0, 2048, 100)
     return bytes(446) + entry + bytes(48) + b"\x55\xaa" + (data or bytes(8192))
 
 
 def luks() -> bytes:
-    """A LUKS header of version 2."""
+    """Return a LUKS header of version 2."""
     return b"LUKS\xba\xbe\x00\x02".ljust(8192, b"\0")
 
 
@@ -104,12 +105,12 @@ SAFE = {
     "vhdx": (vhdx(), GIB),
     "vhd": (dynamic_vhd(), GIB),
     "iso": (iso(), 2_048_000),
-    "raw": (partitioned(), 8704),
+    "raw": (_with_one_partition(), 8704),
 }
 
 
 def partitioned(*partitions: tuple[int, bytes, int, int]) -> bytes:
-    """A raw disk of 1 MiB. Each partition of its MBR is a boot flag, a first sector in CHS form, a type and an LBA."""
+    """Return a raw disk of 1 MiB with an MBR. A partition is (boot flag, first sector as CHS, type, first LBA)."""
     entries = (struct.pack("<B3sB3sII", boot, chs, kind, b"\xff" * 3, lba, 2047) for boot, chs, kind, lba in partitions)
     return (bytes(446) + b"".join(entries).ljust(64, b"\0") + b"\x55\xaa").ljust(1 << 20, b"\0")
 

@@ -45,13 +45,14 @@ def guided_cluster(directory):
 
 
 def small_cluster(guide: Guide, *, peers: str = "a", zones: tuple[str, ...] = ("ams", "fra")) -> None:
-    """As first-cluster.md, with fewer peers, and without Keystone and HAProxy: http://10.0.1.1:9292 is the Images API.
+    """Set up a cluster as first-cluster.md does, but with fewer peers, and without Keystone and HAProxy.
 
-    10.0.0.1 has $RAFTREG_CONFIG, and each gateway has a static token of an administrator in $TOKEN.
+    http://10.0.1.1:9292 is the Images API. 10.0.0.1 has $RAFTREG_CONFIG, and each gateway has a static token of an
+    administrator in $TOKEN.
     """
     machines = {name: f"10.0.0.{number}" for number, name in enumerate(peers, 1)}
-    listed = " ".join(f"--peer {name}={host}:9590,{host}:9591" for name, host in machines.items())
-    guide.sh(f"export RAFTREG_CONFIG=/etc/raftreg; raftreg init /etc/raftreg {listed}")
+    peer_options = " ".join(f"--peer {name}={host}:9590,{host}:9591" for name, host in machines.items())
+    guide.sh(f"export RAFTREG_CONFIG=/etc/raftreg; raftreg init /etc/raftreg {peer_options}")
     for name, host in machines.items():
         guide.sh(f"scp -r /etc/raftreg/{name} {host}:/var/lib/raftreg/")
         guide.sh(f"systemctl start raftreg@{name}", on=host)

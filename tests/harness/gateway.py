@@ -47,6 +47,7 @@ PROMPT: dict[str, Any] = {"heartbeat_interval_s": 0.05, "retry_delay_max_s": 0.1
 
 
 def size_of(data: bytes) -> dict[str, str]:
+    """Return the header that states the size of an upload."""
     return {"X-OpenStack-Image-Size": str(len(data))}
 
 
@@ -60,15 +61,18 @@ class Reachable(Protocol):
 
 
 async def until(condition: Callable[[], bool], what: str, progress: Callable[[], object] = lambda: None) -> None:
-    """Wait until `condition` holds, for WAIT_S after the last change of `progress`; `what` names it in the failure."""
+    """Wait until `condition` holds. Fail WAIT_S after the last change of `progress`; `what` describes the condition."""
     loop = asyncio.get_running_loop()
-    seen, look, end = None, loop.time() + 1, loop.time() + WAIT_S
+    last_progress = None
+    next_check = loop.time() + 1
+    deadline = loop.time() + WAIT_S
     while not condition():
-        if loop.time() > look:  # `progress` may cost more than what is waited for
-            look = loop.time() + 1
-            if (latest := progress()) != seen:
-                seen, end = latest, loop.time() + WAIT_S
-            assert loop.time() < end, f"not within {WAIT_S} s: {what}; seen last: {seen}"
+        if loop.time() > next_check:  # `progress` may cost more than what is waited for
+            next_check = loop.time() + 1
+            if (latest := progress()) != last_progress:
+                last_progress = latest
+                deadline = loop.time() + WAIT_S
+            assert loop.time() < deadline, f"not within {WAIT_S} s: {what}; seen last: {last_progress}"
         await asyncio.sleep(0.01)
 
 
@@ -92,58 +96,66 @@ class Zone:
         headers: dict[str, str] | None = None,
         **options: Any,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """Send a request to the gateway, and yield the response. With `user=None`, it has no token."""
         token = {"X-Auth-Token": self.tokens[user], "X-Zonegw-Attributes": "all"} if user else {}
         async with self.http.request(
             method, self.url + path, headers={**token, **(headers or {})}, **options
-        ) as answer:
-            yield answer
+        ) as response:
+            yield response
 
     async def status(self, method: str, path: str, **options: Any) -> int:
-        async with self.ask(method, path, **options) as answer:
-            await answer.read()
-            return answer.status
+        """Send a request, and return the status code of the response."""
+        async with self.ask(method, path, **options) as response:
+            await response.read()
+            return response.status
 
     async def get(self, path: str, **options: Any) -> Any:
-        async with self.ask("GET", path, **options) as answer:
-            assert answer.status == 200, await answer.text()
-            return await answer.json()
+        """Send a GET request, assert status 200, and return the decoded JSON."""
+        async with self.ask("GET", path, **options) as response:
+            assert response.status == 200, await response.text()
+            return await response.json()
 
     async def create(self, *, user: str = "alice", **attributes: Any) -> dict[str, Any]:
-        async with self.ask("POST", "/v2/images", user=user, json=attributes) as answer:
-            assert answer.status == 201, await answer.text()
-            image: dict[str, Any] = await answer.json()
+        """Create an image without data, and return it."""
+        async with self.ask("POST", "/v2/images", user=user, json=attributes) as response:
+            assert response.status == 201, await response.text()
+            image: dict[str, Any] = await response.json()
             return image
 
     async def upload(self, image: dict[str, Any], data: bytes, **options: Any) -> None:
-        """With the size of the file, as the `openstack` command sends it."""
+        """Upload an image's data. Bytes are sent with their size in a header, as the `openstack` command does."""
         headers = OCTETS | size_of(data) if isinstance(data, bytes) else OCTETS
-        async with self.ask("PUT", f"{image['self']}/file", data=data, headers=headers, **options) as answer:
-            assert answer.status == 204, await answer.text()
+        async with self.ask("PUT", f"{image['self']}/file", data=data, headers=headers, **options) as response:
+            assert response.status == 204, await response.text()
 
     async def create_active(self, data: bytes, *, user: str = "alice", **attributes: Any) -> dict[str, Any]:
+        """Create an image and upload its data. Return the image as it was before the upload."""
         image = await self.create(user=user, **{**FORMATS, **attributes})
         await self.upload(image, data, user=user)
         return image
 
     async def patch(self, image: dict[str, Any], *operations: dict[str, Any], user: str = "alice") -> int:
+        """Send JSON Patch operations for an image, and return the status code."""
         headers = {"Content-Type": PATCH_TYPE}
-        async with self.ask("PATCH", image["self"], json=list(operations), headers=headers, user=user) as answer:
-            await answer.read()
-            return answer.status
+        async with self.ask("PATCH", image["self"], json=list(operations), headers=headers, user=user) as response:
+            await response.read()
+            return response.status
 
     async def rename(self, image: dict[str, Any], name: str, **options: Any) -> int:
         return await self.patch(image, {"op": "replace", "path": "/name", "value": name}, **options)
 
     async def data(self, image: dict[str, Any], **options: Any) -> bytes:
-        async with self.ask("GET", f"{image['self']}/file", **options) as answer:
-            assert answer.status in (200, 206), await answer.text()
-            return await answer.read()
+        """Download an image's data."""
+        async with self.ask("GET", f"{image['self']}/file", **options) as response:
+            assert response.status in (200, 206), await response.text()
+            return await response.read()
 
     async def names(self, query: str = "", **options: Any) -> list[str]:
+        """Return the names of the images on the first page of a list. `query` begins with "?"."""
         return [image["name"] for image in (await self.get(f"/v2/images{query}", **options))["images"]]
 
     async def all_pages(self, query: str, **options: Any) -> list[dict[str, Any]]:
-        """The images of all pages, following their `next` links."""
+        """Return the images of all pages of a list, following the `next` links."""
         images: list[dict[str, Any]] = []
         link: str | None = f"/v2/images{query}"
         while link:
@@ -153,26 +165,33 @@ class Zone:
         return images
 
     def known(self, image: dict[str, Any]) -> Any:
-        """The image in the catalogue, as tenants see it, or None."""
+        """Return the catalogue's committed record of the image, or None."""
         return self.gateway.db.catalogue.get(self.gateway.store.committed(), image["id"])
 
     async def seen(self, image: dict[str, Any], **expected: Any) -> dict[str, Any]:
-        """Wait until tenants see the image with these attributes. `stores` are the zones that have its data."""
+        """Wait until the catalogue has the image with these fields, and return it.
+
+        `stores` are its locations' zones.
+        """
         shown: dict[str, Any] = {}
 
-        def is_so() -> bool:
+        def matches() -> bool:
             nonlocal shown
-            found = self.known(image)
-            shown = {} if found is None else {**found, "stores": {location["zone"] for location in found["locations"]}}
-            return found is not None and all(shown[name] == value for name, value in expected.items())
+            record = self.known(image)
+            shown = (
+                {} if record is None else {**record, "stores": {location["zone"] for location in record["locations"]}}
+            )
+            return record is not None and all(shown[name] == value for name, value in expected.items())
 
-        await until(is_so, f"{image['id']} with {expected}")
+        await until(matches, f"{image['id']} with {expected}")
         return shown
 
     async def gone(self, image: dict[str, Any]) -> None:
+        """Wait until the image has left the catalogue."""
         await until(lambda: self.known(image) is None, f"{image['id']} to go")
 
     def parked(self) -> list[ParkedRow]:
+        """Return the parked writes, which form the gateway's dead-letter queue."""
         return list(self.gateway.db.queue.parked(self.gateway.store.read()))
 
     async def close(self) -> None:
@@ -191,7 +210,7 @@ class Zone:
         await until(lambda: gateway.store.committed().count("overlay") == 0, "an empty overlay")
 
     async def drained_but_parked(self) -> None:
-        """Wait until no write is pending. Parked writes remain in the overlay."""
+        """Wait until the gateway is online and no write is pending. Parked writes remain in the overlay."""
         gateway = self.gateway
 
         def reached() -> tuple[object, ...]:
@@ -217,10 +236,10 @@ def settings(
     methods: tuple[str, ...] = ("tokens",),
     **limits: Any,
 ) -> config.Config:
-    """A configuration in `directory`, with a token for each of USERS.
+    """Write a gateway's configuration and a token for each of USERS to `directory`. Return the loaded configuration.
 
-    Without `registry` the gateway connects to `endpoint`. Without a name it is the zone's first one. `images` are TOML
-    lines of [images]; `more` is TOML text that is appended; `methods` are those of [auth].
+    Without `registry`, the gateway connects to `endpoint`. Its default name is ZONE-1. `images` are TOML lines of
+    [images], `more` is TOML that is appended, and `methods` are those of [auth].
     """
     directory.mkdir(parents=True, exist_ok=True)
     gateway = gateway or f"{zone}-1"
@@ -244,38 +263,42 @@ def settings(
 
 
 def plain_tokens(directory: Path) -> dict[str, str]:
-    """Tokens of USERS by user name. They are created once and stored in plain text."""
+    """Return the tokens of USERS by user name. The first call creates them, and stores them in plain text."""
     path = directory / "plain-tokens"
     if not path.exists():
-        made = [
+        lines = [
             f"{user} {create_token(directory / 'tokens.json', user=user, project=project, roles=roles)}"
             for user, (project, roles) in USERS.items()
         ]
-        path.write_text("\n".join(made))
+        path.write_text("\n".join(lines))
     return dict(line.split() for line in path.read_text().splitlines())
 
 
 @contextlib.asynccontextmanager
 async def running(directory: Path, **options: Any) -> AsyncIterator[Zone]:
-    """A running gateway; the arguments are those of `settings`."""
-    chosen = settings(directory, **options)
-    if not chosen.data_dir.exists() and options.get("registry") is None and options.get("endpoint", NOWHERE) == NOWHERE:
-        seed(chosen)
-    async with Gateway(chosen) as gateway, aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(WAIT_S)) as http:
+    """Run a gateway during the block, and yield its `Zone`. `options` are the arguments of `settings`."""
+    configuration = settings(directory, **options)
+    if (
+        not configuration.data_dir.exists()
+        and options.get("registry") is None
+        and options.get("endpoint", NOWHERE) == NOWHERE
+    ):
+        seed(configuration)
+    async with Gateway(configuration) as gateway, aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(WAIT_S)) as http:
         yield Zone(gateway, http, plain_tokens(directory))
         if gateway.failed.done():  # as a process, the gateway would have ended
             gateway.failed.result()
 
 
 def seed_block(directory: Path, first: int, last: int, **options: Any) -> None:
-    """Add an ID block, as if the registry had granted it before the link was lost."""
-    chosen = settings(directory, **options)
-    seed(chosen, lambda txn: IdPool(chosen.limits).add(txn, first, last, 1))
+    """Give a stopped gateway an ID block, as if the registry had granted it before the link was lost."""
+    configuration = settings(directory, **options)
+    seed(configuration, lambda txn: IdPool(configuration.limits).add(txn, first, last, 1))
 
 
-def seed(chosen: config.Config, more: Callable[[Txn], object] = lambda txn: None) -> None:
-    """Make the store of a gateway that had reached the registry, which had no images, before the link was lost."""
-    store = LocalStore(chosen.data_dir / "store", chosen.limits)
+def seed(configuration: config.Config, more: Callable[[Txn], object] = lambda txn: None) -> None:
+    """Prepare a gateway's database as if it had once reached an empty registry. `more` runs in the same transaction."""
+    store = LocalStore(configuration.data_dir / "store", configuration.limits)
     with store.transaction() as txn:
         store_identity.unchanged(txn, store.directory)
         if txn.row("meta", b"feed.position") is None:
@@ -285,7 +308,7 @@ def seed(chosen: config.Config, more: Callable[[Txn], object] = lambda txn: None
 
 
 def queued_commands(zone: Zone) -> list[Any]:
-    """The commands of the pending writes, in order."""
+    """Return the commands of the pending writes, in order."""
     gateway = zone.gateway
     queue: WriteQueue = gateway.db.queue
     return [write.command for write in queue.pending(gateway.store.read())]

@@ -35,36 +35,43 @@ _parser = functools.cache(cli.parser)
 
 
 class Group:
-    """The peers of one zone by name; upper-case names are witnesses. `rules` are TOML lines of [group], `options` those
-    of `settings`."""
+    """The peers of one zone's group, by name. Upper-case names are witnesses.
+
+    `rules` are TOML lines of [group], and `options` are arguments of `settings`.
+    """
 
     def __init__(self, directory: Path, http: aiohttp.ClientSession, rules: str, options: dict[str, Any]) -> None:
-        self.directory, self._http, self._rules, self._options = directory, http, rules, options
+        self.directory = directory
+        self._http = http
+        self._rules = rules
+        self._options = options
         self._addresses: dict[str, tuple[str, str]] = {}
         self.running: dict[str, GroupGateway | Witness] = {}
 
     def __getitem__(self, name: str) -> Zone:
-        """Clients of one gateway. Of `Zone`, only what uses HTTP works."""
+        """Return the clients of one gateway. Only the methods of `Zone` that use HTTP work."""
         return Zone(cast("Gateway", self.gateway(name)), self._http, plain_tokens(self.directory / name))
 
     def gateway(self, name: str) -> GroupGateway:
-        found = self.running[name]
-        assert isinstance(found, GroupGateway)
-        return found
+        peer = self.running[name]
+        assert isinstance(peer, GroupGateway)
+        return peer
 
     @property
     def gateways(self) -> list[str]:
         return [name for name in self.running if name.islower()]
 
     def file(self, name: str) -> Path:
+        """Return the path of a peer's configuration file."""
         return self.directory / name / "zonegw.toml"
 
     def configure(self, name: str) -> config.Config:
-        """Write the configuration of a peer. All have the tokens of the first."""
+        """Write and return the configuration of a peer. All peers share the tokens of the first."""
         if name not in self._addresses:
             raft, api = (f"127.0.0.1:{port}" for port in free_ports(2))
             self._addresses[name] = raft, api
-        first, own = self.directory / next(iter(self._addresses)), self.directory / name
+        first = self.directory / next(iter(self._addresses))
+        own = self.directory / name
         own.mkdir(parents=True, exist_ok=True)
         for tokens in ("tokens.json", "plain-tokens") if own != first else ():
             shutil.copy(first / tokens, own)
@@ -74,16 +81,16 @@ class Group:
         return settings(own, **self._options | {"more": more})
 
     async def bootstrap(self, name: str) -> None:
-        """Start the first gateway. Without a registry, a new one has the image numbers up to 1000."""
-        chosen = self.configure(name)
-        if "registry" not in self._options and not chosen.data_dir.exists():
-            seed(chosen, lambda txn: IdPool(chosen.limits).add(txn, 1, 1000, 1))
-        await asyncio.to_thread(offline.bootstrap_group, chosen, name, *self._addresses[name])
+        """Bootstrap the group with this gateway. Without a registry, a new gateway gets the image numbers 1 to 1000."""
+        configuration = self.configure(name)
+        if "registry" not in self._options and not configuration.data_dir.exists():
+            seed(configuration, lambda txn: IdPool(configuration.limits).add(txn, 1, 1000, 1))
+        await asyncio.to_thread(offline.bootstrap_group, configuration, name, *self._addresses[name])
         await self.start(name)
         await self.leader()
 
     async def invite(self, name: str) -> str:
-        """`zonegw peer add`; returns the token."""
+        """Configure a new peer, run `zonegw peer add` for it, and return its join token."""
         self.configure(name)
         raft, api = self._addresses[name]
         kind = ("--witness",) if name.isupper() else ("--api", api)
@@ -107,7 +114,7 @@ class Group:
                 and not raft.status.recovering_peers
                 for raft in rafts
             ) and all(
-                self.gateway(one).replica.works(other) for one, other in itertools.permutations(self.gateways, 2)
+                self.gateway(name).replica.works(other) for name, other in itertools.permutations(self.gateways, 2)
             )  # fmt: skip
 
         await until(are_linked, "all peers to vote")
@@ -116,12 +123,12 @@ class Group:
         if name.isupper():
             self.running[name] = await Witness(config.load_witness(self.file(name))).__aenter__()
         else:
-            chosen = config.load(self.file(name))
-            assert chosen.group is not None
-            self.running[name] = await GroupGateway(chosen, chosen.group).__aenter__()
+            configuration = config.load(self.file(name))
+            assert configuration.group is not None
+            self.running[name] = await GroupGateway(configuration, configuration.group).__aenter__()
 
     async def stop(self, name: str) -> None:
-        """As SIGTERM does."""
+        """Stop a peer gracefully, as SIGTERM does. Raise its fatal error, if it had one."""
         peer = self.running.pop(name)
         await peer.__aexit__()
         if peer.failed.done():  # as a process, it would have ended
@@ -133,42 +140,53 @@ class Group:
         await until(lambda: all(name not in self.gateway(other).peers.linked() for other in self.gateways), "its end")
 
     async def crash(self, name: str) -> None:
-        """End without a leadership transfer; the others elect a leader, at the latest when `elect` is called."""
+        """Stop a peer without a leadership transfer.
+
+        The others elect a leader, at the latest when `elect` is called.
+        """
         peer = self.running[name]
         await peer.replica.stop()
         peer.failed.set_result(None)
         await self.stop(name)
 
     async def elect(self, name: str | None = None) -> None:
-        """Make this peer the leader, or any, without the long timeouts.
+        """Make this peer the leader, or any peer if `name` is None, without waiting for the long election timeouts.
 
-        Another one may have the longer log, or have won since the old leader's port closed. It then hands over.
+        Another peer may have the longer log, or may have won since the old leader stopped. That peer then transfers
+        leadership.
         """
         rafts = [peer.replica.raft for peer in self.running.values() if peer.replica._ticks._loop]
-        clock, again_at, patience_s = asyncio.get_running_loop().time, 0.0, 0.25
+        clock = asyncio.get_running_loop().time
+        retry_at = 0.0
+        retry_delay_s = 0.25
 
         def leads() -> bool:
-            nonlocal again_at, patience_s
+            nonlocal retry_at, retry_delay_s
             newest = max(raft.term for raft in rafts)
             leader = next((raft for raft in rafts if raft.is_leader and raft.term == newest), None)
             if leader and name in (None, leader.name):
                 # Then no earlier attempt can depose it.
                 return all(raft.leader == leader.name and not raft.elections._may_stand for raft in rafts)
-            if clock() < again_at:
+            if clock() < retry_at:
                 return False
             if leader is None:
                 for raft in rafts:
                     raft.status._leader_heard_at = float("-inf")
-                best = max(rafts, key=lambda one: (one.journal.last_term, one.journal.last_index, one.name == name))
-                best.core.set_election_deadline(0)
+                candidate = max(
+                    rafts, key=lambda raft: (raft.journal.last_term, raft.journal.last_index, raft.name == name)
+                )
+                candidate.core.set_election_deadline(0)
             elif not leader.transfer_leadership(name):
                 return False
-            again_at, patience_s = clock() + patience_s, 1.5 * patience_s
+            retry_at = clock() + retry_delay_s
+            retry_delay_s = 1.5 * retry_delay_s
             return False
 
         await until(leads, f"{name or 'a peer'} to be elected")
 
     async def leader(self) -> str:
+        """Wait until exactly one gateway acts as the leader, and return its name."""
+
         def leading() -> list[str]:
             return [name for name in self.gateways if self.gateway(name).roles.current.leads]
 
@@ -176,21 +194,23 @@ class Group:
         return leading()[0]
 
     async def command(self, name: str, *arguments: str) -> Any:
-        """Run `zonegw` with `--json` for one peer. Raises RuntimeError, ConfigError."""
-        chosen, printed = (
-            _parser().parse_args([*arguments, "--json", "--config", str(self.file(name))]),
-            io.StringIO(),
-        )
+        """Run `zonegw ARGUMENT... --json` for one peer, and return the decoded output.
+
+        Raises RuntimeError or ConfigError if the command fails.
+        """
+        parsed = _parser().parse_args([*arguments, "--json", "--config", str(self.file(name))])
+        printed = io.StringIO()
         with contextlib.redirect_stdout(printed):
-            await asyncio.to_thread(chosen.run, chosen)
+            await asyncio.to_thread(parsed.run, parsed)
         return json.loads(printed.getvalue())
 
     def holders(self, data: bytes) -> list[str]:
-        """The peers, running or not, that have a file with these data in their data store."""
+        """Return the peers, running or not, that have a file with these data in their data store."""
         files = self.directory.glob("*/data/data/??/*")
         return sorted(file.relative_to(self.directory).parts[0] for file in files if _has(file, data))
 
     def wipe(self, name: str) -> None:
+        """Delete a peer's data directory."""
         shutil.rmtree(self.directory / name / "data")
 
 
@@ -203,7 +223,7 @@ def _has(file: Path, data: bytes) -> bool:
 
 @contextlib.asynccontextmanager
 async def group(directory: Path, names: str = "abc", *, rules: str = "", **options: Any) -> AsyncIterator[Group]:
-    """A running group that the first of `names` has founded and leads."""
+    """Run a group with one peer for each character of `names`. The first peer bootstraps the group and leads it."""
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(WAIT_S)) as http:
         zone = Group(directory, http, rules, options)
         try:

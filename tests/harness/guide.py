@@ -44,7 +44,8 @@ __all__ = ["DEPLOY", "PAGES", "START_MAX_S", "Guide", "blocks_of", "commands_of"
 DEPLOY = ROOT / "ops" / "deploy"
 FIRST_MACHINE = "10.0.0.1"
 # Long enough for a busy machine. A loop is one command, and may start `openstack` over a dozen times.
-COMMAND_MAX_S, START_MAX_S = 300.0, 90.0
+COMMAND_MAX_S = 300.0
+START_MAX_S = 90.0
 
 _DIRECTORIES = ("etc", "var", "srv", "opt", "mnt", "root")
 _EXAMPLE = re.compile(
@@ -71,12 +72,14 @@ _OTHER_UNITS = {
 
 
 class Guide:
-    """The machines of the guide's examples. Leaving the `with` stops all processes, and fails if one has failed.
+    """The machines of the guide's examples. Leaving the `with` block stops all processes, and fails if any has failed.
 
-    `values` replaces words of a page, such as UUID, but not $UUID. `carried` does so with the first group of the last
-    match of a pattern in all output: that is what a reader copies. `waiting` has patterns of commands that go on in
-    another terminal, each with the pattern of the output after which the page continues. `patient` has patterns of
-    commands that are repeated until they succeed, since a reader types them seconds later than a test.
+    `values` maps placeholders of a page, such as UUID but not $UUID, to their replacements. `carried` maps placeholders
+    to patterns for what a reader copies from earlier output: the first group of the last match.
+
+    `waiting` maps patterns of commands that keep running in another terminal to the pattern of the output after which
+    the page continues. `patient` has patterns of commands that are repeated until they succeed, since a reader types
+    them seconds later than a test.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -91,9 +94,9 @@ class Guide:
         """The commands of pages that were run, once for each machine."""
         self.not_run: list[str] = []
         self.output = ""
-        """Of all commands so far."""
+        """The output of all commands so far."""
         self.processes: dict[tuple[str, str], Process] = {}
-        """By machine, and unit or command."""
+        """The background processes, by machine and by unit or command."""
         self._machines = [FIRST_MACHINE]
         self._network = 2 + 2 * secrets.randbelow(126), secrets.randbelow(256)
 
@@ -164,21 +167,21 @@ class Guide:
         return output
 
     def until(self, command: str, *, on: str = FIRST_MACHINE) -> None:
-        """Repeat a command of the test until it succeeds: a reader is slower than a test."""
+        """Repeat a command until it succeeds, for up to START_MAX_S."""
         probe = f"if {command}\nthen echo it holds; fi"
         assert wait_until(lambda: self.sh(probe, on=on).endswith("it holds\n"), START_MAX_S, 0.2), command
 
     # -- the example's addresses and paths --------------------------------------------------------------------------
 
     def address(self, example: str, on: str = FIRST_MACHINE) -> str:
-        """The loopback address that stands for one of the example, as the machine `on` means it."""
+        """Return the loopback address that stands for an example address, as seen from the machine `on`."""
         machine = example if example.startswith("10.") else on
         zone, number = map(int, machine.split(".")[2:])
         assert max(zone, number) < 16, f"use addresses up to 10.0.15.15, not {machine}"
         return f"127.{self._network[0] + (example == '127.0.0.1')}.{self._network[1]}.{zone * 16 + number}"
 
     def path(self, example: str, on: str = FIRST_MACHINE) -> Path:
-        """The file that stands for an absolute path of a machine."""
+        """Return the real path that stands for an absolute path on the machine `on`."""
         root = self.directory / on
         if not root.exists():
             for name in (*_DIRECTORIES, "etc/default", "etc/haproxy", "var/lib", "var/log", "var/backups"):
@@ -189,7 +192,7 @@ class Guide:
         return root / example.lstrip("/")
 
     def real(self, text: str, on: str = FIRST_MACHINE) -> str:
-        """`text` with the addresses, paths and values of this run."""
+        """Return `text` with its example addresses, paths and placeholders replaced by those of this run."""
 
         def replaced(match: re.Match[str]) -> str:
             if match["address"]:
@@ -197,7 +200,9 @@ class Guide:
             return str(DEPLOY if match["shipped"] else self.path(match["path"], match["host"] or on))
 
         text = _EXAMPLE.sub(replaced, text)
-        copied = {word: found[-1] for word, form in self.carried.items() if (found := re.findall(form, self.output))}
+        copied = {
+            word: found[-1] for word, pattern in self.carried.items() if (found := re.findall(pattern, self.output))
+        }
         for word, value in (copied | self.values).items():
             text = re.sub(rf"(?<![\w$])(?<!\$\{{){re.escape(word)}(?![\w=])", value.replace("\\", r"\\"), text)
         return text
@@ -212,6 +217,7 @@ class Guide:
     # -- processes --------------------------------------------------------------------------------------------------
 
     def _control(self, machine: str, verb: str, unit: str) -> None:
+        """Do what `systemctl VERB UNIT` would do on a machine."""
         running = self.processes.get((machine, unit))
         if running is not None and verb in ("stop", "restart"):
             assert running.running or verb == "stop", running.ending()
@@ -242,7 +248,7 @@ class Guide:
 
 
 def _script_of(unit: str) -> str:
-    """What systemd does to start a unit, without its user, its sandbox and its privileged steps."""
+    """Return a shell script that starts a unit as systemd does, without its user, sandbox and privileged steps."""
     template, at, instance = unit.partition("@")
     file = DEPLOY / "systemd" / f"{template}{at}.service"
     text = (file.read_text() if file.exists() else _OTHER_UNITS[template + at]).replace("%i", instance)

@@ -1,4 +1,4 @@
-"""Helm, without a cluster."""
+"""Runs Helm without a Kubernetes cluster."""
 
 import os
 import subprocess
@@ -15,11 +15,14 @@ HUB, AMS, FRA, PRODUCTION, OPERATIONS = (
 
 
 def helm(directory, *arguments, values=(), fails=False):
-    """The output of Helm, or its errors if it `fails`. Each of `values` is a file's text, or its data."""
+    """Run Helm and return its output, or its errors if it `fails` as expected.
+
+    Each of `values` is the content of a values file, as a string or as data.
+    """
     command = ["helm", *map(str, arguments)]
-    for number, one in enumerate(values):
+    for number, content in enumerate(values):
         file = directory / f"values-{number}.yaml"
-        file.write_text(one if isinstance(one, str) else yaml.safe_dump(one))
+        file.write_text(content if isinstance(content, str) else yaml.safe_dump(content))
         command += ["--values", file]
     env = {"PATH": os.environ["PATH"], "HOME": str(directory), "KUBECONFIG": os.devnull}
     done = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
@@ -28,6 +31,6 @@ def helm(directory, *arguments, values=(), fails=False):
 
 
 def rendered(directory, *values, chart=CHART):
-    """The objects of the release `r`, by KIND/NAME."""
+    """Render the chart as the release `r`, and return its objects by KIND/NAME."""
     text = helm(directory, "template", "r", chart, "--namespace", "n", values=values)
-    return {f"{one['kind']}/{one['metadata']['name']}": one for one in yaml.safe_load_all(text)}
+    return {f"{manifest['kind']}/{manifest['metadata']['name']}": manifest for manifest in yaml.safe_load_all(text)}

@@ -51,6 +51,8 @@ class Write(NamedTuple):
 
 
 class _Relay(BaseHTTPRequestHandler):
+    """Forwards each request to the gateway, and records the writes."""
+
     def do_GET(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         with contextlib.closing(HTTPConnection(self.server.upstream, timeout=machine.WAIT_MAX_S)) as gateway:
@@ -68,7 +70,7 @@ class _Relay(BaseHTTPRequestHandler):
 
 
 def comparable(images):
-    """The images without the properties that differ between zones."""
+    """Return the images without the properties that differ between zones."""
     return [{key: value for key, value in image.items() if not key.startswith("os_glance_")} for image in images]
 
 
@@ -79,7 +81,9 @@ def writes(directory, cloud, images_url, definition, options=""):
     command = [setup.IMAGE_MANAGER.command("openstack-image-manager"), "--images", images, "--latest", *options.split()]
     env = machine.variables() | {"OS_CLIENT_CONFIG_FILE": str(clouds), "XDG_CACHE_HOME": str(directory / "cache")}
     with HTTPServer((HOST, 0), _Relay) as relay, log.open("w") as output:
-        relay.upstream, relay.writes, relay.timeout = images_url.removeprefix("http://"), [], 0.1
+        relay.upstream = images_url.removeprefix("http://")
+        relay.writes = []
+        relay.timeout = 0.1
         relayed = cloud | {"image_endpoint_override": f"http://{HOST}:{relay.server_port}"}
         clouds.write_text(json.dumps({"clouds": {"openstack": relayed}}))
         with Popen(command, env=env, stdin=DEVNULL, stdout=output, stderr=output) as manager:

@@ -1,4 +1,4 @@
-"""For tests of lists: images that differ in all attributes by which a list is filtered or sorted."""
+"""Images for tests of lists. They differ in all attributes by which a list is filtered or sorted."""
 
 from __future__ import annotations
 
@@ -30,7 +30,10 @@ MEMBERS: tuple[Document, ...] = (
 
 
 def populate(life: Life) -> list[Document]:
-    """Create 24 images whose attributes repeat with different periods, change some, delete some. Returns the others."""
+    """Create 24 images whose attributes repeat with different periods, and change or delete some.
+
+    Return the live ones.
+    """
     life.do({"op": "register_zone", "zone": "fra"})
     for n in range(24):
         attributes = {
@@ -48,5 +51,5 @@ def populate(life: Life) -> list[Document]:
     life.do(update(4, set={"status": "saving"}), delete(5), delete(24))
     life.do(update(7, set={"tags": ["new"], "visibility": "private"}, remove_locations=["a6", "b6"]))
     life.do(update(8, set_members={"m1": {"status": "rejected"}}, remove_members=["m2"], set={"visibility": "shared"}))
-    found: list[Any] = [queries.get_image(life.view, {"number": number}) for number in range(1, 25)]
-    return [image for image in found if image is not None and "deleted" not in image]
+    images: list[Any] = [queries.get_image(life.view, {"number": number}) for number in range(1, 25)]
+    return [image for image in images if image is not None and "deleted" not in image]

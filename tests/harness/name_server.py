@@ -17,6 +17,8 @@ _TYPE_A = b"\0\1"
 
 
 class NameServer:
+    """Sets the DNS responses for a test's host names, and can delay them."""
+
     def __init__(self):
         self._lock = threading.Lock()
         self._records = {}
@@ -37,6 +39,7 @@ class NameServer:
         network.served_names[name] = partial(self._serve, name)
 
     def release_all(self):
+        """Resolve all held names to 127.0.0.1."""
         for name in list(self._held):
             self.set(name, "127.0.0.1")
 
@@ -60,7 +63,10 @@ def _response(query, addresses, error):
 
 @contextmanager
 def name_server():
-    """The names stay known after the block, since a lookup may outlive its test."""
+    """Yield a `NameServer`, or skip the test if there is no network namespace.
+
+    The names stay known after the block, since a lookup may outlive its test.
+    """
     assert needs.is_declared("root"), 'mark the test with needs("root"): `make test` must pass without root'
     if not network.is_isolated():
         pytest.skip(network.NO_NAMESPACE)

@@ -1,4 +1,4 @@
-"""A plugin of pytest: a test has Python, make and the base system. Whatever else it uses, it declares:
+"""A pytest plugin that limits a test to Python, make and the base system. A test declares whatever else it uses:
 
     @pytest.mark.needs("qemu-img", "ceph")
 
@@ -76,17 +76,18 @@ _declared = frozenset()
 
 
 def of(item):
+    """Return the needs that a test declares."""
     return [name for mark in item.iter_markers("needs") for name in mark.args]
 
 
 def is_declared(need):
-    """Whether the running test has declared this need."""
+    """Return whether the running test has declared this need."""
     return need in _declared
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collectstart(collector):
-    """Only processes that run tests collect them."""
+    """Replace PATH with the directory of links, once. This hook runs only in the processes that run tests."""
     global _links
     if _links is not None:
         return
@@ -96,7 +97,7 @@ def pytest_collectstart(collector):
     os.environ[programs.HIDDEN_PATH] = _hidden_path
     os.environ["PATH"] = str(_links)
     os.environ["LD_LIBRARY_PATH"] = os.pathsep.join(filter(None, [str(_links), os.environ.get("LD_LIBRARY_PATH")]))
-    _show(frozenset())
+    _expose(frozenset())
     sys.addaudithook(_audit)
 
 
@@ -112,12 +113,13 @@ def pytest_runtest_setup(item):
     if wrong := [need for need in of(item) if not isinstance(need, str) or not _NAME.fullmatch(need)]:
         pytest.fail(f"needs({wrong[0]!r}): give each need as a name of its own, without a path", pytrace=False)
     if (declared := frozenset(of(item))) != _declared:
-        _show(declared)
-    if reason := next(filter(None, map(_lack, sorted(declared))), None):
+        _expose(declared)
+    if reason := next(filter(None, map(_skip_reason, sorted(declared))), None):
         item.add_marker(pytest.mark.skip(reason))
 
 
-def _lack(need):
+def _skip_reason(need):
+    """Return why this machine can't meet the need, or None if it can."""
     if need in AS_ROOT and (sys.platform != "linux" or os.geteuid() != 0):
         return NO_ROOT
     if need in FILES and not FILES[need].exists():
@@ -131,8 +133,8 @@ def _programs(need):
     return PROGRAMS.get(need, (need,))
 
 
-def _show(declared):
-    """Change the directory. Servers that run meanwhile keep the links that stay."""
+def _expose(declared):
+    """Update the directory of links to match the declared needs. Links that are still wanted stay in place."""
     global _declared
     _declared = declared
     names = {*BASE, *(name for need in declared for names in _programs(need) for name in names.split("|"))}
@@ -155,9 +157,13 @@ def _is_hidden(program):
 
 
 def _audit(event, arguments):
-    """Paths lead past PATH, and this process has read LD_LIBRARY_PATH before it was set."""
+    """Refuse undeclared programs and libraries that the directory of links can't hide.
+
+    A program that is given by its path bypasses PATH, and this process read LD_LIBRARY_PATH before the plugin set it.
+    """
     if event == "subprocess.Popen":
-        program, path = os.fsdecode(arguments[0]), os.pathsep.join(os.get_exec_path(arguments[3]))
+        program = os.fsdecode(arguments[0])
+        path = os.pathsep.join(os.get_exec_path(arguments[3]))
         found = program if os.sep in program else shutil.which(program, path=path)
         if found is None or _is_hidden(Path(found)):
             raise FileNotFoundError(errno.ENOENT, _ADVICE, program)

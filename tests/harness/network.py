@@ -1,4 +1,4 @@
-"""A plugin of pytest: a test fails if it contacts or resolves a host that it did not set up.
+"""A pytest plugin that fails a test if it contacts or resolves a host that it did not set up.
 
 There are two guards. Python's sockets in the test's process refuse such a host, and the failure names it. And where the
 system allows it (Linux, as root), each process of pytest runs in a network namespace that has only loopback. That holds
@@ -43,11 +43,12 @@ served_names = {}
 
 
 def is_isolated():
+    """Return whether this process has its own network namespace."""
     return _inner is not None
 
 
 def unshare():
-    """Move this thread, and what it starts later, into a new namespace. False if that is not allowed."""
+    """Move this thread, and what it starts later, into a new network namespace. Return False if that is not allowed."""
     return _libc.unshare(_CLONE_NEWNET) == 0
 
 
@@ -57,9 +58,9 @@ def pytest_configure(config):
 
 
 def pytest_collection_finish():
-    """Only processes that run tests collect them."""
+    """Enter a network namespace if allowed, and start its name servers. Only processes that run tests get here."""
     global _outer, _inner
-    # No test meets a public authority, and loading them all is a fifth of a server's start.
+    # No test needs a public certificate authority, and loading them all takes 20 % of a server's start.
     os.environ[_AUTHORITIES] = os.devnull
     if sys.platform != "linux" or is_isolated():
         return
@@ -71,7 +72,7 @@ def pytest_collection_finish():
     with socket.socket() as control:
         fcntl.ioctl(control, _SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", 1))
         servers = _configured_name_servers()
-        for number, address in enumerate(one for one in (SECOND_ADDRESS, *servers) if not one.startswith("127.")):
+        for number, address in enumerate(host for host in (SECOND_ADDRESS, *servers) if not host.startswith("127.")):
             for request, value in ((_SIOCSIFADDR, address), (_SIOCSIFNETMASK, "255.255.255.255")):
                 alias = struct.pack("16sH2x4s16x", b"lo:%d" % number, socket.AF_INET, socket.inet_aton(value))
                 fcntl.ioctl(control, request, alias)
@@ -89,10 +90,11 @@ def _configured_name_servers():
 
 
 def _refuse_names(listener):
-    """The namespace's own name server: it notes each unknown name, and answers that there is none (RFC 1035)."""
+    """Run the namespace's name server: pass on queries for `served_names`, and record and refuse all others."""
     while True:
         query, client = listener.recvfrom(4096)
-        labels, rest = [], query[12:]
+        labels = []
+        rest = query[12:]
         while rest and rest[0]:
             labels.append(rest[1 : 1 + rest[0]])
             rest = rest[1 + rest[0] :]
@@ -107,7 +109,7 @@ def _refuse_names(listener):
 
 @contextlib.contextmanager
 def installing_packages():
-    """Processes that this thread starts in the block have the machine's network. For pip, never for the product."""
+    """Give the machine's network to the processes that this thread starts in the block. For pip, never the product."""
     commands.programs()  # started in the block, its server would run all later commands in the machine's network
     _enter(_outer)
     try:
@@ -124,7 +126,7 @@ def _enter(namespace):
 
 
 def unroutable():
-    """How many connections and datagrams of this thread's namespace found no route."""
+    """Count the connections and datagrams that found no route in this thread's namespace, by IP version."""
     tables = Path("/proc/thread-self/net")
     names, values = (line.split() for line in (tables / "snmp").read_text().splitlines()[:2])
     count = Counter(ipv4=int(values[names.index("OutNoRoutes")]))
@@ -134,20 +136,23 @@ def unroutable():
 
 
 def _address(host):
-    """The address that `host` spells, or None for a name."""
+    """Parse `host` as an IP address. Return None if it is a name."""
     with contextlib.suppress(ValueError):
-        found = ipaddress.ip_address(host)
-        return getattr(found, "ipv4_mapped", None) or found
+        address = ipaddress.ip_address(host)
+        return getattr(address, "ipv4_mapped", None) or address
     with contextlib.suppress(OSError, ValueError):
         return ipaddress.ip_address(socket.inet_aton(host))
     return None
 
 
 def _audit(event, arguments):
+    """Refuse and record a lookup of, or a connection to, a host that the test did not set up."""
     if event in {"socket.getaddrinfo", "socket.gethostbyname"}:
-        host, sends = arguments[0], False
+        host = arguments[0]
+        sends = False
     elif event in {"socket.connect", "socket.sendto"} and isinstance(arguments[1], tuple):
-        host, sends = arguments[1][0], True
+        host = arguments[1][0]
+        sends = True
     else:
         return
     host = host.decode(errors="replace") if isinstance(host, bytes) else host
@@ -163,17 +168,18 @@ def _audit(event, arguments):
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown(item):
-    """The product may have handled the error, so the test itself can pass."""
+    """Fail a test that tried to reach another host, even if the product handled the error and the test passed."""
     global _counted
     try:
         result = yield
     finally:
-        found = sorted(set(_refused))
+        contacts = sorted(set(_refused))
         _refused.clear()
-        before, _counted = _counted, unroutable() if is_isolated() else Counter()
+        before = _counted
+        _counted = unroutable() if is_isolated() else Counter()
     new = _counted - before
     if attempts := new["ipv4"] if item.get_closest_marker("probes_ipv6") else new.total():
-        found.append(f"{attempts} attempts without a route (`strace -f -e trace=network` shows them)")
-    if found:
-        pytest.fail(f"contact with hosts that the test did not set up: {', '.join(found)}", pytrace=False)
+        contacts.append(f"{attempts} attempts without a route (`strace -f -e trace=network` shows them)")
+    if contacts:
+        pytest.fail(f"contact with hosts that the test did not set up: {', '.join(contacts)}", pytrace=False)
     return result

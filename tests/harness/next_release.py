@@ -1,4 +1,4 @@
-"""For tests of upgrades: a next release, which supports one more feature level with a new command, field and migration.
+"""A simulated next release for tests of upgrades. Its new feature level has a new command, field and migration.
 
 `pretend(patch)` turns the product in this process into that release, until the patch is undone. `python -m
 tests.harness.next_release` is its `raftreg` command.
@@ -28,6 +28,7 @@ ROWS_PER_STEP = 2
 
 
 def mark_image(ctx: Context, command: dict[str, Any]) -> dict[str, Any]:
+    """Apply the new command, which increments an image's `mark`."""
     old = ctx.get(image_key(command["number"]))
     assert old is not None
     image = unpack_image(old)
@@ -37,7 +38,7 @@ def mark_image(ctx: Context, command: dict[str, Any]) -> dict[str, Any]:
 
 
 def mark_all(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
-    """The migration: images in the order of their numbers."""
+    """Set `mark` to 0 in up to `rows_max` images. Return the position of the migration's next step, or None."""
     rows: list[tuple[bytes, bytes]] = []
     for row in ctx.view.scan(position or IMAGES, prefix_end(IMAGES)):
         if len(rows) == rows_max:
@@ -49,6 +50,7 @@ def mark_all(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
 
 
 def pretend(patch: pytest.MonkeyPatch, level: int = tables.FEATURE_LEVEL + 1) -> None:
+    """Turn the product in this process into the next release, until `patch` is undone."""
     allocate = commands.COMMANDS["allocate_ids"]
     with_reason = replace(
         allocate, fields={**allocate.fields, "reason": text(NAME_CHARS_MAX)}, field_levels={"reason": level}

@@ -1,4 +1,4 @@
-"""Parked writes of a zone, and what an operator does with them."""
+"""The parked writes of a zone (its dead-letter queue), and what an operator does with them."""
 
 import argparse
 import asyncio
@@ -14,24 +14,28 @@ from zonegw.errors import RegistryAway
 
 
 async def operator(zone: Zone, method: str, path: str, **body: Any) -> Any:
-    """The result of a command at the gateway's operator socket."""
+    """Send a request to the gateway's operator socket, and return the result."""
     settings = zone.gateway.config.data_dir.parent / "zonegw.toml"
     return await asyncio.to_thread(call_gateway, argparse.Namespace(config=settings), method, path, **body)
 
 
 async def retry(zone: Zone, position: int, **body: Any) -> Any:
-    done = await operator(zone, "POST", f"/parked/{position}/retry", **body)
+    """Retry the parked write at this position, wait until no write is pending, and return the retry's result."""
+    result = await operator(zone, "POST", f"/parked/{position}/retry", **body)
     await zone.drained_but_parked()
-    return done
+    return result
 
 
 def parked_positions(zone: Zone) -> list[tuple[int, int | None]]:
-    """(position, behind) of every parked write."""
+    """Return the position of each parked write, with that of the parked write that it depends on, or None."""
     return [(row["write"]["position"], row["behind"]) for row in zone.parked()]
 
 
 async def create_with_taken_uuid(cluster: Registry, directory: Path, **settings: Any) -> dict[str, Any]:
-    """An image with data, members and tags that was created offline, and whose UUID another image got."""
+    """Create an image with data, a member and a tag offline, and give its UUID to another image in the registry.
+
+    Return the offline image. The gateway is stopped, and has not sent these writes yet.
+    """
     async with running(directory, registry=cluster, **settings) as zone:
         await zone.drained()
     async with running(directory, **settings) as zone:
@@ -47,7 +51,7 @@ async def create_with_taken_uuid(cluster: Registry, directory: Path, **settings:
 
 
 async def lost_chain(zone: Zone, renames: int, **attributes: Any) -> dict[str, Any]:
-    """An image that was created, renamed and uploaded offline, and whose writes were parked with their session."""
+    """Create, rename and upload an image offline, then park these writes by losing the session. Return the image."""
     image = await zone.create(name="n", **FORMATS, **attributes)
     for n in range(renames):
         assert await zone.rename(image, f"n{n}") == 200
@@ -58,7 +62,7 @@ async def lost_chain(zone: Zone, renames: int, **attributes: Any) -> dict[str, A
 
 
 async def parked_create(zone: Zone, name: str) -> dict[str, Any]:
-    """An image whose create is parked with its session, before it was sent. The zone may be online."""
+    """Create an image, and park that write unsent by losing the session. Return the image. The zone may be online."""
     await zone.drained_but_parked()
     before = len(zone.parked())
     with patch.object(zone.gateway.uplink, "session_operations", side_effect=RegistryAway("the test holds it back")):
@@ -70,7 +74,10 @@ async def parked_create(zone: Zone, name: str) -> dict[str, Any]:
 
 
 async def retry_lost(zone: Zone) -> dict[str, str]:
-    """Retry all writes of lost sessions; returns the reasons of what is parked then, by image."""
+    """Retry all writes of lost sessions.
+
+    Return, by image UUID, the error code of the first write that is parked then.
+    """
     await operator(zone, "POST", "/parked/retry")
     await until(lambda: zone.gateway.sync.retries.current_job() is None, "the retry to end")
     await zone.drained_but_parked()

@@ -11,19 +11,25 @@ KINDS = ("authority", "self-signed", "intermediate")
 
 
 def certified(directory: Path) -> tuple[ssl.SSLContext, Path]:
-    """A server's context, made of server.pem and server.key in `directory`, and the file that its clients trust."""
+    """Issue a certificate for localhost. Return the server's TLS context, and the CA file that its clients trust.
+
+    The certificate and its key are server.pem and server.key in `directory`.
+    """
     authority = certificates.create_authority("tests")
-    made = certificates.create_credentials(
+    credentials = certificates.create_credentials(
         authority, certificates.Subject("server", "peer"), ["127.0.0.1", "localhost"]
     )
     (directory / "authority.pem").write_bytes(certificates.certificate_pem(authority.certificate))
-    (directory / "server.pem").write_bytes(made.pem)
-    (directory / "server.key").write_bytes(certificates.key_pem(made.key))
+    (directory / "server.pem").write_bytes(credentials.pem)
+    (directory / "server.key").write_bytes(certificates.key_pem(credentials.key))
     return _context(directory), directory / "authority.pem"
 
 
 def by_openssl(directory: Path, kind: str) -> tuple[ssl.SSLContext, Path]:
-    """The same as operators make them with the `openssl` command, which leaves out what strict clients demand."""
+    """Issue a certificate as `certified` does, but with the `openssl` command, as operators do. `kind` is one of KINDS.
+
+    Such certificates lack extensions that strict clients require.
+    """
 
     def openssl(line: str) -> None:
         subprocess.run(["openssl", *line.split()], cwd=directory, check=True, capture_output=True)

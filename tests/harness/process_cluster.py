@@ -24,7 +24,7 @@ async def started(make_cluster: MakeCluster, **options: Any) -> Cluster:
 
 @contextlib.asynccontextmanager
 async def asking(cluster: Cluster, name: str) -> AsyncIterator[Http]:
-    """A plain HTTP client of one peer or observer, with the operator's certificate and without retries."""
+    """Yield a plain HTTP client of one peer or observer, with the operator's certificate and without retries."""
     connector = aiohttp.TCPConnector(ssl=api_client_context(cluster.wiring.operator_tls()))
     async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(30)) as session:
         yield Http(session, cluster.url(name))

@@ -1,4 +1,4 @@
-"""For tests: the shipped rules and dashboards."""
+"""The shipped Prometheus rules and Grafana dashboards."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ DASHBOARDS: dict[str, dict[str, Any]] = {
 
 
 def minutes(duration: str) -> int:
-    """Of a duration such as 5m, 2h or 2d."""
+    """Convert a Prometheus duration, such as 5m, 2h or 2d, to minutes."""
     return int(duration[:-1]) * {"m": 1, "h": 60, "d": 1440}[duration[-1]]
 
 
 def metrics_in(query: str) -> set[str]:
-    """The names of the product's metrics that a query uses."""
+    """Return the names of the product's metrics that a query uses."""
     return set(re.findall(r"\b(?:raftreg|zonegw|process)_\w+", query))

@@ -9,7 +9,8 @@ from ops.dev import rabbitmq as broker
 from ops.dev import setup
 from tests.harness.private_ca import certified
 
-LOGIN, VHOST = "images:p%40ss%2C%25", "%2Fcloud"
+LOGIN = "images:p%40ss%2C%25"
+VHOST = "%2Fcloud"
 _LISTENER = """
 import json, sys
 import oslo_messaging
@@ -41,6 +42,8 @@ def _start(server, *ports):
 
 
 class RabbitMq:
+    """A running RabbitMQ, and a listener that records the notifications on Glance's exchange."""
+
     def __init__(self, directory, stack):
         stack.callback((tls := Reservation()).release)
         _, self.ca_file = certified(directory)
@@ -50,7 +53,9 @@ class RabbitMq:
             {{ssl_options, [{{certfile, "server.pem"}}, {{keyfile, "server.key"}}]}},
             {{default_user, <<"images">>}}, {{default_pass, <<"p@ss,%">>}}, {{default_vhost, <<"/cloud">>}}"""
         self._broker = broker.RabbitMq(directory, stack, settings)
-        self.server, self.port, self.tls_port = self._broker.server, self._broker.port, tls.port
+        self.server = self._broker.server
+        self.port = self._broker.port
+        self.tls_port = tls.port
         command = [setup.GLANCE.command("python"), "-c", _LISTENER, self.url(), self._heard]
         self.listener = Process("listener", command, log=directory / "listener.log", cwd=directory)
         stack.callback(self.listener.kill)
@@ -67,12 +72,16 @@ class RabbitMq:
         self.server.kill()
 
     def url(self, *ports):
+        """Return a transport URL with these ports, by default the port without TLS."""
         return f"rabbit://{','.join(f'{LOGIN}@127.0.0.1:{port}' for port in ports or [self.port])}/{VHOST}"
 
     def heard(self, publisher):
+        """Return the notifications that the listener has received from this publisher."""
         assert self.listener.running, self.listener.ending()
         return [
-            one for one in map(json.loads, self._heard.read_text().split("\n")[:-1]) if one["publisher"] == publisher
+            message
+            for message in map(json.loads, self._heard.read_text().split("\n")[:-1])
+            if message["publisher"] == publisher
         ]
 
 
@@ -83,6 +92,6 @@ def rabbitmq(directory):
 
 
 def table(directory, url, more=""):
-    """TOML that makes a gateway send its notifications to `url`."""
+    """Return the TOML table that makes a gateway send its notifications to `url`."""
     (directory / "url").write_text(url)
     return f'[notifications]\ntransport_url_file = "{directory}/url"\n{more}\n'

@@ -1,4 +1,4 @@
-"""For tests: a registry and two zones in this process, on which an operator can run every recovery procedure."""
+"""A registry and two zones in this process, on which a test can run every recovery procedure."""
 
 import contextlib
 import json
@@ -34,7 +34,10 @@ FILES = '[[stores]]\nname = "default"\ntype = "filesystem"\ndirectory = "images"
 
 
 def copy(source, target):
-    """By another process, since closing a file here would drop LMDB's locks. The event loop stands still meanwhile."""
+    """Replace the directory `target` with a copy of `source`, and block the event loop meanwhile.
+
+    Another process copies, because closing a file in this process would release LMDB's locks on it.
+    """
     shutil.rmtree(target, ignore_errors=True)
     target.parent.mkdir(parents=True, exist_ok=True)
     subprocess.run(["cp", "-a", source, target], capture_output=True, check=False)  # temporary files may vanish
@@ -42,21 +45,27 @@ def copy(source, target):
 
 
 def image_in(manifest):
-    """The UUID in a manifest, by the documented format."""
+    """Return the image UUID in a manifest, decoded as the documented format says."""
     index = manifest[-48 - int.from_bytes(manifest[-48:-44], "little") : -48]
     return json.loads(zstandard.ZstdDecompressor().decompressobj().decompress(index).partition(b"\n")[0])["image"]
 
 
 class SingleZone:
-    """One gateway. Its `uplink` leads to the registry, and other zones reach it through `link`."""
+    """A zone with one gateway. Its `uplink` leads to the registry, and other zones reach it through `link`."""
 
     DATABASE = ("data",)
 
     def __init__(self, directory, zone, cluster, http, store, options=None):
         self._settings = QUICK | (options or {})
-        self.directory, self.zone, self._cluster, self._http, self._store = directory, zone, cluster, http, store
+        self.directory = directory
+        self.zone = zone
+        self._cluster = cluster
+        self._http = http
+        self._store = store
         self.uplink = Link(zone, cluster.url("a").removeprefix("https://"), "127.0.0.1:0")
-        self.home, self.link, self._gateway = directory / "a", None, None
+        self.home = directory / "a"
+        self.link = None
+        self._gateway = None
 
     async def _options(self):
         await self.uplink.enable()
@@ -64,7 +73,8 @@ class SingleZone:
         return {"registry": reachable, "zone": self.zone, "more": self._store, **self._settings}
 
     async def set_up(self):
-        advertised, file = settings(self.home, **await self._options()).advertise, self.home / "zonegw.toml"
+        advertised = settings(self.home, **await self._options()).advertise
+        file = self.home / "zonegw.toml"
         self.link = Link(self.zone, advertised.removeprefix("https://"), "127.0.0.1:0")
         await self.link.enable()
         file.write_text(file.read_text().replace(advertised, f"https://{self.link.listen}"))
@@ -77,6 +87,7 @@ class SingleZone:
 
     @property
     def role(self):
+        """The object that has the zone's database and workers: the gateway, or in a group the role of gateway a."""
         return self._gateway
 
     @property
@@ -97,6 +108,7 @@ class SingleZone:
         return await self.clients.get("/zonegw/v1/status", user="root")
 
     async def zonegw(self, *arguments):
+        """Run `zonegw ARGUMENT... --json` for this zone, and return the decoded output."""
         return json.loads(
             await output(zonegw_command.main, [*arguments, "--json", "--config", self.home / "zonegw.toml"], 0)
         )
@@ -106,11 +118,11 @@ class SingleZone:
             copy(self.home / part, self.directory / "saved" / name / part)
 
     async def start_from(self, name):
-        """Start the stopped zone from a saved database; with None, from an empty one."""
-        self._put_back(name)
+        """Start the stopped zone from the database saved as `name`, or from an empty database if that is None."""
+        self._restore_database(name)
         await self.start()
 
-    def _put_back(self, name):
+    def _restore_database(self, name):
         for part in self.DATABASE:
             shutil.rmtree(self.home / part)
             if name is not None:
@@ -118,26 +130,26 @@ class SingleZone:
 
     @contextlib.asynccontextmanager
     async def _bucket(self):
-        chosen = config.load(self.home / "zonegw.toml")
+        configuration = config.load(self.home / "zonegw.toml")
         async with contextlib.aclosing(
-            SimpleNamespace(aclose=(bucket := open_data_store(chosen.stores[0], chosen.limits)).close)
+            SimpleNamespace(aclose=(bucket := open_data_store(configuration.stores[0], configuration.limits)).close)
         ):
             yield bucket
 
     async def objects(self):
-        """The content of the data store by name, read without the gateway."""
-        found = {}
+        """Return the content of the data store by object name, read without the gateway."""
+        objects = {}
         if self._store.startswith(FILES):
             for path in self.directory.glob("*/images/??/*"):
                 with contextlib.suppress(FileNotFoundError):
-                    found[path.name] = path.read_bytes()
-            return found
+                    objects[path.name] = path.read_bytes()
+            return objects
         async with self._bucket() as bucket:
             async for name, size, _ in bucket.names():
                 with contextlib.suppress(DataUnavailable, NotFound):  # it was removed meanwhile
                     if re.match("[0-9a-f]{32}", name):
-                        found[name] = b"".join([piece async for piece in bucket.read(name, 0, size)])
-        return found
+                        objects[name] = b"".join([piece async for piece in bucket.read(name, 0, size)])
+        return objects
 
     async def replace_objects(self, objects):
         if self._store.startswith(FILES):
@@ -160,7 +172,7 @@ class SingleZone:
 
 
 class GroupZone(SingleZone):
-    """Three gateways, each with all files. A rollback is the recovery from a survivor that lags behind."""
+    """A zone with three gateways, each with all files. `start_from` recovers the group from a survivor that lags."""
 
     DATABASE = ("data", "group")
 
@@ -186,9 +198,9 @@ class GroupZone(SingleZone):
     async def start(self):
         for name in "abc":
             await self.group.start(name)
-        await self._lead()
+        await self._elect_first()
 
-    async def _lead(self):
+    async def _elect_first(self):
         await self.group.elect("a")
         await self.group.leader()
         await self.group.settled()
@@ -199,7 +211,7 @@ class GroupZone(SingleZone):
 
     async def start_from(self, name):
         await self.replace_objects(await self.objects())  # the survivor has all files
-        self._put_back(name)
+        self._restore_database(name)
         for lost in "bc":
             shutil.rmtree(self.directory / lost)
         if name is None:
@@ -211,20 +223,23 @@ class GroupZone(SingleZone):
         await self._add_others()
 
     async def rejoin(self, name):
+        """Stop a gateway, delete its data, and let it rejoin the group. Gateway a leads afterwards."""
         await self.group.stop_and_wait(name)
         await self.group.elect()
         self.group.wipe(name)
         await self.group.command(name, "rejoin")
         await self.group.start(name)
         await self.group.settled()
-        await self._lead()
+        await self._elect_first()
 
 
 class Peers:
-    """The registry. Each of its epochs has a number of its own."""
+    """The registry's peers, and their recovery procedures. No epoch number is used twice."""
 
     def __init__(self, cluster):
-        self.cluster, self.names, self.epoch = cluster, list(cluster.configs), 1
+        self.cluster = cluster
+        self.names = list(cluster.configs)
+        self.epoch = 1
         self._saved = cluster.directory.parent / "saved"
 
     async def start(self):
@@ -236,11 +251,13 @@ class Peers:
         await self.cluster.leader()
 
     async def save(self, name):
+        """Create a backup called `name`, and copy the state of peer a for `recover`."""
         self._saved.mkdir(exist_ok=True)
         await command("backup", "create", self._saved / name, "--config", self.cluster.directory / "a")
         copy(self.cluster.directory / "a" / "store", self._saved / f"survivor of {self.epoch}")
 
     async def restore(self, name):
+        """Restore all peers from the backup called `name`, in a new epoch."""
         await self.cluster.stop_all()
         directories = [self.cluster.directory / peer for peer in self.names]
         for directory in directories:
@@ -250,7 +267,10 @@ class Peers:
         await self.start()
 
     async def recover(self):
-        """A single peer goes on from the state of this epoch that was saved last."""
+        """Recover the registry from peer a alone, in a new epoch.
+
+        Peer a has the state last saved in this epoch, if any.
+        """
         await self.cluster.stop_all()
         if (lagging := self._saved / f"survivor of {self.epoch}").exists():
             copy(lagging, self.cluster.directory / "a" / "store")
@@ -259,6 +279,7 @@ class Peers:
         self.epoch += 2
 
     async def rejoin(self):
+        """Delete the state of a follower, and wait until it has rejoined and votes."""
         name = max(set(self.names) - {await self.cluster.leader()})
         await self.cluster.stop(name)
         shutil.rmtree(self.cluster.directory / name / "store")
@@ -271,7 +292,10 @@ class Peers:
 async def recovery_site(
     directory, *, peers="a", has_group=False, store=FILES, deduplicates=False, options=None, level=FEATURE_LEVEL
 ):
-    """`has_group`, `store` and the `options` for `settings` are of ams."""
+    """Run a registry and the zones fra and ams, and yield them as `registry`, `fra` and `ams`.
+
+    `has_group`, `store` and `options`, which go to `settings`, apply only to ams.
+    """
     more = "deduplicate = true\n" * deduplicates
     async with contextlib.AsyncExitStack() as stack:
         # A restored registry announces its own address, by which a zone would bypass the uplink that a test cuts.

@@ -48,13 +48,13 @@ LONG_LEASES = Limits(zone_lease_s=600)
 
 
 def free_ports(count: int) -> list[int]:
-    """Unused loopback ports. They stay reserved, so that a test can stop and start servers there."""
-    taken = [Reservation() for _ in range(count)]
-    for one in taken:
+    """Return unused loopback ports. They stay reserved, so that a test can stop and start servers there."""
+    reservations = [Reservation() for _ in range(count)]
+    for reservation in reservations:
         if len(_RESERVED) == RESERVED_MAX:
             _RESERVED.popleft().release()
-        _RESERVED.append(one)
-    return [one.port for one in taken]
+        _RESERVED.append(reservation)
+    return [reservation.port for reservation in reservations]
 
 
 @atexit.register
@@ -83,11 +83,11 @@ class Registry:
         self.peers: dict[str, Peer] = {}
 
     def _settings(self, name: str, limits: Limits, api_tls: bool) -> PeerConfig:
-        made = config.load(self.directory / name)
-        urls = made.api_peers if api_tls else {n: u.replace("https:", "http:") for n, u in made.api_peers.items()}
-        timing = STEADY if len(urls) > 1 else made.timing
+        loaded = config.load(self.directory / name)
+        urls = loaded.api_peers if api_tls else {n: u.replace("https:", "http:") for n, u in loaded.api_peers.items()}
+        timing = STEADY if len(urls) > 1 else loaded.timing
         limits = dataclasses.replace(limits, forward_connect_s=STEADY_CONNECT_S)
-        return dataclasses.replace(made, limits=limits, timing=timing, api_tls=api_tls, api_peers=urls)
+        return dataclasses.replace(loaded, limits=limits, timing=timing, api_tls=api_tls, api_peers=urls)
 
     def url(self, name: str) -> str:
         return self.configs[name].api_peers[name]
@@ -110,6 +110,7 @@ class Registry:
             await self.stop(name)
 
     async def is_linked(self) -> bool:
+        """Return whether each running peer is connected to all other peers."""
         return all(peer.raft.is_connected(other) for peer in self.peers.values() for other in peer.raft.others)
 
     async def has_level(self, level: int) -> bool:
@@ -132,7 +133,7 @@ class Registry:
             rafts[0].core.set_election_deadline(0)
 
     def tls(self, who: str) -> TlsFiles:
-        """Certificate files of a peer, gateway or client by name."""
+        """Return the certificate files of a peer, gateway or client by name."""
         for directory in (self.directory, self.directory / "gateways", self.directory / "clients"):
             tls = directory / who / "tls"
             if tls.is_dir():
@@ -140,12 +141,13 @@ class Registry:
         raise KeyError(who)
 
     def client(self, who: str = "operator", *, at: str | None = None, **options: Any) -> Client:
+        """Return a client with the certificate of `who`, for all peers or only for the peer `at`."""
         urls = self.urls if at is None else [self.url(at)]
         return Client(urls, ssl=api_client_context(self.tls(who)), **options)
 
     @contextlib.asynccontextmanager
     async def http(self, who: str = "operator", *, at: str = "a") -> AsyncIterator[Http]:
-        """Plain HTTP to one peer, for requests that the client library does not send."""
+        """Yield a plain HTTP client of one peer, for requests that the client library does not send."""
         tls = api_client_context(self.tls(who)) if self.configs[at].api_tls else False
         connector = aiohttp.TCPConnector(ssl=tls, limit=0)
         async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(READY_S)) as session:
@@ -154,6 +156,8 @@ class Registry:
 
 @dataclasses.dataclass
 class Answer:
+    """An HTTP response with its decoded body."""
+
     status: int
     headers: Any
     body: Any
@@ -165,10 +169,11 @@ class Answer:
 
 
 class Http:
-    """Requests to one peer. Response bodies are decoded."""
+    """Sends requests to one peer, and decodes the bodies of the responses."""
 
     def __init__(self, session: aiohttp.ClientSession, url: str) -> None:
-        self.session, self.url = session, url
+        self.session = session
+        self.url = url
 
     async def __call__(
         self,
@@ -180,20 +185,23 @@ class Http:
         headers: dict[str, str] | None = None,
         redirected: bool = True,
     ) -> Answer:
-        """`body` is sent as JSON, `data` unchanged. A path without a leading slash is relative to the API's prefix.
+        """Send a request, with `body` as JSON or with `data` unchanged.
 
-        `redirected`: follow the redirection of a follower to the leader.
+        A path without a leading slash is relative to the API's prefix. With `redirected`, a follower's redirect to the
+        leader is followed.
         """
         target = self.url + (path if path.startswith("/") else f"{wire.PREFIX}/{path}")
-        sent = wire.to_json(body) if body is not None else data
-        given = {"Content-Type": wire.JSON} if sent is not None else {}
+        payload = wire.to_json(body) if body is not None else data
+        default_headers = {"Content-Type": wire.JSON} if payload is not None else {}
         async with self.session.request(
-            method, target, data=sent, headers={**given, **(headers or {})}, allow_redirects=redirected
-        ) as answer:
-            content = await answer.read()
-            kind = answer.headers.get("Content-Type", "")
+            method, target, data=payload, headers={**default_headers, **(headers or {})}, allow_redirects=redirected
+        ) as response:
+            content = await response.read()
+            content_type = response.headers.get("Content-Type", "")
             return Answer(
-                answer.status, answer.headers, wire.decode(content, kind) if "text" not in kind else content.decode()
+                response.status,
+                response.headers,
+                wire.decode(content, content_type) if "text" not in content_type else content.decode(),
             )
 
 
@@ -206,7 +214,10 @@ async def registry(
     api_tls: bool = True,
     level: int = FEATURE_LEVEL,
 ) -> AsyncIterator[Registry]:
-    """A running cluster with a leader, all links, and `level` in force. Each letter of `names` is a peer."""
+    """Run a cluster, and yield it once it has a leader, all links, and `level` in force.
+
+    Each character of `names` is a peer.
+    """
     cluster = Registry(directory / "cluster", names, limits, api_tls, level)
     try:
         for name in names:

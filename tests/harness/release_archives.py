@@ -13,16 +13,19 @@ from tests.harness.registry import registry
 
 
 def for_each_release(name):
+    """Parametrize a test's `archive` with each release's archive of this name."""
     return pytest.mark.parametrize("archive", sorted(HERE.glob(f"*/{name}.tar.xz")), ids=lambda file: file.parent.name)
 
 
 async def downloads(zone):
+    """Download all images of a zone, and return their data by name."""
     return {image["name"]: await zone.data(image) for image in await zone.all_pages("")}
 
 
 async def start_first_gateway(zone):
     """Start the stored gateway `a` of a group, with new certificates and addresses."""
-    authority, own = certificates.create_authority("valid today"), zone.directory / "a/group"
+    authority = certificates.create_authority("valid today")
+    own = zone.directory / "a/group"
     certificates.issue(authority, certificates.Subject("a", "peer"), zone.directory / "tls")
     shutil.copytree(zone.directory / "tls", own, dirs_exist_ok=True)
     (own / "ca.key").write_bytes(certificates.key_pem(authority.key))
@@ -35,7 +38,10 @@ async def start_first_gateway(zone):
 
 @asynccontextmanager
 async def with_ams(archive, directory):
-    """The registry, a client of it, and the zone of the copies. They get new certificates and addresses."""
+    """Run the registry and the zone ams from an archive, with new certificates and addresses.
+
+    Yields the registry, a client of it, and the zone.
+    """
     unpack(archive, directory)
     async with registry(directory) as cluster, cluster.client() as client:
         await cluster.stop("a")

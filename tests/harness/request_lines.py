@@ -1,4 +1,4 @@
-"""The lines of requests in the log of this process, as a collector gets them."""
+"""The request log of this process, as the JSON lines that a log collector gets."""
 
 from __future__ import annotations
 
@@ -21,21 +21,23 @@ class RequestLines:
         self._caplog = caplog
 
     def text(self) -> str:
-        """The whole log, also what is not about requests."""
+        """Return the whole log, including the lines that are not about requests."""
         return "\n".join(map(JsonLines("test").format, self._caplog.records))
 
     def having(self, **fields: object) -> list[Line]:
+        """Return the request lines that have these fields."""
         lines = map(json.loads, self.text().splitlines())
         return [line for line in lines if line["logger"] == REQUESTS.name and line.items() >= fields.items()]
 
     async def one(self, **fields: object) -> Line:
-        """Wait for the only line with these fields: it is written after the answer."""
+        """Wait for the only line with these fields, and return it. A line is written after its response is sent."""
         await until(lambda: bool(self.having(**fields)), f"a line with {fields}", lambda: self.having()[-1:])
         (line,) = self.having(**fields)
         return line
 
 
 async def id_of(zone: Zone, status: int, method: str, path: str, **options: Any) -> str:
-    async with zone.ask(method, path, **options) as answer:
-        assert answer.status == status, await answer.text()
-        return answer.headers["X-Openstack-Request-Id"]
+    """Send a request, assert its status, and return its request ID."""
+    async with zone.ask(method, path, **options) as response:
+        assert response.status == status, await response.text()
+        return response.headers["X-Openstack-Request-Id"]

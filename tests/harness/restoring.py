@@ -1,4 +1,4 @@
-"""For tests: a registry of one peer that is backed up and restored while gateways are running."""
+"""A registry of one peer that is backed up and restored while gateways are running."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ async def command(*arguments: object) -> str:
 
 
 class Restorable:
-    """The registry, whose only peer is `a`."""
+    """Backs up and restores a registry whose only peer is `a`."""
 
     def __init__(self, cluster: Registry) -> None:
         self.cluster = cluster
 
     async def save(self, name: str = "backup") -> Path:
-        """A backup of the running registry."""
+        """Back up the running registry, and return the backup's path."""
         file = self.cluster.directory.parent / name
         await command("backup", "create", file, "--config", self.cluster.directory / "a")
         return file
@@ -58,17 +58,17 @@ class Restorable:
         await self.start_from(file, epoch=epoch)
 
     async def images(self) -> dict[str, dict[str, Any]]:
-        """All images by UUID, without EPOCH_FIELDS."""
-        found: dict[str, dict[str, Any]] = {}
+        """Return all images by UUID, without EPOCH_FIELDS."""
+        images: dict[str, dict[str, Any]] = {}
         marker: int | None = None
         async with self.cluster.client() as client:
             while True:
                 page = await client.list_images(limit=500, **({"marker": marker} if marker else {}))
                 for image in page["images"]:
-                    found[image["uuid"]] = {name: value for name, value in image.items() if name not in EPOCH_FIELDS}
+                    images[image["uuid"]] = {name: value for name, value in image.items() if name not in EPOCH_FIELDS}
                 marker = page["next"]
                 if marker is None:
-                    return found
+                    return images
 
 
 @contextlib.asynccontextmanager
@@ -79,10 +79,10 @@ async def restorable(directory: Path, level: int = FEATURE_LEVEL) -> AsyncIterat
 
 @contextlib.asynccontextmanager
 async def zone_of(registry: Restorable, directory: Path, zone: str = "fra", **limits: Any) -> AsyncIterator[Zone]:
-    """A running gateway of a zone that has image numbers."""
-    async with running(directory / zone, registry=registry.cluster, zone=zone, **PROMPT, **limits) as one:
-        await one.drained_but_parked()
-        yield one
+    """Run a zone's gateway, and yield it once it is online and has no pending write."""
+    async with running(directory / zone, registry=registry.cluster, zone=zone, **PROMPT, **limits) as started:
+        await started.drained_but_parked()
+        yield started
 
 
 async def in_epoch(zone: Zone, epoch: int) -> None:
@@ -93,21 +93,21 @@ async def in_epoch(zone: Zone, epoch: int) -> None:
 
 
 def parked(zone: Zone) -> list[tuple[str, str, str]]:
-    """(UUID, operation, refusal) of every parked write, in order."""
+    """Return (UUID, operation, error code) of every parked write, in order."""
     rows = zone.gateway.db.queue.parked(zone.gateway.store.read())
     return [(row["write"]["uuid"], row["write"]["command"]["op"], row["reason"]["code"]) for row in rows]
 
 
 def garbage(zone: Zone) -> int:
-    """Number of files and objects that wait for their deletion."""
+    """Return the number of files and objects that wait for garbage collection."""
     return zone.gateway.store.committed().count("garbage")
 
 
 def files(zones: Iterable[Zone]) -> dict[Path, bytes]:
-    """Contents of all image data files of these zones."""
-    below = [zone.gateway.config.data_dir / "data" for zone in zones]
-    found = {}
-    for path in (path for data in below for path in data.glob("??/*")):
+    """Return the contents of all image data files of these zones, by path."""
+    directories = [zone.gateway.config.data_dir / "data" for zone in zones]
+    contents = {}
+    for path in (path for directory in directories for path in directory.glob("??/*")):
         with contextlib.suppress(FileNotFoundError):  # a thread of the gateway has just removed it
-            found[path] = path.read_bytes()
-    return found
+            contents[path] = path.read_bytes()
+    return contents

@@ -1,4 +1,4 @@
-"""For tests: servers in a real registry that has no gateways. Their backups have locations, but no data."""
+"""Backups of servers in a real registry that has no gateways. The backups have locations, but no data."""
 
 from __future__ import annotations
 
@@ -27,9 +27,12 @@ async def live_zones(client: Client, *zones: str) -> None:
 async def back_up(
     client: Client, server: str, *zones: str, age_h: float = 1, server_name: str = "", **more: Any
 ) -> str:
-    """Add a backup that was made in the first of the zones, and is in all; return its UUID. `more` replace arguments
-    of `create`."""
-    key, made_s = new_key(), time.time() - age_h * 3600
+    """Add a backup that was made in the first of the zones and has a copy in each. Return its UUID.
+
+    `more` overrides arguments of `create`.
+    """
+    key = new_key()
+    made_s = time.time() - age_h * 3600
     named = {"server_name": server_name, "server_described": server_description.described(server, made_s)}
     fields = {
         "name": f"{server} nightly", "owner": "demo", "status": "active", "size": 1, "disk_format": "raw",
@@ -44,13 +47,13 @@ async def back_up(
 
 
 def finding(server, result="failed", **more):
-    """What a backup run that begins now reports of a server."""
+    """Return what a backup run that begins now reports about a server."""
     about = {"server": server, "project": "demo", "name": "", "lacks": []}
     return about | {"result": result, "reason": "", "time": time.time_ns() // 1000} | more
 
 
 def hours_ago(hours):
-    """In microseconds."""
+    """Return the time `hours` ago, in microseconds since the Unix epoch."""
     return int((time.time() - hours * 3600) * 1e6)
 
 

@@ -1,4 +1,4 @@
-"""For tests: the status of peers that run as processes.
+"""The status of peers that run as processes.
 
 The test's own process requests it, since starting a command for each request takes too long on a busy machine.
 """
@@ -23,7 +23,7 @@ POLL_S = 0.2
 
 
 def client(directory: Path, **options: Any) -> Client:
-    """An operator's client of the cluster in `directory`, which may also be the directory of one peer."""
+    """Return an operator's client of the cluster in `directory`, which may also be the directory of one peer."""
     settings = stored_peer.load_peers(directory)[0].settings
     files = operator_files(directory) or operator_files(directory.parent) or settings.tls
     learnt = directory / "registry-endpoints.json"  # as the commands do
@@ -31,22 +31,24 @@ def client(directory: Path, **options: Any) -> Client:
 
 
 async def peer_statuses(directory: Path) -> dict[str, dict[str, Any]]:
-    """Status of the peers that respond, by name."""
+    """Return the status of the peers that respond, by name."""
     async with client(directory) as registry:
         statuses = await registry.peer_status(ANSWER_S)
-    return {one["name"]: one for one in statuses.values() if not isinstance(one, errors.RegistryError)}
+    return {status["name"]: status for status in statuses.values() if not isinstance(status, errors.RegistryError)}
 
 
 def wait_until_ready(directory: Path, names: str) -> dict[str, dict[str, Any]]:
-    """Wait until all of these peers respond, know a leader, vote, and have the level that a new registry raises itself
-    to. Returns their status. Blocks the event loop."""
+    """Wait until these peers respond, know a leader, vote, and have the highest feature level in force.
+
+    Return the status of all peers that respond, by name. Blocks the event loop.
+    """
     deadline = time.monotonic() + READY_S
     with ThreadPoolExecutor(1) as own_loop:
         while True:
-            found = own_loop.submit(asyncio.run, peer_statuses(directory)).result()
-            if set(found) >= set(names) and all(_is_ready(found[name]) for name in names):
-                return found
-            assert time.monotonic() < deadline, f"not ready: {found}"
+            statuses = own_loop.submit(asyncio.run, peer_statuses(directory)).result()
+            if set(statuses) >= set(names) and all(_is_ready(statuses[name]) for name in names):
+                return statuses
+            assert time.monotonic() < deadline, f"not ready: {statuses}"
             time.sleep(POLL_S)
 
 

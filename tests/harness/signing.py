@@ -9,6 +9,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 
 
 class Signer:
+    """A new key with a self-signed certificate, which signs image data."""
+
     def __init__(self, key_type="RSA-PSS"):
         self._key_type = key_type
         if key_type == "RSA-PSS":
@@ -24,7 +26,7 @@ class Signer:
         self.certificate = builder.sign(self._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
     def properties(self, data, certificate_id):
-        """Return the properties of an image with these data."""
+        """Sign `data`, and return the image properties that carry the signature."""
         return {
             "img_signature": base64.b64encode(self._key.sign(data, *self._scheme)).decode(),
             "img_signature_hash_method": "SHA-256",

@@ -1,4 +1,4 @@
-"""For tests: commands for a replicated state without a peer (`chaos.simulation.state`), and a gateway's session."""
+"""Commands for a replicated state without a peer (`chaos.simulation.state`), and a gateway's session with it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ __all__ = ["CHAIN_START", "START_US", "Document", "Gateway", "Life", "a_state", 
 
 
 def create(alias: str, **more: Any) -> Document:
-    """A command that creates an image with the name `alias`. `more` are attributes and arguments of the command."""
+    """Return a command that creates an image named `alias`. `more` are attributes and arguments of the command."""
     arguments = {name: more.pop(name) for name in _ARGUMENTS if name in more}
     return {"op": "create_image", "uuid": uuid_of(alias), "attributes": {"name": alias} | more, **arguments}
 
@@ -35,7 +35,7 @@ def location(key: str, zone: str = "fra") -> Document:
 
 
 def imported(alias: str, zone: str = "fra", **fields: Any) -> Document:
-    """A command that imports an active image with borrowed data. `fields` replace those of its record."""
+    """Return a command that imports an active image with borrowed data. `fields` override those of its record."""
     uuid = uuid_of(alias)
     record = {
         "uuid": uuid, "name": alias, "owner": "demo", "status": "active", "size": 1, "checksum": "c" * 32,
@@ -49,8 +49,13 @@ class Gateway:
     """The gateway's side of one session: sequence numbers and hash chain."""
 
     def __init__(self, life: Life, gateway: str = "gw1", zone: str = "fra", session: str = "s1") -> None:
-        self.life, self.gateway, self.zone, self.session = life, gateway, zone, uuid_of(session)
-        self.sequence, self.hash, self.token = 0, CHAIN_START, 0
+        self.life = life
+        self.gateway = gateway
+        self.zone = zone
+        self.session = uuid_of(session)
+        self.sequence = 0
+        self.hash = CHAIN_START
+        self.token = 0
 
     def open(self, **account: Any) -> Document:
         """Open the session. `account` overrides fields of the handshake."""
@@ -59,21 +64,24 @@ class Gateway:
         return opened
 
     def opening(self, **account: Any) -> Document:
+        """Return the command that opens the session."""
         own = {"highest_sequence": self.sequence, "acked_sequence": self.sequence, "acked_hash": self.hash}
         return {
             "op": "open_session", "gateway": self.gateway, "zone": self.zone, "session": self.session, **own, **account
         }  # fmt: skip
 
     def grant(self, size: int) -> Document:
+        """Request an ID block of this size, and return the result."""
         return self.life.ok(self.asking(size))
 
     def asking(self, size: int, **changes: Any) -> Document:
+        """Return the command that requests an ID block of this size."""
         return {
             "op": "grant_block", "gateway": self.gateway, "session": self.session, "size": size, "token": self.token
         } | changes  # fmt: skip
 
     def carry(self, inner: Document) -> Document:
-        """The next operation as a command, which counts as sent."""
+        """Wrap a command as the session's next operation, and advance the sequence number and the hash chain."""
         command = self.operation(self.sequence + 1, self.hash, pack(inner))
         self.sequence += 1
         self.hash = hash16(command["previous_hash"] + command["payload"])
@@ -86,6 +94,6 @@ class Gateway:
         }  # fmt: skip
 
     def send(self, inner: Document) -> Document:
-        """Apply the next operation. Returns its own result."""
-        answer: Document = self.life.ok(self.carry(inner))["result"]
-        return answer
+        """Apply a command as the session's next operation, and return the inner command's result."""
+        result: Document = self.life.ok(self.carry(inner))["result"]
+        return result

@@ -1,4 +1,4 @@
-"""What tests share is in the harness, so a test module can change without breaking another."""
+"""Checks that tests share code only through the harness, so that a test module can change without breaking another."""
 
 import re
 

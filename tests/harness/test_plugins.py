@@ -1,4 +1,4 @@
-"""The guards of all tests, each tried on a few tests that break its rule."""
+"""Tests of the harness's pytest plugins. Each guard is tried on a few tests that break its rule."""
 
 import os
 import re
@@ -16,7 +16,8 @@ from tests.harness import network
 PLUGINS = ("costs", "needs", "network", "workers")
 
 
-def outcome(directory, tests, *options):
+def run_pytest(directory, tests, *options):
+    """Run the source code `tests` in a new pytest process with the harness's plugins, and return its output."""
     (directory / "test_it.py").write_text(tests)
     plugins = ("xdist.plugin", "pytest_timeout", *(f"tests.harness.{name}" for name in PLUGINS))
     command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", *(f"-p{name}" for name in plugins)]
@@ -34,7 +35,7 @@ def outcome(directory, tests, *options):
     ],
 )
 def test_another_host_is_refused_and_noted(monkeypatch, event, arguments):
-    """Only the event is raised that precedes the call: no socket is used."""
+    """The test raises only the audit event that precedes the call, and uses no socket."""
     monkeypatch.setattr(network, "_refused", [])
     monkeypatch.setattr(network, "is_isolated", lambda: False)
     with pytest.raises(OSError, match="has not set up"):
@@ -68,7 +69,7 @@ def test_child():
     assert network.unshare()
     subprocess.run([sys.executable, "-c", "import socket; socket.socket().connect_ex(('127.0.0.1', 1))"], check=True)
 """
-    output = outcome(tmp_path, tests)
+    output = run_pytest(tmp_path, tests)
     assert "1 attempts without a route" in output
     assert "2 passed, 1 error" in output
 
@@ -94,7 +95,7 @@ def test_quick_as_user():
 def test_after():
     pass
 """
-    output = outcome(tmp_path, tests, "-n1", "--no-skips")
+    output = run_pytest(tmp_path, tests, "-n1", "--no-skips")
     assert "4 failed, 1 passed, 1 skipped" in output
     assert "--no-skips: there is no Keystone" in output
 
@@ -126,15 +127,15 @@ def test_after(use):
 def test_missing(use):
     pass
 """
-    output = outcome(tmp_path, tests)
+    output = run_pytest(tmp_path, tests)
     assert "12 failed, 6 passed, 6 skipped" in output
     assert len(re.findall("PASSED .*::test_declared", output)) == 6
     assert "this test has not declared it" in output
-    assert "12/24 tests collected" in outcome(tmp_path, tests, "-m", "not slow", "--collect-only")
+    assert "12/24 tests collected" in run_pytest(tmp_path, tests, "-m", "not slow", "--collect-only")
 
 
 @pytest.mark.slow
-def test_a_slip_in_a_declaration_harms_no_file_and_no_other_test(tmp_path):
+def test_a_mistake_in_a_declaration_harms_no_file_and_no_other_test(tmp_path):
     (program := tmp_path / "program").touch(0o755)
     tests = f"""
 import subprocess, pytest
@@ -144,7 +145,7 @@ HARMLESS = [["sh"], ["python3", "python3"], []]
 def test_it(_):
     subprocess.run(["sh", "-c", "python3 --version"], check=True)
 """
-    output = outcome(tmp_path, tests)
+    output = run_pytest(tmp_path, tests)
     assert re.search("3 passed, .*3 errors", output)
     assert "give each need as a name of its own, without a path" in output
     assert program.exists()
@@ -166,7 +167,7 @@ def test_waiting():
     time.sleep(0.5)
     server.communicate(b"\\n")
 """
-    assert "3 passed" in outcome(tmp_path, tests, f"--costs={tmp_path}/costs")
+    assert "3 passed" in run_pytest(tmp_path, tests, f"--costs={tmp_path}/costs")
     rows = (line.split("\t") for line in (tmp_path / "costs").read_text().splitlines())
     costs = {name.partition("::")[2]: float(seconds) for seconds, name in rows}
     assert min(costs["test_ended"], costs["test_running"]) > 0.45 > costs["test_waiting"]

@@ -14,7 +14,7 @@ PROMPT_RETRIES: dict[str, Any] = {"retry_delay_max_s": 0.1}
 
 
 class LossyLink:
-    """The uplink, but it loses the responses to operations that `loses` picks, although they were applied."""
+    """Wraps an uplink, and loses the responses to the operations that `loses` selects, after they were applied."""
 
     def __init__(self, uplink: Any, loses: Callable[[list[SessionOperation]], bool]) -> None:
         self._uplink = uplink
@@ -33,7 +33,7 @@ class LossyLink:
 
 
 class HeldLink(LossyLink):
-    """The uplink, but it sends operations only after `gate` is set."""
+    """Wraps an uplink, and sends operations only after `gate` is set."""
 
     def __init__(self, uplink: Any, gate: asyncio.Event) -> None:
         super().__init__(uplink, lambda operations: False)
@@ -53,14 +53,14 @@ def lose(zone: Zone, loses: Callable[[list[SessionOperation]], bool]) -> LossyLi
 
 
 def hold(zone: Zone) -> asyncio.Event:
-    """The drainer sends nothing until the returned event is set."""
+    """Keep the drainer from sending until the returned event is set."""
     gate = asyncio.Event()
     zone.gateway.sync.drainer._link = HeldLink(zone.gateway.uplink, gate)
     return gate
 
 
 async def fence(client: Client, gateway: str = "fra-1") -> str:
-    """Another session takes over, as a copy of the gateway would. Returns its UUID."""
+    """Fence a gateway's session by opening another, as a clone of the gateway would. Return the new session's UUID."""
     session = str(uuid4())
     await client.open_session(
         gateway=gateway, zone=gateway[:3], session=session, highest_sequence=0, acked_sequence=0, acked_hash=bytes(16)

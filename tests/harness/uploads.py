@@ -17,8 +17,9 @@ async def once(data):
 
 
 async def written(zone, data, store=None):
-    """The location of data that a single gateway has written for a new image, and is about to give to it."""
-    image, ingest = await zone.create(**FORMATS), zone.gateway.blobs.ingest
+    """Write data for a new image at a single gateway, but don't add them to the image. Return their location."""
+    image = await zone.create(**FORMATS)
+    ingest = zone.gateway.blobs.ingest
     key = mint_key()
     arrival = ingest.transfers.arrivals[key] = Arrival(key, ingest.transfers, ingest.ask, ingest.trust)
     await arrival.begin(BeginUpload(arrival.ticket, Upload(ALICE, image["id"], store=store)))
@@ -26,15 +27,19 @@ async def written(zone, data, store=None):
 
 
 class HeldUpload:
-    """A client that has sent the first half of its data."""
+    """An upload that pauses after the first half of its data, until `finish` is called."""
 
     def __init__(self, zone, image, data, verb="file"):
-        self.zone, self.image, self.data, self._go_on = zone, image, data, asyncio.Event()
+        self.zone = zone
+        self.image = image
+        self.data = data
+        self._resumed = asyncio.Event()
         path = f"{image['self']}/{verb}"
         self.sending = asyncio.ensure_future(zone.status("PUT", path, data=self._body(), headers=OCTETS))
 
     @classmethod
     async def begun(cls, zone, data, verb="file", image=None):
+        """Start an upload, by default to a new image, and return it once the image is no longer `queued`."""
         held = cls(zone, image or await zone.create(**FORMATS), data, verb)
         async with asyncio.timeout(WAIT_S):
             while (await zone.get(held.image["self"]))["status"] == "queued":
@@ -44,10 +49,10 @@ class HeldUpload:
 
     async def _body(self):
         yield self.data[: len(self.data) // 2]
-        await self._go_on.wait()
+        await self._resumed.wait()
         yield self.data[len(self.data) // 2 :]
 
     async def finish(self):
-        """Send the rest; returns the status of the answer."""
-        self._go_on.set()
+        """Send the second half, and return the status code of the response."""
+        self._resumed.set()
         return await self.sending

@@ -15,9 +15,10 @@ START_S = 120
 
 @contextlib.contextmanager
 def serving(name: str, arguments: list[str], directory: Path, port: int) -> Iterator[subprocess.Popen[bytes]]:
-    """A program that listens on the port. Its output is in NAME.log."""
+    """Run a program, and yield its process once it listens on the port. Its output goes to NAME.log."""
     program = programs.program(name) or name
-    log, env = directory / f"{name}.log", environment.clean(os.environ)
+    log = directory / f"{name}.log"
+    env = environment.clean(os.environ)
 
     def listens() -> bool:
         assert process.poll() is None, log.read_text()[-2000:]
@@ -36,7 +37,7 @@ def serving(name: str, arguments: list[str], directory: Path, port: int) -> Iter
 
 @contextlib.contextmanager
 def tinyproxy(directory: Path) -> Iterator[str]:
-    """The URL of an HTTP proxy, with its user and password."""
+    """Run an HTTP proxy, and yield its URL, which includes the user and password."""
     (port,) = free_ports(1)
     (directory / "proxy.conf").write_text(f"Port {port}\nListen 127.0.0.1\nBasicAuth site hunter2\nLogLevel Connect\n")
     with serving("tinyproxy", ["-d", "-c", "proxy.conf"], directory, port):
@@ -45,7 +46,10 @@ def tinyproxy(directory: Path) -> Iterator[str]:
 
 @contextlib.contextmanager
 def nginx(directory: Path, port: int, *, tls: bool = True) -> Iterator[subprocess.Popen[bytes]]:
-    """Serves the file `image` as /length, /chunks and /none: what shows its end. `?rate=1m` slows it down."""
+    """Run nginx, which serves the file `image` as /length, /chunks and /none, named after the framing of the response.
+
+    `?rate=1m` limits the throughput.
+    """
     unsized = "sub_filter_types *; sub_filter 'not in any image' '';"
     framings = {"length": "", "chunks": unsized, "none": f"{unsized} chunked_transfer_encoding off;"}
     places = "".join(f"location = /{name} {{ alias {directory}/image; {more} }}" for name, more in framings.items())

@@ -24,7 +24,7 @@ RULES = WebRules(allowed_ports=(), allow_internal=(ipaddress.ip_network("127.0.0
 
 @dataclass
 class WebSource:
-    """The served blob and the received requests."""
+    """A web server's state: the blob that it serves, and the requests that it has received."""
 
     blob: bytes
     port: int = 0
@@ -37,7 +37,7 @@ class WebSource:
         return f"http://{host}:{self.port}{path}"
 
     def allowed(self, **more: str) -> str:
-        """TOML text that allows a gateway to fetch from this server."""
+        """Return the TOML that allows a gateway to fetch from this server."""
         lines = [f"{name} = {value}" for name, value in more.items()]
         return "\n".join(
             ["[import.web_download]", f"allowed_ports = [{self.port}]", f'allow_internal = ["{ALLOWED}/32"]', *lines]
@@ -53,10 +53,14 @@ class WebSource:
         if path == "/loop":
             return web.Response(status=302, headers={"Location": "/loop"})
         if path in ("/held", "/torn"):
-            return await self._half(request)
+            return await self._send_in_halves(request)
         return web.Response(status=403 if path.startswith("/denied") else 404)
 
-    async def _half(self, request: web.Request) -> web.StreamResponse:
+    async def _send_in_halves(self, request: web.Request) -> web.StreamResponse:
+        """Send the first half of the blob.
+
+        Then close the connection for /torn, or wait for `released` and send the rest.
+        """
         response = web.StreamResponse(headers={"Content-Length": str(len(self.blob))})
         await response.prepare(request)
         half = len(self.blob) // 2
@@ -73,6 +77,7 @@ class WebSource:
 
 @contextlib.asynccontextmanager
 async def web_source(blob: bytes, tls: ssl.SSLContext | None = None) -> AsyncIterator[WebSource]:
+    """Serve `blob` on both loopback addresses during the block, and yield the `WebSource`."""
     source = WebSource(blob)
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", source.answer)

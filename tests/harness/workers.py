@@ -1,4 +1,4 @@
-"""A plugin of pytest: how tests are spread over processes, and what happens to one that hangs or is skipped.
+"""A pytest plugin that spreads tests over processes, and handles tests that hang or are skipped.
 
 At its timeout a test gets an exception, fails, and stops its servers. If it goes on, its process prints all stacks and
 ends, and a new process runs the remaining tests.
@@ -30,7 +30,7 @@ FIRST = (
     "tests/zonegw/group/",
 )
 GRACE_MAX_S = 60
-# A reason to skip that begins so names nothing that could be installed. Only slow tests may depend on more than Linux.
+# --no-skips allows reasons with these prefixes, which no installation could fix. Quick tests may use only NO_LINUX.
 NO_LINUX = "only Linux "
 NOTHING_MISSING = (NO_LINUX, "root ", "the history of this checkout ")
 
@@ -58,7 +58,7 @@ def pytest_timeout_cancel_timer():
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_teardown(item):
-    """A failure cancels the timers, but the teardown after it may hang too."""
+    """Restart the timers for the teardown: a failure has cancelled them, but the teardown may hang too."""
     if _TIMEOUT in item.stash:
         item.config.hook.pytest_timeout_cancel_timer(item=item)
         item.config.hook.pytest_timeout_set_timer(item=item, settings=item.stash[_TIMEOUT])
@@ -75,15 +75,20 @@ def pytest_make_collect_report(collector):
 
 
 def _without_skip(report, config):
+    """With --no-skips, turn a skip into a failure, unless its reason is allowed."""
     if report.skipped and config.getoption("no_skips") and not hasattr(report, "wasxfail"):
         reason = report.longrepr[2].removeprefix("Skipped: ")
         if not reason.startswith(NOTHING_MISSING if {"slow", "exhaustive"} & set(report.keywords) else NO_LINUX):
-            report.outcome, report.longrepr = "failed", f"skipped in spite of --no-skips: {reason}"
+            report.outcome = "failed"
+            report.longrepr = f"skipped in spite of --no-skips: {reason}"
     return report
 
 
 def pytest_handlecrashitem(report):
-    """A process can end without a word: by `end_process`, by SIGKILL, or in a native thread that blocks signals."""
+    """Add the exit status or signal of a crashed process to the report.
+
+    A process can end without output: by `end_process`, by SIGKILL, or in a native thread that blocks signals.
+    """
     with contextlib.suppress(subprocess.TimeoutExpired):
         status = report.node.gateway._io.popen.wait(GRACE_MAX_S)
         report.longrepr += f": {signal.strsignal(-status) if status < 0 else f'exit status {status}'}"
@@ -100,7 +105,7 @@ def pytest_collection_modifyitems(items):
 
 
 class ByModule(LoadScopeScheduling):
-    """Tests that share servers stay in one process."""
+    """An xdist scheduler that keeps each module, and each folder of SHARING, in one process."""
 
     def _split_scope(self, nodeid):
         if nodeid.startswith(SPREAD):
@@ -108,14 +113,21 @@ class ByModule(LoadScopeScheduling):
         return next((folder for folder in SHARING if nodeid.startswith(folder)), nodeid.partition("::")[0])
 
     def _reschedule(self, node):
-        """A process begins a test when it knows the next one. What it held beyond that, no idle one could take."""
+        """Give a process more work only while it has fewer than two pending tests.
+
+        It needs to know the next test to begin the current one. Any further tests would be unavailable to idle
+        processes.
+        """
         while node in self.registered_collections and not node.shutting_down:
             if self._pending_of(self.assigned_work[node]) >= 2:
                 return
             super()._reschedule(node)
 
     def remove_node(self, node):
-        """xdist would give the test that ended a process to the next one."""
+        """Requeue the pending tests of a process, and return the test that crashed it.
+
+        xdist would run that test again.
+        """
         units = self.assigned_work.pop(node)
         pending = [(scope, test) for scope, tests in units.items() for test, done in tests.items() if not done]
         for scope, test in pending[1:]:

@@ -17,6 +17,7 @@ from zonegw.cli import init
 
 @pytest.fixture(scope="module")
 def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """Run a registry of one peer as a process, and yield its directory."""
     directory = tmp_path_factory.mktemp("first") / "registry"
     run_main(raftreg, "init", directory, *peer_arguments("a"))
     with serving(directory):
@@ -26,6 +27,7 @@ def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 @pytest.fixture
 def token(registry: Path) -> str:
+    """Return the join token of a new gateway `g` in zone `z`."""
     return str(
         json.loads(run_main(raftreg, "gateway", "add", "g", "--zone", "z", "--config", registry, "--json"))["token"]
     )
@@ -33,7 +35,7 @@ def token(registry: Path) -> str:
 
 @pytest.fixture
 def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Where the configuration goes. Its gateway would choose free ports."""
+    """Return the path at which `zonegw init` will write the configuration. Its gateway will listen on free ports."""
     monkeypatch.setattr(init, "IMAGES_PORT", 0)
     monkeypatch.setattr(init, "INTERZONE_PORT", 0)
     monkeypatch.setenv("ZONEGW_CONFIG", str(tmp_path / "gateway" / "zonegw.toml"))
@@ -41,5 +43,6 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def edit(file: Path, old: str, new: str) -> None:
+    """Replace `old`, which must occur in the file, with `new`."""
     assert old in file.read_text()
     file.write_text(file.read_text().replace(old, new))

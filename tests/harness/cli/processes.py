@@ -23,9 +23,9 @@ END_WAIT_S = 30.0
 
 
 def raftreg(*arguments: object, status: int | None = 0) -> str:
-    """Run one command to its end, whatever its status if that is None; its output, errors included.
+    """Run `raftreg ARGUMENT...` as a process, and return its output and errors.
 
-    A traceback is never an answer to a user.
+    It must exit with `status`, unless that is None, and must not print a traceback.
     """
     done = subprocess.run(
         forked_command("raftreg.cli.main", *arguments),
@@ -67,11 +67,13 @@ def new_registry(
 
 
 def peer_arguments(names: str) -> list[str]:
+    """Return `--peer` arguments with free loopback ports. Each character of `names` is a peer."""
     ports = iter(free_ports(2 * len(names)))
     return [part for n in names for part in ("--peer", f"{n}=127.0.0.1:{next(ports)},127.0.0.1:{next(ports)}")]
 
 
 def terminate(*processes: subprocess.Popen[bytes]) -> None:
+    """Send SIGTERM to the processes, and assert that each exits with status 0."""
     for process in processes:
         process.send_signal(signal.SIGTERM)
     for process in processes:
@@ -79,6 +81,7 @@ def terminate(*processes: subprocess.Popen[bytes]) -> None:
 
 
 def assert_ended_fatally(process: Process, *output: str) -> None:
+    """Wait for the process to exit with EXIT_FATAL, and assert that its log contains each string of `output`."""
     assert wait_until(lambda: process.exit_status is not None, END_WAIT_S), process.ending()
     assert process.exit_status == EXIT_FATAL, process.ending()
     for sentence in ("stopping at once", *output):
@@ -87,18 +90,18 @@ def assert_ended_fatally(process: Process, *output: str) -> None:
 
 @contextlib.asynccontextmanager
 async def process(directory: Path, *, log: int | IO[bytes] = asyncio.subprocess.DEVNULL, **options: Any) -> Any:
-    """`zonegw serve` as a process of its own, with the options of `settings`; (process, URL of its Images API)."""
+    """Run `zonegw serve` as a process, and yield it with the URL of its Images API. `options` go to `settings`."""
     settings(directory, **options)
-    started = await asyncio.create_subprocess_exec(
+    gateway = await asyncio.create_subprocess_exec(
         sys.executable, "-m", "zonegw.cli.main", "serve", "--config", str(directory / "zonegw.toml"),
         stdout=asyncio.subprocess.PIPE, stderr=log,
     )  # fmt: skip
     try:
-        assert started.stdout is not None
+        assert gateway.stdout is not None
         async with asyncio.timeout(WAIT_S):
-            line = (await started.stdout.readline()).decode()
-        yield started, line.split()[-1]
+            line = (await gateway.stdout.readline()).decode()
+        yield gateway, line.split()[-1]
     finally:
         with contextlib.suppress(ProcessLookupError):
-            started.kill()
-        await started.wait()
+            gateway.kill()
+        await gateway.wait()

@@ -29,7 +29,7 @@ class Cloud:
     url: str
 
     def accepts(self, token: str) -> bool:
-        """Whether the image service answers requests with this token."""
+        """Return whether the image service accepts this token."""
         try:
             with urlopen(Request(f"{self.url}/v2/images", headers={"X-Auth-Token": token}), timeout=ASK_S):
                 return True
@@ -41,8 +41,11 @@ class Cloud:
 
 @contextlib.contextmanager
 def zones(users: Keystone, source: str, directory: Path, region: str = REGION, more: str = "") -> Iterator[Cloud]:
-    """A registry with two zones, or with one if that is not REGION. Keystone's catalogue names the image service of
-    the region; `more` is added to the configuration of each gateway."""
+    """Run a registry and its zones as processes, and list the image service of `region` in Keystone's catalogue.
+
+    There are two zones if `region` is REGION, and otherwise one. `source` is the URL of a web server from which they
+    may import. `more` is TOML that is appended to each gateway's configuration.
+    """
     gateways = GATEWAYS if region == REGION else {f"{region}-1": region}
     cluster = Cluster(directory, peers=("a",), gateways=gateways)
     try:
@@ -51,7 +54,7 @@ def zones(users: Keystone, source: str, directory: Path, region: str = REGION, m
             configure(cluster.wiring.gateway_dir(gateway) / "zonegw.toml", users, source, more)
         cluster.start_and_wait(*cluster.peers)
         cluster.start_and_wait(*cluster.gateways)
-        # Metadata definitions need it.
+        # Metadata definitions need a higher feature level.
         asyncio.run(raise_level(cluster))
         url = cluster.zones[region].url
         users.offer("image", "glance", public=url, internal=url, region=region)

@@ -28,12 +28,13 @@ END_MAX_S = 10
 
 
 class Driver:
-    """A process of another environment that answers each line of JSON with one line."""
+    """Runs a script in another virtual environment, and exchanges lines of JSON with it: one response per request."""
 
     def __init__(self, program: str, home: Path, where: setup.Environment = setup.CLIENTS) -> None:
-        # An own home directory, because clients keep caches there; and a width at which no table is wrapped.
+        # Clients keep caches in their home directory. At this width, no table is wrapped.
         self._env = environment.clean(os.environ) | {"HOME": str(home), "COLUMNS": "2000"}
-        self._command, self._log_file = [str(where.python), "-I", str(HERE / program)], home / f"{program}.log"
+        self._command = [str(where.python), "-I", str(HERE / program)]
+        self._log_file = home / f"{program}.log"
         self._start()
 
     def _start(self):
@@ -49,7 +50,7 @@ class Driver:
         )
 
     def ask(self, request: dict[str, Any]) -> dict[str, Any]:
-        """The driver's answer. A client that hangs is killed, and the error names it."""
+        """Send a request, and return the response. Without one in ANSWER_MAX_S, restart the driver and fail."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(json.dumps(request) + "\n")
@@ -60,8 +61,8 @@ class Driver:
             self.close()
             self._start()  # for the tests after this one
             raise AssertionError(f"no answer within {ANSWER_MAX_S} s to {request}; see {self._log.name}")
-        answer: dict[str, Any] = json.loads(line)
-        return answer
+        response: dict[str, Any] = json.loads(line)
+        return response
 
     def close(self) -> None:
         self._process.kill()
@@ -82,20 +83,20 @@ class Done:
 
     @property
     def rows(self) -> list[dict[str, str]]:
-        """The printed table. Cells that continue on further lines are joined."""
+        """The rows of the printed table, each as a dictionary by column heading."""
         cells = [_cells(line) for line in self.stdout.splitlines() if line.startswith("|")]
         assert cells, f"{self.command} printed no table: {self.stdout}"
         return [dict(zip(cells[0], row, strict=True)) for row in cells[1:]]
 
     @property
     def properties(self) -> dict[str, str]:
-        """The printed table of properties and values."""
-        found: dict[str, str] = {}
+        """The printed table of properties and values, as a dictionary. Values that span several lines are joined."""
+        values: dict[str, str] = {}
         name = ""
         for row in self.rows:
             name = row["Property"] or name
-            found[name] = found.get(name, "") + row["Value"]
-        return found
+            values[name] = values.get(name, "") + row["Value"]
+        return values
 
     @property
     def json(self) -> Any:
@@ -107,7 +108,7 @@ def _cells(line: str) -> list[str]:
 
 
 class Shell:
-    """The commands `glance` and `openstack`."""
+    """Runs the commands `glance` and `openstack`."""
 
     def __init__(self, home: Path) -> None:
         self._driver = Driver("shell_driver.py", home)
@@ -130,7 +131,7 @@ class Shell:
 
 @dataclass(frozen=True)
 class Commands:
-    """One command with the options for endpoint and user."""
+    """Runs `glance` or `openstack` with fixed options for the endpoint and the user."""
 
     shell: Shell
     program: str
@@ -160,12 +161,14 @@ class Refused(Exception):
 
     def __init__(self, call: str, answer: dict[str, Any]) -> None:
         super().__init__(f"{call}: {answer['error']}: {answer['message']}")
-        self.kind, self.message, self.status = answer["error"], answer["message"], answer["http_status"]
+        self.kind = answer["error"]
+        self.message = answer["message"]
+        self.status = answer["http_status"]
 
 
 @dataclass(frozen=True)
 class Library:
-    """A client object in the other process. Attributes and calls are forwarded."""
+    """A proxy for a client object in the driver's process. It forwards attribute lookups and calls."""
 
     driver: Driver
     library: str
@@ -180,8 +183,8 @@ class Library:
         answer = self.driver.ask(
             {
                 "library": self.library, "options": self.options, "call": self.path,
-                "arguments": [_sent(value) for value in arguments],
-                "keywords": {name: _sent(value) for name, value in keywords.items()},
+                "arguments": [_encoded(value) for value in arguments],
+                "keywords": {name: _encoded(value) for name, value in keywords.items()},
             }
         )  # fmt: skip
         if "error" in answer:
@@ -189,12 +192,12 @@ class Library:
         return _decoded(answer["result"])
 
     def result(self, *arguments: Any) -> dict[str, Any]:
-        """A placeholder for the result of this call, as an argument of another call."""
-        return {"$call": self.path, "arguments": [_sent(value) for value in arguments]}
+        """Return a placeholder for the result of this call, to pass as an argument of another call."""
+        return {"$call": self.path, "arguments": [_encoded(value) for value in arguments]}
 
 
-def _sent(value: Any) -> Any:
-    """The argument as JSON. A path is opened by the other process."""
+def _encoded(value: Any) -> Any:
+    """Encode an argument for the driver. A path stands for the file, which the driver opens."""
     return {"$file": str(value)} if isinstance(value, Path) else value
 
 
@@ -203,24 +206,24 @@ def _decoded(value: Any) -> Any:
 
 
 class Libraries:
-    """The client libraries, as the services of a cloud use them. `where` may also be the environment of services."""
+    """Creates clients of the OpenStack libraries. `where` is the virtual environment in which they run."""
 
     def __init__(self, home: Path, where: setup.Environment = setup.CLIENTS) -> None:
         self._driver = Driver("library_driver.py", home, where)
 
     def cloud(self, name: str) -> Library:
-        """A connection of openstacksdk to a cloud of clouds.yaml."""
+        """Return an openstacksdk connection to a cloud of clouds.yaml."""
         return Library(self._driver, "openstacksdk", {"cloud": name})
 
     def service(self, name: str, config: Path, context: dict[str, Any]) -> Library:
-        """The image code of `nova` or `cinder`, with its configuration file, for the user in the request context."""
+        """Return the image client of `nova` or `cinder`, configured by `config`, for the user in `context`."""
         return Library(self._driver, name, {"config": str(config), "context": context})
 
     def glanceclient(self, endpoint: str, token: str, version: str = "2") -> Library:
         return Library(self._driver, "glanceclient", {"version": version, "endpoint": endpoint, "token": token})
 
     def sdk(self, endpoint: str, token: str, version: str = "2") -> Library:
-        """A connection of openstacksdk to an endpoint. It takes the API version from the URL."""
+        """Return an openstacksdk connection to an endpoint. It takes the API version from the URL."""
         auth = {"endpoint": f"{endpoint}/v{version}", "token": token}
         options = {"auth_type": "admin_token", "auth": auth, "image_api_version": version}
         return Library(self._driver, "openstacksdk", options)

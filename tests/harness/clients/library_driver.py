@@ -20,17 +20,18 @@ SERVICES = {"nova": ("nova.image.glance", "API"), "cinder": ("cinder.image.image
 
 
 def main() -> None:
-    requests, answers = os.fdopen(os.dup(0)), os.fdopen(os.dup(1), "w")
-    # Output of a library must not mix with the answers.
+    requests, responses = os.fdopen(os.dup(0)), os.fdopen(os.dup(1), "w")
+    # Output of a library must not mix with the responses.
     os.dup2(2, 1)
     for line in requests:
-        print(json.dumps(answer(json.loads(line))), file=answers, flush=True)
+        print(json.dumps(respond(json.loads(line))), file=responses, flush=True)
 
 
-def answer(request: dict[str, Any]) -> dict[str, Any]:
+def respond(request: dict[str, Any]) -> dict[str, Any]:
+    """Make the requested call, and return its result or its error."""
     target = client(request["library"], json.dumps(request["options"]))
     try:
-        return {"result": plain(call(target, request["call"], request["arguments"], request["keywords"]))}
+        return {"result": encode_result(call(target, request["call"], request["arguments"], request["keywords"]))}
     except Exception as error:
         status = getattr(error, "status_code", None) or getattr(error, "code", None)
         return {"error": type(error).__name__, "message": str(error), "http_status": status}
@@ -38,25 +39,25 @@ def answer(request: dict[str, Any]) -> dict[str, Any]:
 
 @functools.cache
 def client(library: str, options: str) -> Any:
-    """glanceclient as Nova and Cinder create it, a connection of openstacksdk, or the image code of a service."""
-    chosen = json.loads(options)
+    """Return a cached client: glanceclient as Nova and Cinder create it, openstacksdk, or a service's image client."""
+    settings = json.loads(options)
     if library in SERVICES:
-        return Service(library, **chosen)
+        return Service(library, **settings)
     if library == "glanceclient":
         module = importlib.import_module("glanceclient")
-        return module.Client(chosen["version"], chosen["endpoint"], token=chosen["token"])
-    return importlib.import_module("openstack").connection.Connection(**chosen)
+        return module.Client(settings["version"], settings["endpoint"], token=settings["token"])
+    return importlib.import_module("openstack").connection.Connection(**settings)
 
 
 class Service:
-    """The class through which a service uses images. Each call gets the context of a user's request first."""
+    """Wraps the class through which Nova or Cinder uses images. Each call gets a user's request context first."""
 
     def __init__(self, name: str, config: str, context: dict[str, Any]) -> None:
-        module, kind = SERVICES[name]
+        module, class_path = SERVICES[name]
         # For the default of `my_ip`, an import would ask the kernel for its route to an outside address.
         importlib.import_module("oslo_utils.netutils").get_my_ipv4 = lambda: "127.0.0.1"
-        found: Any = importlib.import_module(module)
-        self._images = functools.reduce(getattr, kind.split("."), found)()
+        imported: Any = importlib.import_module(module)
+        self._images = functools.reduce(getattr, class_path.split("."), imported)()
         importlib.import_module("oslo_config.cfg").CONF([], project=name, default_config_files=[config])
         self._context = importlib.import_module(f"{name}.context").RequestContext(**context)
 
@@ -65,13 +66,13 @@ class Service:
 
 
 def call(target: Any, path: str, arguments: list[Any], keywords: dict[str, Any]) -> Any:
-    """The result of target.path(*arguments, **keywords)."""
-    given = [meant(target, value) for value in arguments]
-    named = {name: meant(target, value) for name, value in keywords.items()}
-    return functools.reduce(getattr, path.split("."), target)(*given, **named)
+    """Call `target.path(*arguments, **keywords)` with decoded arguments, and return the result."""
+    positional = [decode_argument(target, value) for value in arguments]
+    named = {name: decode_argument(target, value) for name, value in keywords.items()}
+    return functools.reduce(getattr, path.split("."), target)(*positional, **named)
 
 
-def meant(target: Any, value: Any) -> Any:
+def decode_argument(target: Any, value: Any) -> Any:
     if isinstance(value, dict) and "$file" in value:
         return open(value["$file"], "rb")
     if isinstance(value, dict) and "$call" in value:
@@ -79,21 +80,25 @@ def meant(target: Any, value: Any) -> Any:
     return value
 
 
-def plain(value: Any) -> Any:
-    """A result as JSON: resources as dictionaries, iterators as lists, chunks of data joined."""
+def encode_result(value: Any) -> Any:
+    """Convert a result for JSON: resources become dictionaries, iterators lists, and chunks of data are joined."""
     if value is None or isinstance(value, str | int | float):
         return value
     if isinstance(value, bytes):
         return {"$bytes": base64.b64encode(value).decode()}
     if hasattr(value, "to_dict"):
-        return plain(value.to_dict())
+        return encode_result(value.to_dict())
     if isinstance(value, Mapping):
-        return {str(name): plain(item) for name, item in value.items()}
+        return {str(name): encode_result(item) for name, item in value.items()}
     if hasattr(value, "iter_content"):
-        return plain(value.content)
+        return encode_result(value.content)
     if isinstance(value, Iterable):
         items = list(value)
-        return plain(b"".join(items)) if items and isinstance(items[0], bytes) else [plain(item) for item in items]
+        return (
+            encode_result(b"".join(items))
+            if items and isinstance(items[0], bytes)
+            else [encode_result(item) for item in items]
+        )
     return str(value)
 
 

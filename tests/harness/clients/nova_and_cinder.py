@@ -42,26 +42,29 @@ rbd_user = nova
 
 @pytest.fixture(scope="module")
 def service(users, tmp_path_factory):
-    """Gives Nova or Cinder in a zone, for a request of alice. Call it in a thread: the gateways need the loop."""
+    """Yield a function that returns Nova's or Cinder's code for a zone, acting for alice.
+
+    Call that code in a thread, because the gateways need the event loop.
+    """
     home = tmp_path_factory.mktemp("rbd")
     drivers = {name: Driver("rbd_driver.py", home, setup.OPENSTACK) for name in ("nova", "cinder")}
     guide = dict(zip(drivers, (block.text for block in blocks_of("ceph.md") if block.language == "ini"), strict=True))
 
-    def made(name, zone, ceph, store="ams.ceph"):
-        token, described = users.log_in("alice", PASSWORD, "demo")
+    def make(name, zone, ceph, store="ams.ceph"):
+        token, token_body = users.log_in("alice", PASSWORD, "demo")
         zone.tokens["alice"] = token
         account = ACCOUNT.format(auth_url=users.auth_url, service=name, password=PASSWORD)
-        own = OF_THIS_SITE.format(account=account, url=zone.url, conf=ceph.conf, store=store)
-        (config := home / f"{uuid4()}.conf").write_text(f"{guide[name]}\n{own}")
+        site_config = OF_THIS_SITE.format(account=account, url=zone.url, conf=ceph.conf, store=store)
+        (config := home / f"{uuid4()}.conf").write_text(f"{guide[name]}\n{site_config}")
         context = {
-            "auth_token": token, "user_id": described["user"]["id"], "project_id": described["project"]["id"],
+            "auth_token": token, "user_id": token_body["user"]["id"], "project_id": token_body["project"]["id"],
             "is_admin": False,
             "service_catalog": [{"type": "image", "name": "glance", "endpoints": [{"publicURL": zone.url}]}],
         }  # fmt: skip
         options = {"config": str(config), "context": context, "bindings": str(bindings(home))}
         return Library(drivers[name], name, options)
 
-    yield made
+    yield make
     for driver in drivers.values():
         driver.close()
 
@@ -74,6 +77,7 @@ async def cluster(tmp_path):
 
 @contextlib.asynccontextmanager
 async def zone_with(store, name, cluster, users, directory, more=""):
+    """Run a gateway of the zone `name` that uses this data store, and accepts the tokens of the Keystone `users`."""
     account = {"url": users.auth_url, "user": "zonegw", "project": "service", "password_file": str(users.password_file)}
     more = to_toml({"stores": [store], "auth": {"keystone": account | {"wait_max_s": 60}}, "policy": {}}) + more
     async with running(
@@ -84,5 +88,6 @@ async def zone_with(store, name, cluster, users, directory, more=""):
 
 
 def boot(nova, image):
+    """Let Nova clone a disk from the image, and return the disk's name."""
     nova.boot(disk := str(uuid4()), image["id"])
     return disk

@@ -1,4 +1,4 @@
-"""As library_driver.py, for the code with which Nova and Cinder make disks in Ceph."""
+"""Calls the code with which Nova and Cinder create disks in Ceph. The protocol is that of library_driver.py."""
 
 import importlib
 import json
@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 class Service:
-    """`bindings` is the directory of Ceph's Python modules."""
+    """Loads a service's RBD code and its image client. `bindings` is the directory of Ceph's Python modules."""
 
     def __init__(self, name, config, context, bindings):
         sys.path.append(bindings)
@@ -43,14 +43,15 @@ class Cinder(Service):
     MODULE = "cinder.volume.drivers.rbd"
 
     def volume_from(self, name, image):
-        """Whether it is a clone."""
+        """Let Cinder try to clone a volume from the image, and return whether it did."""
         common = importlib.import_module("cinder.volume.driver").volume_opts
         settings = importlib.import_module("cinder.volume.configuration").Configuration(common, config_group="ceph")
         driver = self._code.RBDDriver(configuration=settings)
         driver.do_setup(self._context)
         volume = types.SimpleNamespace(id=name, name=name, size=1, volume_type=None)
-        where, shown = self.images.get_location(image), self.images.show(image)
-        return driver.clone_image(self._context, volume, where, shown, None)[1]
+        location = self.images.get_location(image)
+        metadata = self.images.show(image)
+        return driver.clone_image(self._context, volume, location, metadata, None)[1]
 
 
 if __name__ == "__main__":

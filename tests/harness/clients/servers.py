@@ -41,7 +41,7 @@ class Files(SimpleHTTPRequestHandler):
 
 @contextlib.contextmanager
 def serving(handler: Callable[..., Any]) -> Iterator[str]:
-    """The URL of a server that runs in a thread."""
+    """Run an HTTP server with this handler in a thread, and yield its URL."""
     server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
     thread = threading.Thread(target=server.serve_forever)
     thread.start()
@@ -54,5 +54,5 @@ def serving(handler: Callable[..., Any]) -> Iterator[str]:
 
 
 def serving_files(directory: Path) -> contextlib.AbstractContextManager[str]:
-    """The URL of a server that serves the files of a directory."""
+    """Serve the files of a directory during a `with` block, which gets the server's URL."""
     return serving(functools.partial(Files, directory=str(directory)))

@@ -17,18 +17,19 @@ from typing import IO, Any, NoReturn
 
 # The modules whose `main` the console commands call.
 PROGRAMS = {"glance": "glanceclient.shell", "openstack": "openstackclient.shell"}
-# Modules that they import, and facts that they determine, only when a command needs them, without a request.
+# The programs import these modules only when a command needs them.
 USED_LATER = (
     "glanceclient.v1.shell",
     "glanceclient.v2.shell",
     "openstack.connection",
     "openstackclient.image.v2.image",
 )
+# This command fills the caches of `openstack`, and sends no request.
 WARMING_UP = ("help", "image", "list")
 
 
 def main() -> None:
-    requests, answers = os.fdopen(os.dup(0)), os.fdopen(os.dup(1), "w")
+    requests, responses = os.fdopen(os.dup(0)), os.fdopen(os.dup(1), "w")
     for module in (*PROGRAMS.values(), *USED_LATER):
         importlib.import_module(module)
     with open(os.devnull, "w") as nowhere, contextlib.redirect_stdout(nowhere):
@@ -37,29 +38,29 @@ def main() -> None:
     for line in requests:
         request = json.loads(line)
         with contextlib.ExitStack() as stack:
-            given = stack.enter_context(open(request["stdin"])).fileno() if request["stdin"] else terminal
+            input_fd = stack.enter_context(open(request["stdin"])).fileno() if request["stdin"] else terminal
             outputs = [stack.enter_context(tempfile.TemporaryFile()) for _ in range(2)]
-            answer = run(request, given, outputs)
-        print(json.dumps(answer), file=answers, flush=True)
+            response = run(request, input_fd, outputs)
+        print(json.dumps(response), file=responses, flush=True)
 
 
-def run(request: dict[str, Any], given: int, outputs: Sequence[IO[bytes]]) -> dict[str, Any]:
+def run(request: dict[str, Any], input_fd: int, outputs: Sequence[IO[bytes]]) -> dict[str, Any]:
     """Run a command in its own process, with a terminal or a file as input and files for its output."""
     pid = os.fork()
     if pid == 0:
-        for number, descriptor in enumerate((given, *(output.fileno() for output in outputs))):
+        for number, descriptor in enumerate((input_fd, *(output.fileno() for output in outputs))):
             os.dup2(descriptor, number)
         os.environ.update(request["environment"])
-        become(request["program"], request["arguments"])
-    _, ended = os.waitpid(pid, 0)
+        run_and_exit(request["program"], request["arguments"])
+    _, wait_status = os.waitpid(pid, 0)
     for output in outputs:
         output.seek(0)
     stdout, stderr = (output.read().decode("utf-8", "backslashreplace") for output in outputs)
-    return {"status": os.waitstatus_to_exitcode(ended), "stdout": stdout, "stderr": stderr}
+    return {"status": os.waitstatus_to_exitcode(wait_status), "stdout": stdout, "stderr": stderr}
 
 
-def become(program: str, arguments: list[str]) -> NoReturn:
-    """Do what the console command does, and exit."""
+def run_and_exit(program: str, arguments: list[str]) -> NoReturn:
+    """Call the program's `main` as its console script does, and exit with its status."""
     sys.argv = [program, *arguments]
     status = 1
     try:

@@ -49,19 +49,19 @@ class Place:
     def ask(
         self, method: str, path: str, who: Person | None = None, body: str | None = None, **headers: str
     ) -> tuple[http.client.HTTPResponse, bytes]:
-        """A plain HTTP request, for details of an answer that the clients do not show."""
+        """Send a plain HTTP request, and return the response and its body. It shows details that the clients hide."""
         connection = http.client.HTTPConnection(*split(self.url.removeprefix("http://")), timeout=SOON_S)
-        sent = {name.replace("_", "-"): value for name, value in headers.items()}
-        connection.request(method, path, body=body, headers={"X-Auth-Token": (who or self.alice).token} | sent)
-        answer = connection.getresponse()
-        content = answer.read()
+        extra_headers = {name.replace("_", "-"): value for name, value in headers.items()}
+        connection.request(method, path, body=body, headers={"X-Auth-Token": (who or self.alice).token} | extra_headers)
+        response = connection.getresponse()
+        content = response.read()
         connection.close()
-        return answer, content
+        return response, content
 
 
 @contextlib.contextmanager
 def cut_off(place: Place) -> Iterator[Place]:
-    """fra without its links. After healing, it must send all writes made meanwhile, with none parked."""
+    """Partition fra during the block. Afterwards, assert that it drains all its writes and parks none."""
     # Outgoing packets are dropped, so a client that waited for the link would wait for long.
     place.cluster.isolate("fra", "blackhole")
     try:
@@ -79,18 +79,21 @@ def status(cluster: Cluster) -> dict[str, object]:
 
 
 def soon(condition: Callable[[], bool], what: str) -> None:
+    """Wait up to SOON_S for `condition`; `what` describes it in the failure."""
     assert processes.wait_until(condition, SOON_S), f"not within {SOON_S} s: {what}"
 
 
 def glance_of(place: Place, shell: Shell, who: Person, *options: str) -> Commands:
+    """Return the `glance` command for this user of the zone."""
     return Commands(shell, "glance", ("--os-image-url", place.url, "--os-auth-token", who.token, *options))
 
 
 def openstack_of(place: Place, shell: Shell, who: Person, *, version: str = "2", **environment: str) -> Commands:
+    """Return the `openstack` command for this user of the zone."""
     where = ("--os-auth-type", "admin_token", "--os-endpoint", f"{place.url}/v{version}", "--os-token", who.token)
     return Commands(shell, "openstack", (*where, "--os-image-api-version", version), environment)
 
 
 def unique_name(name: str) -> str:
-    """A unique name, because the tests of a module share a zone."""
+    """Return `name` with a random suffix, because the tests of a module share a zone."""
     return f"{name}-{uuid.uuid4().hex[:12]}"

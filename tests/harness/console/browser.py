@@ -37,22 +37,28 @@ async def chromium() -> AsyncIterator[Browser]:
 
 @pytest_asyncio.fixture(loop_scope="module")
 async def open_page(chromium: Browser) -> AsyncIterator[Open]:
-    """Opens pages, with Playwright's options of a context. None may throw, violate its policy or ask another host."""
-    troubles: list[str] = []
+    """Yield a function that opens a page, and takes the options of a Playwright context.
 
-    async def opened(url: str, **options: Any) -> Page:
+    The test fails if a page throws an error, writes to the browser's console, or sends a request to another origin.
+    """
+    problems: list[str] = []
+
+    async def open_url(url: str, **options: Any) -> Page:
         if "client_certificates" in options:
-            # Playwright then makes the connections, also those of Chromium to its maker. These go to a closed port.
+            # Playwright then makes the connections, also those of Chromium to its vendor. These go to a closed port.
             options["proxy"] = {"server": f"http://127.0.0.1:{free_ports(1)[0]}", "bypass": "127.0.0.1"}
-        page, origin = await chromium.new_page(**options), url.partition("/console")[0]
+        page = await chromium.new_page(**options)
+        origin = url.partition("/console")[0]
         page.set_default_timeout(60_000)
-        page.on("pageerror", lambda error: troubles.append(f"{error} {error.stack}"))
-        page.on("console", lambda line: None if "load resource" in line.text else troubles.append(line.text))
-        page.on("request", lambda sent: None if sent.url.startswith(f"{origin}/") else troubles.append(sent.url))
+        page.on("pageerror", lambda error: problems.append(f"{error} {error.stack}"))
+        page.on("console", lambda line: None if "load resource" in line.text else problems.append(line.text))
+        page.on(
+            "request", lambda request: None if request.url.startswith(f"{origin}/") else problems.append(request.url)
+        )
         await page.goto(url)
         return page
 
-    yield opened
+    yield open_url
     for context in chromium.contexts:
         await context.close()
-    assert troubles == []
+    assert problems == []

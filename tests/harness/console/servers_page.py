@@ -34,27 +34,32 @@ class Cloud:
     page: Page
 
     def part(self, selector: str) -> Locator:
+        """Locate an element in the page's section on servers."""
         return self.page.locator(f"#servers {selector}")
 
     async def says(self, tone: str, verdict: str) -> None:
+        """Wait until the health summary has the CSS class `tone`, and contains `verdict`."""
         await expect(self.page.locator(f"#health.{tone} #verdict")).to_contain_text(verdict)
 
     async def rule_is(self, text: str, name: str = "backups") -> None:
+        """Wait until the badge of a replication rule shows `text`. Only "replicated" may be green."""
         await expect(badge(self.page, "Copies", name)).to_have_text(text)
         green = self.page.get_by_role("region", name="Copies").locator(f'[data-key="{name}"] .good')
         await expect(green).to_have_count(2 if text == "replicated" else 0)  # its badge and its bar
 
     async def advises(self, link: Locator, text: str) -> None:
+        """Open the "What to do" dialog in `link`, assert that it contains `text`, and close it."""
         await link.get_by_role("button", name="What to do").click()
         await expect(self.page.get_by_role("dialog")).to_contain_text(text)
         await self.page.keyboard.press("Escape")
 
     async def lease_ends(self, zone: str) -> None:
-        """As the leader does after 15 s of silence."""
-        ending: Any = {"op": "set_zone_lease", "actor": {}, "zone": zone, "live": False}
-        await self.cluster.peers["a"].proposer.propose([ending])
+        """End a zone's lease, as the leader does after 15 s without a heartbeat."""
+        command: Any = {"op": "set_zone_lease", "actor": {}, "zone": zone, "live": False}
+        await self.cluster.peers["a"].proposer.propose([command])
 
     async def audit_page(self, state: str) -> None:
+        """Run console_audit.js on the page: narrow, dark and light. With CONSOLE_PICTURES, save screenshots there."""
         for name, width in (("narrow", 360), ("dark", 1280), ("light", 1280)):
             await self.page.emulate_media(color_scheme="dark" if name == "dark" else "light")
             await self.page.set_viewport_size({"width": width, "height": 800})
@@ -65,7 +70,7 @@ class Cloud:
 
 @contextlib.asynccontextmanager
 async def a_cloud(directory: Path, open_page: Open, peers: str = "a", level: int | None = None) -> AsyncIterator[Cloud]:
-    """The page is that of `raftreg console`."""
+    """Run a registry with the zones ams and fra, and open its page as `raftreg console` serves it."""
     async with registry(directory, peers, limits=LASTING, level=1) as cluster, cluster.client() as client:
         await client.raise_level(level)
         await live_zones(client, "ams", "fra")
@@ -77,10 +82,10 @@ async def a_cloud(directory: Path, open_page: Open, peers: str = "a", level: int
 
 @pytest_asyncio.fixture(loop_scope="module")
 async def cloud(tmp_path: Path, open_page: Open) -> AsyncIterator[Cloud]:
-    """With a rule, and a safe server."""
-    async with a_cloud(tmp_path, open_page) as made:
-        await made.client.set_rule("backups", BACKUPS)
-        await back_up(made.client, "web-1", "ams", "fra", age_h=3)
-        await made.says("good", "The only server is safe")
-        await made.rule_is("replicated")
-        yield made
+    """Yield a `Cloud` with a replication rule, and one server whose backup is in both zones."""
+    async with a_cloud(tmp_path, open_page) as cloud:
+        await cloud.client.set_rule("backups", BACKUPS)
+        await back_up(cloud.client, "web-1", "ams", "fra", age_h=3)
+        await cloud.says("good", "The only server is safe")
+        await cloud.rule_is("replicated")
+        yield cloud

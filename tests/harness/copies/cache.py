@@ -16,6 +16,8 @@ SOON: dict[str, Any] = {"prefetch_retry_min_s": 0.05, "prefetch_scan_s": 0.2, "r
 
 
 async def cached(zone: Zone, image: dict[str, Any]) -> None:
+    """Wait until the zone's data cache has the image's data."""
+
     def here() -> bool:
         known = zone.gateway.machine.blobs.cached.get(image["id"])
         return known is not None and known.key is not None
@@ -30,6 +32,7 @@ def is_cached(zone: Zone, image: dict[str, Any]) -> bool:
 
 @contextlib.asynccontextmanager
 async def ams_of(tmp_path: Path, cluster: Registry, gateway: str = "ams-1", **options: Any) -> AsyncIterator[Zone]:
+    """Run a gateway of the zone ams, and yield it once it is online."""
     async with running(tmp_path / gateway, registry=cluster, zone="ams", gateway=gateway, **options) as zone:
         await zone.drained()
         yield zone
@@ -37,6 +40,7 @@ async def ams_of(tmp_path: Path, cluster: Registry, gateway: str = "ams-1", **op
 
 @contextlib.asynccontextmanager
 async def fra_of(tmp_path: Path, cluster: Registry, policy: str = POLICY, **limits: Any) -> AsyncIterator[Zone]:
+    """Run the gateway of fra with this prefetch policy and short delays, and yield it once it is online."""
     async with running(tmp_path / "fra", registry=cluster, more=policy, **SOON, **limits) as zone:
         await zone.drained()
         yield zone

@@ -13,21 +13,25 @@ QUICK = PROMPT | {"lost_data_retry_s": 1, "lost_remote_pause_s": 1e-3, "store_at
 
 
 def disk(day, size=20_000):
+    """Return the data of this day's backup: random bytes that depend only on the arguments."""
     return random.Random(day).randbytes(size)
 
 
 async def backup(zone, day, size=20_000, **more):
+    """Upload this day's backup of a server, and return the image. `more` overrides its attributes."""
     fields = {"name": f"day {day}", "image_type": "backup", "instance_uuid": "server"}
     return await zone.create_active(disk(day, size), **fields | more)
 
 
 async def reported(client, images, missing=0, rule="backups"):
-    async def is_so():
+    """Wait until the rules are applied, and the report on `rule` has these counts of `images` and `missing`."""
+
+    async def has_counts():
         report = await client.rules()
         sums = report["rules"][rule]
         return not report["applying"] and (sums["images"], sums["missing"]) == (images, missing)
 
-    await until_registry(is_so, 60)
+    await until_registry(has_counts, 60)
 
 
 def files(zone):
@@ -36,7 +40,7 @@ def files(zone):
 
 @pytest.fixture
 async def ams_with(tmp_path, cluster, client, fra):
-    """Starts zone ams with these stores."""
+    """Set the rule BACKUPS, and return a context manager that runs the zone ams with the given `[[stores]]` entries."""
     await client.register_zone("ams")
     await client.set_rule("backups", BACKUPS)
 
@@ -51,20 +55,23 @@ async def ams_with(tmp_path, cluster, client, fra):
 
 
 async def servers_are(client, *states, reason=""):
-    """Wait until the report by server has these states, in the order of the servers' IDs."""
+    """Wait until the servers, sorted by ID, have these states, and the reason of one contains `reason`."""
     seen = []
 
-    async def is_so():
-        seen[:] = sorted((await client.servers())["servers"], key=lambda one: one["server"])
-        return tuple(one["state"] for one in seen) == states and any(reason in one["reason"] for one in seen)
+    async def have_states():
+        seen[:] = sorted((await client.servers())["servers"], key=lambda server: server["server"])
+        return tuple(server["state"] for server in seen) == states and any(
+            reason in server["reason"] for server in seen
+        )
 
     try:
-        await until_registry(is_so, 60)
+        await until_registry(have_states, 60)
     except TimeoutError:
-        pytest.fail(f"the report has {[(one['state'], one['reason']) for one in seen]}")
+        pytest.fail(f"the report has {[(server['state'], server['reason']) for server in seen]}")
 
 
 async def backed_up(client, fra):
+    """Upload two backups in fra, wait until their server is reported as safe, and return the images."""
     images = [await backup(fra, day) for day in range(2)]
     await reported(client, 2)
     await servers_are(client, "safe")
@@ -72,4 +79,5 @@ async def backed_up(client, fra):
 
 
 def errors(zone):
+    """Return the errors in the gateway's status."""
     return zone.gateway.status.document()["errors"]

@@ -17,10 +17,13 @@ COPY = method("copy-image")
 
 
 class Gate:
-    """Holds a gateway's transfers once they have taken `after` bytes of its bandwidth."""
+    """Pauses a gateway's transfers after `after` bytes, until the test sets `is_open`."""
 
     def __init__(self, zone, after):
-        self.taken, self.after, self.is_reached, self.is_open = 0, after, asyncio.Event(), asyncio.Event()
+        self.taken = 0
+        self.after = after
+        self.is_reached = asyncio.Event()
+        self.is_open = asyncio.Event()
         zone.gateway.machine.blobs.link.bandwidth.take = self.take
 
     async def take(self, size, *, urgent):
@@ -31,10 +34,12 @@ class Gate:
 
 
 def received(zone):
+    """Return the number of bytes that the gateway has received from other zones."""
     return zone.gateway.machine.traffic.received.total()
 
 
 async def known_to(zone, home, data, **attributes):
+    """Upload an image in `home`, wait until `zone` knows the image and its home zone, and return the image."""
     image = await home.create_active(data, **attributes)
     await zone.seen(image, status="active")
     await zone.gateway.sync.zones.refresh()
@@ -43,6 +48,7 @@ async def known_to(zone, home, data, **attributes):
 
 @pytest.fixture
 def zone_of(tmp_path, cluster, monkeypatch):
+    """Return a context manager that runs the named zone, by default with a deduplicating store."""
     monkeypatch.setattr(chunk_lists, "PAGE_BYTES", MIB)
 
     @contextlib.asynccontextmanager
@@ -55,12 +61,16 @@ def zone_of(tmp_path, cluster, monkeypatch):
 
 
 def day(number):
-    at = number * 700_000
-    return NOISE[:at] + b"a change that moves the rest" + NOISE[at:] + bytes(MIB) + b"end"
+    """Return the data of a daily backup. Days differ only in the offset of a short insertion."""
+    offset = number * 700_000
+    return NOISE[:offset] + b"a change that moves the rest" + NOISE[offset:] + bytes(MIB) + b"end"
 
 
 async def measure_copy(ams, fra, data, *, asked=None, user="alice", server="server"):
-    """The bytes in both directions of one copy from fra to ams."""
+    """Upload `data` in fra and copy the image to ams. Return the bytes that ams sent and received for the copy.
+
+    `asked` is the zone that gets the import request, by default ams.
+    """
     traffic = ams.gateway.machine.traffic
     image = await known_to(ams, fra, data, user=user, instance_uuid=server)
     await fra.gateway.sync.zones.refresh()

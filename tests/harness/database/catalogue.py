@@ -11,17 +11,19 @@ UUID = "00000000-0000-4000-8000-00000000000a"
 
 
 def image(version: int = 1, **attributes: Any) -> Image:
-    made: dict[str, Any] = {
+    """Return the example image at this version. `attributes` override its fields."""
+    defaults: dict[str, Any] = {
         "number": 7, "uuid": UUID, "version": version, "revision": version, "home_zone": "fra", "owner": "p",
         "name": "n", "status": "queued", "visibility": "private", "disk_format": None, "container_format": None,
         "min_disk": 0, "min_ram": 0, "size": None, "virtual_size": None, "checksum": None, "os_hash_algo": None,
         "os_hash_value": None, "protected": False, "os_hidden": False, "created_at": 1, "updated_at": 1, "tags": [],
         "properties": {}, "locations": [], "members": {}, "attribute_versions": {},
     }  # fmt: skip
-    return cast("Image", made | attributes)
+    return cast("Image", defaults | attributes)
 
 
 def update(position: int, **values: Any) -> UpdatePatch:
+    """Return a pending write at this queue position that sets `values`."""
     return {
         "position": position, "state": "pending", "time": 5, "kind": "update", "set": values,
         "unset": [], "add_locations": [], "remove_locations": [],
@@ -29,7 +31,7 @@ def update(position: int, **values: Any) -> UpdatePatch:
 
 
 class DrivenCatalogue:
-    """A catalogue in a store, driven by hand."""
+    """A catalogue to which a test applies writes and changes of one image. Each step checks the indexes."""
 
     def __init__(self, store: Store, *, owners: tuple[str, ...] | None = None) -> None:
         self.store = store
@@ -51,6 +53,7 @@ class DrivenCatalogue:
         self.check()
 
     def change(self, revision: int, shown: Image | None) -> None:
+        """Apply a change from the changefeed: the image is now `shown`, or is deleted if that is None."""
         change: ImageChange = {
             "type": "change", "kind": "image", "position": (1, revision), "number": 7, "uuid": UUID, "version": 1,
             "revision": revision, "time": 1, "changed": [],
@@ -62,28 +65,31 @@ class DrivenCatalogue:
         self.check()
 
     def leave(self, revision: int) -> list[Image]:
-        """As the feed says that the image is none of the tenant set's any more; returns what left."""
+        """Apply the feed's notice that the zone's tenants no longer see the image. Return the dropped images."""
         with self.store.transaction() as txn:
             self.catalogue.advance(txn, (1, revision))
-            left = self.catalogue.leave_tenant_set(txn, UUID, revision)
+            dropped = self.catalogue.leave_tenant_set(txn, UUID, revision)
         self.check()
-        return left
+        return dropped
 
     def heartbeat(self, revision: int) -> list[Image]:
+        """Advance the feed position without a change. Return the images of other tenants that are dropped then."""
         with self.store.transaction() as txn:
             self.catalogue.advance(txn, (1, revision))
-            left = self.catalogue.drop_outside(txn, revision, 10)
+            dropped = self.catalogue.drop_outside(txn, revision, 10)
         self.check()
-        return left
+        return dropped
 
     def outside(self) -> int:
+        """Return how many images of other tenants the catalogue keeps only for this zone's writes."""
         return self.store.read().count("outside")
 
     def seen(self) -> Any:
+        """Return the image as readers see it, or None."""
         return self.catalogue.get(self.store.read(), UUID)
 
     def check(self) -> None:
-        """The indexes and the number table hold exactly what readers see."""
+        """Assert that the indexes and the number table hold exactly what readers see."""
         read = self.store.read()
         assert {key for key, _ in read.scan("listing")} == listing.keys(self.seen())
         seen = self.seen()
@@ -91,4 +97,5 @@ class DrivenCatalogue:
         assert {int.from_bytes(key, "big") for key, _ in read.scan("numbers")} == expected
 
     def overlaid(self) -> bool:
+        """Return whether the overlay has any row."""
         return self.store.read().count("overlay") > 0

@@ -12,10 +12,11 @@ from zonegw.group import state
 
 
 class Log:
-    """A state on the disk, and a log whose entries are applied when the test says so."""
+    """A fake of a group's Raft log over a real LMDB state. Entries wait until the test calls `commit_one`."""
 
     def __init__(self, view: View) -> None:
-        self._view, self._index = view, 0
+        self._view = view
+        self._index = 0
         self.waiting: list[tuple[bytes, Callable[[Any], None]]] = []
 
     def view(self) -> View:

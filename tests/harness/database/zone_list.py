@@ -11,10 +11,11 @@ from zonegw.sync.zones import Zones
 
 
 class ScriptedZoneList:
-    """A gateway's zones, and a registry whose list arrives when the test says so."""
+    """A gateway's list of zones (`known`), with a fake registry whose responses the test puts into `answers`."""
 
     def __init__(self, store: LocalStore, refresh_s: float = 0.001) -> None:
-        self.store, self.known = store, Zones(store, self, Limits(zones_refresh_s=refresh_s))
+        self.store = store
+        self.known = Zones(store, self, Limits(zones_refresh_s=refresh_s))
         self.answers: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
         self.asked = 0
 
@@ -23,10 +24,12 @@ class ScriptedZoneList:
         return None, await self.answers.get()
 
     async def feed(self, zone: Any) -> None:
+        """Apply a zone's change as if it came from the changefeed."""
         with self.store.transaction() as txn:
             self.known.apply_change(txn, zone)
         await self.store.durable()
 
     async def refresh(self, answer: dict[str, Any]) -> None:
+        """Refresh the list, with `answer` as the registry's response."""
         self.answers.put_nowait(answer)
         await self.known.refresh()

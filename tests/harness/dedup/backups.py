@@ -18,6 +18,7 @@ SIZE = 600_000
 
 @pytest.fixture(autouse=True)
 def quick_and_small(monkeypatch):
+    """Shorten the pauses of the scrub and of garbage collection, and make packs small."""
     monkeypatch.setattr(scrub, "POLL_S", 0.02)
     monkeypatch.setattr(upkeep, "POLL_S", 0.02)
     monkeypatch.setattr(upkeep, "_RETRY_S", 0.1)
@@ -26,7 +27,7 @@ def quick_and_small(monkeypatch):
 
 
 def day(number):
-    """Each day replaces a further tenth of the disk."""
+    """Return the data of a daily backup. Each day replaces a further tenth of the disk."""
     changed = number * SIZE // 10
     return random.Random(2).randbytes(SIZE)[:changed] + random.Random(1).randbytes(SIZE)[changed:]
 
@@ -36,14 +37,17 @@ async def back_up(zone, number):
 
 
 def objects(directory, pattern="*"):
+    """Return the files in the data store of the gateway in `directory`."""
     return sorted(directory.glob(f"images/??/{pattern}"))
 
 
 def size_of(directory):
+    """Return the total size in bytes of the files that `objects` lists."""
     return sum(file.stat().st_size for file in objects(directory))
 
 
 async def swept(role, images):
+    """Wait until the store has `images` images and no garbage collection is due. Return the stored bytes."""
     wanted = {"dedup_images": images, "dedup_sweeps_due": 0}
     await until(
         lambda: wanted.items() <= role.blobs.upkeep.document().items(), "a sweep", lambda: role.blobs.upkeep.problem
@@ -52,11 +56,12 @@ async def swept(role, images):
 
 
 async def upgraded(zone):
+    """Wait until the gateways a, b and c deduplicate, which needs each to know the releases of the others."""
     await until(lambda: all(zone.gateway(name).stores.deduplicates("default") for name in "abc"), "known releases")
 
 
 async def rotation(zone):
-    """Four backups, of which the last is left; returns it."""
+    """Upload four backups and delete the first three, checking the data and the stored size. Return the last."""
     images = [await back_up(zone, number) for number in range(4)]
     assert await swept(zone.gateway, 4) < 1.5 * SIZE
     for number in (1, 0, 2):
@@ -69,17 +74,19 @@ async def rotation(zone):
 
 @pytest.fixture
 def reads(monkeypatch):
-    """Bytes by object; and the listings."""
-    found, pieces, names = Counter(), Copy.pieces, FilesystemStore.names
+    """Return a counter of the bytes read from each object. Its key "listings" counts full listings of the store."""
+    counts = Counter()
+    pieces = Copy.pieces
+    names = FilesystemStore.names
 
     def counted(copy, start, end):
-        found[copy.name] += end - start
+        counts[copy.name] += end - start
         return pieces(copy, start, end)
 
     def listed(store, prefix=""):
-        found["listings"] += not prefix
+        counts["listings"] += not prefix
         return names(store, prefix)
 
     monkeypatch.setattr(Copy, "pieces", counted)
     monkeypatch.setattr(FilesystemStore, "names", listed)
-    return found
+    return counts

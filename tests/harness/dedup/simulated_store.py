@@ -9,23 +9,33 @@ KEY = "ab" * 16
 
 
 class Disk:
-    """Keeps what stores promise, and no more: a change that was not acknowledged may happen late, or be undone by a
-    power loss; a list may lack what is new."""
+    """A data store in memory that gives only the guarantees that all real stores give.
+
+    A change that was not acknowledged may be applied late, or be undone by a power loss. A listing may omit new
+    objects.
+    """
 
     def __init__(self, rng):
-        self.rng, self.objects, self.late, self.unsynced, self.unlisted = rng, {}, [], [], set()
+        self.rng = rng
+        self.objects = {}
+        self.late = []
+        self.unsynced = []
+        self.unlisted = set()
 
     async def pause(self):
+        """Let other tasks run for a random number of event loop iterations."""
         for _ in range(self.rng.choice([0, 0, 0, 1, 2, 12])):
             await asyncio.sleep(0)
 
     def set(self, name, data):
+        """Store an object durably at once, or delete it if `data` is None."""
         self.unsynced = [undo for undo in self.unsynced if undo[0] != name]
         self.objects.pop(name, None)
         if data is not None:
             self.objects[name] = data
 
     async def change(self, name, data):
+        """Do as `set` after a pause. If cancelled, leave the change to be applied late, or apply it without a sync."""
         try:
             await self.pause()
             await asyncio.sleep(0)
@@ -62,13 +72,15 @@ class Disk:
 
 
 async def pieces(data, size=30_000, pause=0):
-    for at in range(0, len(data), size):
+    """Yield `data` in pieces of `size` bytes, each after `pause` iterations of the event loop."""
+    for start in range(0, len(data), size):
         for _ in range(pause):
             await asyncio.sleep(0)
-        yield data[at : at + size]
+        yield data[start : start + size]
 
 
 async def read(pack_store, key, start=0, end=None):
+    """Return a range of the deduplicated data under `key`. Raises DataUnavailable if there is no manifest."""
     manifest = await Manifest.open(pack_store, key)
     if manifest is None:
         raise DataUnavailable("no manifest")

@@ -27,8 +27,8 @@ from zonegw.stores import hashing
 TABLES = ("meta", "uploads", "owners")
 
 
-class Inline:
-    """Threads would make a seed unrepeatable."""
+class InlineExecutor:
+    """An executor that runs work in the calling thread, because threads would make a seed unrepeatable."""
 
     def submit(self, work, *arguments):
         future = Future()
@@ -41,8 +41,9 @@ class Inline:
 
 @pytest.fixture(autouse=True)
 def small_and_repeatable(monkeypatch):
+    """Make packs and pages small, draw keys from the seed, and use no threads."""
     rng = random.Random(SEED)
-    monkeypatch.setattr(chunks, "_THREADS", Inline())
+    monkeypatch.setattr(chunks, "_THREADS", InlineExecutor())
     monkeypatch.setattr(hashing, "_IN_LOOP_MAX_BYTES", 1 << 30)
     monkeypatch.setattr(layout, "new_pack", lambda key: bytes.fromhex(key) + rng.randbytes(8))
     monkeypatch.setattr(writer, "mint_key", lambda: rng.randbytes(16).hex())
@@ -53,10 +54,13 @@ def small_and_repeatable(monkeypatch):
 
 
 class Term:
-    """The database as a leader has it. One that is deposed notices that only when it commits."""
+    """The database as the leader of one term sees it. A deposed leader notices only at its next transaction."""
 
     def __init__(self, database):
-        self.database, self.read, self.limits, self.leads = database, database.read, database.limits, True
+        self.database = database
+        self.read = database.read
+        self.limits = database.limits
+        self.leads = True
 
     def transaction(self):
         if not self.leads:
@@ -77,14 +81,23 @@ async def no_pause(_objects):
 
 
 class World:
-    """A zone with one shared store, or with two copies on three disks."""
+    """A simulated zone with one shared store, or with two copies on three disks. Tests call its events at random."""
 
     def __init__(self, rng, database, directory):
-        self.rng, self.database, self.directory = rng, database, directory
+        self.rng = rng
+        self.database = database
+        self.directory = directory
         self.disks = [Disk(rng) for _ in range(rng.choice([1, 3]))]
-        self.images, self.deleted, self.tasks, self.backup = {}, [], [], {}
-        self.term, self.sweeping, self.repairing, self.is_accounted = Term(database), None, None, False
-        self.is_damaged, self.level = False, rng.choice([5, 6])
+        self.images = {}
+        self.deleted = []
+        self.tasks = []
+        self.backup = {}
+        self.term = Term(database)
+        self.sweeping = None
+        self.repairing = None
+        self.is_accounted = False
+        self.is_damaged = False
+        self.level = rng.choice([5, 6])
         self.gateways = [self.pack_store() for _ in range(2)]
         self.set_rows({})
 
@@ -107,15 +120,19 @@ class World:
         self.start(self._upload())
 
     async def _upload(self, data=None, server=None):
-        """Builds on images of any server, and trusts their packs. Some uploads report their packs, as those at
-        gateways of release 0.2.0 don't."""
-        rng, key = self.rng, self.rng.randbytes(16).hex()
+        """Upload `data`, or a random edit of an earlier image, and reuse the packs of any server's images.
+
+        Some uploads don't report their packs, as at gateways of release 0.2.0.
+        """
+        rng = self.rng
+        key = self.rng.randbytes(16).hex()
         parents = list(self.images)[-2:] + self.deleted[-1:]
         if data is None:
             data = bytearray(self.images[parents[0]] if self.images else rng.randbytes(150_000))
             for _ in range(2):
-                at, new = rng.randrange(len(data) + 1), rng.choice([rng.randbytes(9000), bytes(70_000), data[:30_000]])
-                data[at : at + rng.choice([0, len(new)])] = new
+                offset = rng.randrange(len(data) + 1)
+                new = rng.choice([rng.randbytes(9000), bytes(70_000), data[:30_000]])
+                data[offset : offset + rng.choice([0, len(new)])] = new
             data = bytes(data[:200_000])
         description = layout.Description(key, "fra", "s", server=server or rng.choice("abc"))
         family = family_of(description)
@@ -134,13 +151,13 @@ class World:
 
         options = writer.Options(0, None, Trust(self.database.read, "s", 1, 0, 1), rng.choice([None, note_checkpoint]))
         body = pieces(data, pause=rng.choice([0, 60]))
-        done = await writer.write(rng.choice(self.gateways), self.directory, description, parents, body, options)
+        written = await writer.write(rng.choice(self.gateways), self.directory, description, parents, body, options)
         with self.database.transaction() as txn:
             if txn.delete("uploads", key.encode()):
-                manifests.note_written(txn, "s", key, done.size, done.stored_bytes)
+                manifests.note_written(txn, "s", key, written.size, written.stored_bytes)
                 if rng.random() < 0.7:
-                    manifests.index(txn, key, family, done.uploads)
-                owners.record(txn, key, [{"key": key, "sha512": done.sha512}])
+                    manifests.index(txn, key, family, written.uploads)
+                owners.record(txn, key, [{"key": key, "sha512": written.sha512}])
                 self.images[key] = data
 
     def download(self):
@@ -155,6 +172,7 @@ class World:
             assert key not in self.images or self.is_damaged
 
     def discard(self, key):
+        """Delete the image or the upload with this key."""
         self.images.pop(key, None)
         self.deleted += [] if key in self.deleted else [key]
         with self.database.transaction() as txn:
@@ -163,27 +181,29 @@ class World:
             manifests.delete(txn, "s", key)
 
     def delete(self):
+        """Delete a random image, and start garbage collection."""
         if self.images:
             self.discard(self.rng.choice(list(self.images)))
         self.sweep()
 
     def end_leases(self):
-        """Also of uploads that go on writing."""
+        """End the leases of all uploads, even of those that are still writing."""
         for key, _ in list(self.database.read().scan("uploads")):
             self.discard(key.decode())
 
     def sweep(self, is_full=False):
+        """Start garbage collection, unless it is running."""
         if self.sweeping is None or self.sweeping.done():
             self.sweeping = self.start(self._sweep(self.term, is_full))
 
     def full_pass(self):
         self.sweep(is_full=True)
 
-    def kept(self, term):
+    def maintained_store(self, term):
         return MaintainedStore(term, self.rng.choice(self.gateways), self.directory, "fra", "s")
 
     async def _sweep(self, term, is_full):
-        sweep = Sweep(store := self.kept(term))
+        sweep = Sweep(store := self.maintained_store(term))
         full_pass = FullPass(store, sweep, no_pause, doubts_listing=True)
         try:
             while await sweep.remove_deleted():
@@ -197,9 +217,10 @@ class World:
         return sweep.problem
 
     def damage(self):
-        """Bits flip in some copies of a pack, mostly in chunks."""
+        """Flip bits in some copies of a random pack, mostly in its chunks."""
         if names := sorted({name for disk in self.disks for name in disk.objects if name.endswith(".pack")}):
-            name, self.is_damaged = self.rng.choice(names), True
+            name = self.rng.choice(names)
+            self.is_damaged = True
             parts = self.rng.choice([[self.rng.random() for _ in range(self.rng.randint(1, 4))]] * 4 + [[1]])
             for disk in self.rng.sample(self.disks, self.rng.randint(1, len(self.disks))):
                 if data := disk.objects.get(name):
@@ -215,14 +236,14 @@ class World:
                 for gateway in self.gateways:
                     while gateway.suspects:
                         manifests.DAMAGED.add(txn, "s", gateway.suspects.pop())
-            await (repair := Repair(self.kept(term))).run()
+            await (repair := Repair(self.maintained_store(term))).run()
             while repair.is_stale:
                 await repair.run()
         except (DataUnavailable, NotFound):
             assert not term.leads or self.tasks
 
     async def recover(self):
-        """The scrub reads all copies. Each image that is withheld comes again, as from another zone."""
+        """Scrub all copies and repair them. Upload each image that stays corrupt again, as if from another zone."""
         for disk in self.disks:
             for name, data in list(disk.objects.items()):
                 if not await Copy(disk, name, len(data)).is_intact():
@@ -239,23 +260,30 @@ class World:
         await self._repair(self.term)
 
     def change_leader(self):
-        self.term.leads, self.term, self.sweeping, self.repairing = False, Term(self.database), None, None
+        self.term.leads = False
+        self.term = Term(self.database)
+        self.sweeping = None
+        self.repairing = None
         self.sweep()
 
     def kill(self):
+        """Cancel a random running task."""
         if running := [task for task in self.tasks if not task.done()]:
             self.rng.choice(running).cancel()
 
     def catch_up(self):
+        """Let the disks apply their delayed changes, and list all objects."""
         for disk in self.disks:
             disk.unlisted.clear()
             while disk.late:
                 disk.set(*disk.late.pop())
 
     def back_up(self):
+        """Save a copy of the database, which `lose_power` may restore."""
         self.backup = {table: list(self.database.read().scan(table)) for table in TABLES}
 
     def set_rows(self, rows):
+        """Replace the content of the database with `rows`, which are given by table."""
         with self.database.transaction() as txn:
             for table in TABLES:
                 for key, _ in list(txn.scan(table)):
@@ -265,12 +293,17 @@ class World:
             txn.put_row("meta", level._ROW, self.level)
 
     async def ended(self):
+        """Wait until all tasks have ended."""
         while self.tasks:
             with suppress(asyncio.CancelledError):
                 await self.tasks.pop()
 
     async def lose_power(self):
-        """The database comes back as it was, as an older copy, or empty; the registry then names the owners."""
+        """Cancel all tasks, undo the disks' unsynced changes, and restart.
+
+        The database is then intact, an older copy, or empty. In the last two cases, the owners of the data are recorded
+        again, as the registry would report them.
+        """
         for task in self.tasks:
             task.cancel()
         await self.ended()
@@ -278,7 +311,8 @@ class World:
         for disk in self.disks:
             for undo in disk.unsynced:
                 disk.set(*undo)
-        self.gateways, self.is_accounted = [self.pack_store() for _ in range(2)], False
+        self.gateways = [self.pack_store() for _ in range(2)]
+        self.is_accounted = False
         if self.rng.random() < 0.6:
             self.set_rows(self.rng.choice([{}, self.backup]))
             with self.database.transaction() as txn:
@@ -288,6 +322,7 @@ class World:
         self.sweep()
 
     async def settle(self, is_full=True):
+        """Finish all tasks and delayed changes, drop uploads and checkpoints, and collect the garbage."""
         await self.ended()
         self.catch_up()
         self.end_leases()
@@ -300,7 +335,7 @@ class World:
             assert await self._sweep(self.term, is_full) is None
 
     async def check(self):
-        """Also without any one of three disks, and with the indexes that a gateway remembers."""
+        """Assert that all images are intact, even without one of three disks, or with a gateway's cached indexes."""
         disks = self.rng.sample(self.disks, min(2, len(self.disks)))
         for key, data in self.images.items():
             assert await read(self.pack_store(disks), key) == data
@@ -309,6 +344,6 @@ class World:
 
 
 def mixed_data():
-    """Image data with a random part, zeros, and a part that compresses and repeats."""
+    """Return image data with a random part, zeros, and a part that compresses and repeats."""
     rng = random.Random(5)
     return rng.randbytes(70_000) + bytes(200_000) + rng.randbytes(30_000).hex().encode() * 2

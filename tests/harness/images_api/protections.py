@@ -8,7 +8,10 @@ from zonegw.access.property_protection import OPERATIONS
 
 
 def rules(**roles: list[str]) -> str:
-    """Protections: `roles` may do something with x_secret, all may do all with the properties that are not hidden."""
+    """Return property protections as TOML. `roles` lists, by operation, the roles that are allowed on `x_secret`.
+
+    Its other operations, and `x_billing*`, are for administrators. All other properties are unprotected.
+    """
     secret = {operation: roles.get(operation, ["admin"]) for operation in OPERATIONS}
     billing, free = ({operation: [role] for operation in OPERATIONS} for role in ("admin", "@"))
     text = ""

@@ -23,11 +23,11 @@ NAMED = {"member": "other", "tag": "old", "store": "fra"}
 
 
 def routes_of_images(zone: Zone) -> list[str]:
-    """METHOD PATTERN of every route that names an image."""
+    """Return "METHOD PATTERN" for every route that names an image."""
     app = zone.gateway.listeners.runners[0].app
-    found = []
+    routes = []
     for route in app.router.routes():
         pattern = route.resource.canonical if route.resource else ""
         if ("{id}" in pattern or "{image}" in pattern) and not pattern.startswith("/v2/tasks"):
-            found.append(f"{route.method} {pattern}")
-    return found
+            routes.append(f"{route.method} {pattern}")
+    return routes

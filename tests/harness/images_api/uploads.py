@@ -18,17 +18,23 @@ async def stream(data):
 
 
 async def send(zone, image, data, *, chunked=True, verb="file", headers=None):
-    """Status and text. Nova sends chunks; `requests` sends the length of what is left of a file."""
+    """Upload data, and return the status code and the response's text.
+
+    With `chunked`, the request has no length, like Nova's. Otherwise it has a Content-Length, as `requests` sends for a
+    file.
+    """
     options = {"data": stream(data) if chunked else data, "headers": OCTETS | (headers or {})}
-    async with zone.ask("PUT", f"{image['self']}/{verb}", **options) as answer:
-        return answer.status, await answer.text()
+    async with zone.ask("PUT", f"{image['self']}/{verb}", **options) as response:
+        return response.status, await response.text()
 
 
 async def put(zone: Zone, image: dict[str, Any], data: Any, **headers: str) -> tuple[int, str, Any]:
-    async with zone.ask("PUT", f"{image['self']}/file", data=data, headers=OCTETS | headers) as answer:
-        return answer.status, await answer.text(), answer.headers
+    """Upload data with these headers, and return the status code, text and headers of the response."""
+    async with zone.ask("PUT", f"{image['self']}/file", data=data, headers=OCTETS | headers) as response:
+        return response.status, await response.text(), response.headers
 
 
 async def put_in_store(zone: Zone, image: dict[str, Any], data: bytes, store: str) -> int:
+    """Upload data to the named Glance store, and return the status code."""
     headers = OCTETS | {"X-Image-Meta-Store": store}
     return await zone.status("PUT", f"{image['self']}/file", data=data, headers=headers)

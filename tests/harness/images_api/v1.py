@@ -24,7 +24,7 @@ async def zone(tmp_path: Path) -> AsyncIterator[Zone]:
 
 
 def meta(**attributes: Any) -> dict[str, str]:
-    """Headers; a name in capitals is a property."""
+    """Return the `x-image-meta-*` headers for these attributes. An upper-case name is a property."""
     return {
         f"x-image-meta-{'property-' if name.isupper() else ''}{name.lower()}": str(value)
         for name, value in attributes.items()
@@ -33,24 +33,25 @@ def meta(**attributes: Any) -> dict[str, str]:
 
 async def create(zone: Zone, data: bytes | None = None, *, user: str = "alice", **attributes: Any) -> dict[str, Any]:
     headers = meta(**attributes) | (OCTETS | RAW if data is not None else {})
-    async with zone.ask("POST", "/v1/images", user=user, headers=headers, data=data) as answer:
-        assert answer.status == 201, await answer.text()
-        image: dict[str, Any] = (await answer.json())["image"]
-        assert answer.headers["Location"] == f"/v1/images/{image['id']}"
-        assert answer.headers.get("ETag") == image["checksum"]
+    async with zone.ask("POST", "/v1/images", user=user, headers=headers, data=data) as response:
+        assert response.status == 201, await response.text()
+        image: dict[str, Any] = (await response.json())["image"]
+        assert response.headers["Location"] == f"/v1/images/{image['id']}"
+        assert response.headers.get("ETag") == image["checksum"]
         return image
 
 
 async def head(zone: Zone, number: int, *, user: str = "alice") -> dict[str, str]:
-    """The metadata headers, without their prefix."""
-    async with zone.ask("HEAD", f"/v1/images/{number}", user=user) as answer:
-        assert answer.status == 200
+    """Send HEAD for an image, and return its metadata headers without their prefix."""
+    async with zone.ask("HEAD", f"/v1/images/{number}", user=user) as response:
+        assert response.status == 200
         prefix = "x-image-meta-"
-        found = {name.lower(): value for name, value in answer.headers.items()}
-        return {name.removeprefix(prefix): value for name, value in found.items() if name.startswith(prefix)}
+        headers = {name.lower(): value for name, value in response.headers.items()}
+        return {name.removeprefix(prefix): value for name, value in headers.items() if name.startswith(prefix)}
 
 
 async def put(zone: Zone, number: int, *, user: str = "alice", **options: Any) -> int:
+    """Send PUT for an image, and return the status code."""
     return await zone.status("PUT", f"/v1/images/{number}", user=user, **options)
 
 

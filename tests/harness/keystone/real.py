@@ -17,8 +17,7 @@ KEYSTONE_MARKS = [pytest.mark.needs("openstack"), pytest.mark.timeout(600)]
 
 @contextlib.asynccontextmanager
 async def zone_with(users: Keystone, directory: Path, *lines: str) -> AsyncIterator[Zone]:
-    """A gateway that accepts static tokens and those of this Keystone; `lines` are further settings of
-    [auth.keystone]."""
+    """Run a gateway that accepts static tokens and those of this Keystone. `lines` are added to [auth.keystone]."""
     text = "\n".join([
         "[auth.keystone]", f"url = {literal(users.auth_url)}", 'user = "zonegw"', 'project = "service"',
         f"password_file = {literal(str(users.password_file))}", "wait_max_s = 60", *lines,

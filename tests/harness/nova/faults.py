@@ -15,9 +15,14 @@ from ops.cloud import machine
 
 @contextlib.contextmanager
 def halted(user, line, *texts):
-    """The command stops before a request with each text in turn. `next` waits for that. At the end it must succeed."""
+    """Run `zonegw server LINE`, and pause it before a request that contains each of `texts`, in order.
+
+    Yields an iterator: `next` resumes the command and waits for its next pause. After the block the command must
+    succeed, and its output is appended to the list that `next` returned.
+    """
     words = user.operator.server_command(f"{line} --project {user.project}")[3:]
-    env, printed = machine.variables() | user.variables() | {"STOP_AT": "\n".join(texts)}, []
+    env = machine.variables() | user.variables() | {"STOP_AT": "\n".join(texts)}
+    printed = []
 
     def stops():
         for _ in texts:
@@ -37,7 +42,7 @@ def halted(user, line, *texts):
 
 
 class Balancer(socketserver.BaseRequestHandler):
-    """Responds with 503 to the first upload of a volume, of which the gateway sees nothing."""
+    """A TCP proxy to a gateway. Once armed, it responds with 503 to the first PUT, which the gateway never sees."""
 
     def handle(self):
         with contextlib.suppress(OSError), socket.create_connection(self.server.gateway) as gateway:
@@ -52,6 +57,7 @@ class Balancer(socketserver.BaseRequestHandler):
             gateway.shutdown(socket.SHUT_RDWR)
 
     def respond(self, gateway):
+        """Forward the gateway's responses to the client."""
         with contextlib.suppress(OSError):
             while received := gateway.recv(1 << 20):
                 self.request.sendall(received)

@@ -1,4 +1,4 @@
-"""Runs `zonegw` one log line at a time, and refuses one kind of its requests for good.
+"""Runs `zonegw` one log line at a time, and can permanently refuse one kind of its requests.
 
     python -m tests.harness.nova.stepped ARGUMENT...
 
@@ -26,6 +26,8 @@ _ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{32}")
 
 
 class Stepper(logging.Handler):
+    """Announces each log line on standard error, and waits for a line on standard input."""
+
     phase = "start"
 
     def emit(self, record):
@@ -37,6 +39,10 @@ class Stepper(logging.Handler):
 
 
 def kind_of(request, own):
+    """Return a request's kind: its method, its path without IDs, and its action or its number of tags.
+
+    `own` maps the IDs that must stay distinguishable to their replacements.
+    """
     path = _ID.sub(lambda found: own.get(found[0], "ID"), urlsplit(request.url).path)
     body = json.loads(request.body or "{}")
     if path.endswith("/tags"):
@@ -53,6 +59,7 @@ def refusal_of(request):
 
 
 def refuse_from(file, stepper):
+    """Patch `requests` to refuse the kind of request that the JSON file selects; see the module's docstring."""
     send = requests.Session.send
 
     def send_or_refuse(self, request, **options):

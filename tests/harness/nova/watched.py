@@ -1,13 +1,18 @@
-"""Runs `zonegw`, and counts its requests and memory, or kills it at a request that changes something.
+"""Runs `zonegw`, and measures its requests and memory, or kills it at a request that changes something.
 
     python -m tests.harness.nova.watched POINT ARGUMENT...
 
-Each such request has three points: before it, while the service works on it, and after its answer. Point 0 never comes.
-With POINT:FILE, only the requests count that no earlier run has noted in FILE, so repetitions reach each in turn.
-A backup begins anew each time: with a FILE that ends with .shapes, requests are equal if they differ only in values,
-follow equally many uploads, and have the same number among their like.
-With a FILE that ends with .steps, requests are equal if they differ only in the IDs in their paths, or in values.
-The process stops itself before a request with each line of STOP_AT in turn.
+Each such request has three kill points: before it, while the service works on it, and after its response. The points
+are numbered from 1; with POINT 0, the command is not killed.
+
+With POINT:FILE, a request counts only if no equal request is recorded in FILE, so repeated runs reach each request in
+turn. The suffix of FILE can relax what is equal:
+
+- .steps: requests are equal if they differ only in IDs or in the values of their bodies.
+- .shapes: likewise, but they must also follow the same number of uploads, and have the same rank among similar
+  requests. This is for backups, which start again from the beginning in each run.
+
+The process sends itself SIGSTOP before a request that contains each line of STOP_AT, in order.
 """
 
 import http.client
@@ -31,24 +36,33 @@ from zonegw.servers.backup import temporaries
 
 _UPLOAD = "os-volume_upload_image"
 _point, _, _file = sys.argv[1].partition(":")
-_send, _is_known = requests.Session.send, [False]
-_stops, _uploads, _shapes = os.environ.get("STOP_AT", "").splitlines(), [], Counter()
-_kill_at, _writes, _requests = int(_point), count(), Counter()
-_request, _getresponse = http.client.HTTPConnection.putrequest, http.client.HTTPConnection.getresponse
+_send = requests.Session.send
+_is_known = [False]
+_stops = os.environ.get("STOP_AT", "").splitlines()
+_uploads = []
+_shapes = Counter()
+_kill_at = int(_point)
+_writes = count()
+_requests = Counter()
+_request = http.client.HTTPConnection.putrequest
+_getresponse = http.client.HTTPConnection.getresponse
 
 
-def _reach(point):
+def _kill_if_at(point):
     if point == _kill_at:
         os.kill(os.getpid(), signal.SIGKILL)
 
 
 def _is_write(method, url):
-    """Each run has its own tokens and lease, and any kill leaves them behind."""
+    """Return whether a request has kill points. Tokens and leases have none: each run creates its own."""
     return method != "GET" and "/auth/tokens" not in url and "/restore-leases/" not in url
 
 
 def _shape(line, noted):
-    """Cinder finishes the last upload of a killed run, so the deletes that follow it are those of the next run."""
+    """Return the form in which a .shapes file records a request.
+
+    Cinder finishes the last upload of a killed run, so the deletes that follow it are those of the next run.
+    """
     _uploads.extend(re.findall(_UPLOAD, line))
     stage = len({known for known in noted if _UPLOAD in known}) if line.startswith("DELETE") else 0
     _shapes[shape := f"{stage} {len(_uploads)} " + re.sub(r'[0-9a-f-]{36}|(?<=": ).*', "", line)] += 1
@@ -56,6 +70,7 @@ def _shape(line, noted):
 
 
 def _step(line):
+    """Return the form in which a .steps file records a request."""
     if "/tags " in line:
         return line
     return re.sub(r'[0-9a-f-]{36}|(?<=": ).*', "", line)
@@ -80,18 +95,19 @@ def send(self, request, **options):
 def putrequest(self, method, url, *more, **options):
     _requests[method] += 1
     self.point = -3 if not _is_write(method, url) or _is_known[0] else 3 * next(_writes)
-    _reach(self.point + 1)
+    _kill_if_at(self.point + 1)
     return _request(self, method, url, *more, **options)
 
 
 def getresponse(self):
-    _reach(self.point + 2)
-    answer = _getresponse(self)
-    _reach(self.point + 3 or -1)
-    return answer
+    _kill_if_at(self.point + 2)
+    response = _getresponse(self)
+    _kill_if_at(self.point + 3 or -1)
+    return response
 
 
-http.client.HTTPConnection.putrequest, http.client.HTTPConnection.getresponse = putrequest, getresponse
+http.client.HTTPConnection.putrequest = putrequest
+http.client.HTTPConnection.getresponse = getresponse
 requests.Session.send = send
 if _stops:
     temporaries.RENEW_EVERY_S = 0

@@ -22,7 +22,7 @@ VALUES = b"value:"
 
 
 def digest(view: View) -> str:
-    """Of the values alone, from a scan: a row that is changed on the side shows at once."""
+    """Hash the values in the state by scanning them, so that a row changed outside apply alters the digest at once."""
     hashed = blake2b(digest_size=16)
     for key, value in view.scan(VALUES, VALUES + b"\xff"):
         hashed.update(key + b"=" + value + b";")
@@ -30,23 +30,24 @@ def digest(view: View) -> str:
 
 
 def checks(**changes: Any) -> StateChecks:
-    made = StateChecks(version=1, digest=digest, begin_pass=Pass, checked_rows=unchecked_rows)
-    return replace(made, **changes)
+    """Return the `StateChecks` that use `digest`. `changes` replace their fields."""
+    defaults = StateChecks(version=1, digest=digest, begin_pass=Pass, checked_rows=unchecked_rows)
+    return replace(defaults, **changes)
 
 
 def compared_often(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The harness's voters get the digest above, and compare every few seconds of their clock."""
-    genuine = RaftNode.__init__
+    """Make simulated voters use `digest`, and compare their states every PERIOD_S of the simulated clock."""
+    original_init = RaftNode.__init__
 
     def init(self: RaftNode, *arguments: Any, **options: Any) -> None:
-        genuine(self, *arguments, **{"checks": checks(), **options})
+        original_init(self, *arguments, **{"checks": checks(), **options})
 
     monkeypatch.setattr(RaftNode, "__init__", init)
     monkeypatch.setattr(voters, "TIMING", replace(TIMING, digest_period_s=PERIOD_S))
 
 
 def with_values(make_cluster: MakeCluster, names: str = "ABC", count: int = 6) -> Cluster:
-    """A leads; all have applied the same values and none has compared them yet."""
+    """Return a cluster led by A, whose voters have applied the same values, but have not compared digests yet."""
     cluster = led(make_cluster, names, limits=LIMITS)
     acknowledged = write(cluster, "A", [f"value{number}" for number in range(count)])
     cluster.pump(rounds=count, step=0.01)
@@ -56,7 +57,7 @@ def with_values(make_cluster: MakeCluster, names: str = "ABC", count: int = 6) -
 
 
 def corrupt_row(cluster: Cluster, *names: str, value: bytes = b"rotten") -> None:
-    """One row of these voters changes without apply knowing of it."""
+    """Overwrite the first value in the state of these voters, bypassing apply."""
     for name in names:
         node = cluster.nodes[name]
         key, _ = next(node.store.view().scan(VALUES, VALUES + b"\xff"))
@@ -65,6 +66,6 @@ def corrupt_row(cluster: Cluster, *names: str, value: bytes = b"rotten") -> None
 
 
 def pass_digest_period(cluster: Cluster, *, times: int = 1) -> None:
-    """The clock passes one comparison and whatever follows from it."""
+    """Run the cluster long enough for `times` comparisons of digests and their consequences."""
     rounds = int(PERIOD_S / A_HEARTBEAT_LATER) + 6
     cluster.pump(rounds=rounds * times, step=A_HEARTBEAT_LATER)

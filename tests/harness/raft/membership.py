@@ -13,10 +13,10 @@ from tests.harness.raft.voters import LONG_AFTER, Cluster, led
 
 
 class GrowingCluster(Cluster):
-    """Peers are added and removed while the others run."""
+    """A simulated cluster in which peers can be added and removed while the others run."""
 
     def add(self, name: str, incarnation: int = 1, *, near: str = "") -> None:
-        """Start a new peer on an empty disk, as `raftreg join` makes it; `near`: it reaches this one only."""
+        """Start a new peer on an empty disk, as after `raftreg join`. With `near`, connect it to that peer only."""
         initialise(
             self.directory / name, cluster_id="test", peer=name, peers=self.names, joined=True, incarnation=incarnation
         )
@@ -27,7 +27,7 @@ class GrowingCluster(Cluster):
             self.heal(name)
 
     def change(self, leader: str, make: Callable[[Membership], Membership]) -> list[str | None]:
-        """Ask a leader for a change; the outcome lands in the list."""
+        """Ask a leader for a membership change. Return a list that will receive the outcome: None for success."""
         outcomes: list[str | None] = []
         self.nodes[leader].membership_changes.request(make(self.nodes[leader].members.effect), outcomes.append)
         return outcomes
@@ -39,7 +39,7 @@ class GrowingCluster(Cluster):
         return "".join(sorted(name for name, node in self.nodes.items() if node.is_leader))
 
     def stand(self, name: str, among: str) -> None:
-        """Let `name` alone ask for votes, by way of the pre-vote, as far as the rules let it."""
+        """Let only `name` stand for election, with a pre-vote, while the peers `among` exchange frames."""
         self.clock.now += LONG_AFTER
         for _ in range(3):
             for node in self.nodes.values():
@@ -50,6 +50,7 @@ class GrowingCluster(Cluster):
 
 
 def learner(name: str) -> Callable[[Membership], Membership]:
+    """Return the membership change that adds `name` as a learner."""
     return lambda members: members.with_member(name, new_learner(members, name))
 
 
@@ -58,6 +59,7 @@ def new_learner(members: Membership, name: str) -> Member:
 
 
 def without(name: str) -> Callable[[Membership], Membership]:
+    """Return the membership change that removes `name`."""
     return lambda members: members.without(name)
 
 
@@ -70,6 +72,7 @@ def make_growing(make_cluster: Any) -> MakeGrowing:
 
 
 def complete_change(cluster: GrowingCluster, leader: str, make: Callable[[Membership], Membership]) -> None:
+    """Request a membership change, let the cluster settle, and assert that the change succeeded."""
     outcomes = cluster.change(leader, make)
     cluster.settle()
     assert outcomes == [None]

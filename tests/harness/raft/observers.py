@@ -13,8 +13,10 @@ A_TRICKLE = replace(LONG_LOG, observers_bytes_per_s_max=100)
 
 
 def observed(make_cluster: MakeCluster, observers: str = "O", **options: Any) -> Cluster:
+    """Return a cluster with a leader and these observers."""
     return led(make_cluster, observers=observers, **options)
 
 
 def run(cluster: Cluster, *, rounds: int = 40) -> None:
+    """Run the cluster for `rounds` heartbeats."""
     cluster.pump(rounds=rounds, step=A_HEARTBEAT_LATER)

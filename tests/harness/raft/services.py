@@ -1,6 +1,7 @@
-"""What the API asks of a simulated voter: the product's proposer, reads and leadership, run after every tick as the
-peer runs them. Requests are tasks of the test's event loop, which knows nothing of the virtual clock: after moving
-that on, `settle_tasks` lets every task go as far as it can.
+"""Runs the product's proposer, reads and leadership on a simulated voter, after every tick, as a peer does.
+
+Requests are tasks of the test's event loop, which does not follow the simulated clock. After advancing that clock, call
+`settle_tasks` to let every task run as far as it can.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _STEP_S = 0.05
 
 
 class Services:
-    """The services of one voter; its entries are values of the list machine."""
+    """The proposer, reads and leadership of one simulated voter, whose state machine is a list of values."""
 
     def __init__(self, cluster: Cluster, name: str, limits: Limits = SMALL_SNAPSHOTS) -> None:
         self.node = cluster.nodes[name]
@@ -54,23 +55,24 @@ class Services:
 
 
 def apply_commands(view: View, index: int, payload: bytes | None) -> Any:
+    """Append a proposer's entry to the list of values, and return a result for each of its commands."""
     apply_value(view, index, payload)
     commands = msgpack.unpackb(payload)[2] if payload else []
     return [{"ok": command["value"]} for command in commands]
 
 
 def entries(cluster: Cluster, name: str) -> list[bytes]:
-    """The entries that a voter has applied."""
+    """Return the entries that a voter has applied."""
     return [bytes(value) for _, value in cluster.nodes[name].store.view().scan(b"value:", b"value:\xff")]
 
 
 def written(cluster: Cluster, name: str) -> list[str]:
-    """The values of the commands that a voter has applied, entry by entry."""
+    """Return the values of the commands that a voter has applied, in order."""
     return [command["value"] for entry in entries(cluster, name) for command in msgpack.unpackb(entry)[2]]
 
 
 class Request:
-    """One call, driven by hand."""
+    """A call that runs as a task, and whose progress the test inspects."""
 
     def __init__(self, call: Awaitable[Any]) -> None:
         self.task = asyncio.ensure_future(call)
@@ -84,7 +86,7 @@ class Request:
         return not self.task.done()
 
     async def outcome(self) -> Any:
-        """Its result or its error; it must have one by now."""
+        """Return the call's result or its exception. The call must be able to finish without further ticks."""
         await settle_tasks()
         assert self.task.done()
         error = self.task.exception()
@@ -98,7 +100,7 @@ async def settle_tasks() -> None:
 
 
 async def pass_time(cluster: Cluster, seconds: float, among: str | None = None) -> None:
-    """Let time pass in small steps: the voters exchange everything and the tasks run."""
+    """Advance the clock in small steps. In each step the voters exchange their frames, and the tasks run."""
     for _ in range(round(seconds / _STEP_S)):
         cluster.pump(among, rounds=1, step=_STEP_S)
         await settle_tasks()

@@ -6,11 +6,15 @@ from tests.harness.raft.voters import A_HEARTBEAT_LATER, Cluster, write
 
 
 def lost(acknowledged: list[str], survivors: list[str]) -> list[str]:
+    """Return the acknowledged values that are missing from `survivors`."""
     return [value for value in acknowledged if value not in survivors]
 
 
 def diverged_then_behind_a_snapshot(cluster: Cluster, tail: int) -> list[str]:
-    """A holds an uncommitted tail whose clients wait; B led on with C, and trimmed the log that A would need."""
+    """Leave A with `tail` uncommitted entries, while B leads C and compacts the log that A would need.
+
+    Return the list that receives the acknowledgements of A's entries.
+    """
     cluster.elect("A")
     cluster.settle()
     cluster.isolate("A")
@@ -25,7 +29,7 @@ def diverged_then_behind_a_snapshot(cluster: Cluster, tail: int) -> list[str]:
 
 
 def served_by_b(cluster: Cluster) -> list[str]:
-    """A lags and is connected with B alone, which takes three writes meanwhile. Those that are acknowledged."""
+    """Connect the lagging A to B alone, and propose three writes at B meanwhile. Return the acknowledged values."""
     cluster.isolate("C")
     cluster.connect("A", "B")
     acknowledged: list[str] = []
@@ -38,7 +42,7 @@ def served_by_b(cluster: Cluster) -> list[str]:
 
 
 def one_round(cluster: Cluster, leader: str, *, to: str, frames: int | None = None) -> None:
-    """The leader and everybody else exchange what waits; of its frames to one voter only some."""
+    """Run one heartbeat, in which the leader exchanges frames with all voters. The voter `to` gets at most `frames`."""
     cluster.tick(leader, after=A_HEARTBEAT_LATER)
     for peer in cluster.names:
         if peer not in (leader, to):

@@ -25,7 +25,7 @@ WAIT_S = 60.0
 
 
 def apply_commands(view: View, index: int, payload: bytes | None) -> list[dict[str, Any]]:
-    """The harness's list machine behind the proposer's entry format."""
+    """Append a proposer's entry to the list of values, and return the index and value of each of its commands."""
     apply_value(view, index, payload)
     commands = msgpack.unpackb(payload)[2] if payload else []
     return [{"ok": {"index": index, "value": command["value"]}} for command in commands]
@@ -37,7 +37,8 @@ class Group:
     def __init__(
         self, base: Path, names: str, limits: Limits | None = None, cluster_id: str = "group", observers: str = ""
     ) -> None:
-        self.base, self.observers = base, observers
+        self.base = base
+        self.observers = observers
         self.authority: Authority = certificates.create_authority(cluster_id)
         self.addresses = {name: f"127.0.0.1:{port}" for name, port in zip(names, free_ports(len(names)), strict=True)}
         self.running: dict[str, Peer] = {}
@@ -84,7 +85,7 @@ class Group:
 
 
 async def until(condition: Callable[[], bool]) -> None:
-    """Wait for something that the peers do by themselves; bounded."""
+    """Wait until `condition` holds. Raises TimeoutError after WAIT_S."""
     async with asyncio.timeout(WAIT_S):
         while not condition():  # noqa: ASYNC110 - what the peers do sets no event of ours
             await asyncio.sleep(0.005)
@@ -92,14 +93,15 @@ async def until(condition: Callable[[], bool]) -> None:
 
 @contextlib.asynccontextmanager
 async def group(base: Path, names: str, **options: Any) -> AsyncIterator[Group]:
-    made = Group(base, names, **options)
+    """Run a cluster with one voter for each character of `names`. `options` go to `Group`."""
+    cluster = Group(base, names, **options)
     try:
-        for name in made.configs:
-            await made.start(name)
-        yield made
+        for name in cluster.configs:
+            await cluster.start(name)
+        yield cluster
     finally:
-        for name in list(made.running):
-            await made.stop(name)
+        for name in list(cluster.running):
+            await cluster.stop(name)
 
 
 async def propose(peer: Peer, *values: str, op: str = "put") -> Any:
@@ -108,6 +110,7 @@ async def propose(peer: Peer, *values: str, op: str = "put") -> Any:
 
 
 def hello(store_id: str = "0" * 16, **changes: Any) -> dict[str, Any]:
+    """Return the first message of a Raft link. `changes` override its fields."""
     return {
         "type": "hello",
         "protocol": PROTOCOL,
@@ -127,15 +130,15 @@ def hello(store_id: str = "0" * 16, **changes: Any) -> dict[str, Any]:
 
 
 async def send_first_frame(address: str, tls: TlsFiles, message: dict[str, Any]) -> dict[str, Any] | None:
-    """What a voter answers to the first frame of a link, or None when it just ends it."""
+    """Open a link to a voter and send `message`. Return the response, or None if the voter closes the link."""
     host, _, port = address.rpartition(":")
     reader, writer = await asyncio.open_connection(host, int(port), ssl=certificates.client_context(tls))
     try:
         writer.write(encode_frame(message))
         await writer.drain()
         length = int.from_bytes(await reader.readexactly(4), "big")
-        answer: dict[str, Any] = msgpack.unpackb(await reader.readexactly(length))
-        return answer
+        response: dict[str, Any] = msgpack.unpackb(await reader.readexactly(length))
+        return response
     except (asyncio.IncompleteReadError, ConnectionError):
         return None
     finally:

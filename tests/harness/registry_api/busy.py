@@ -5,6 +5,7 @@ import contextlib
 
 @contextlib.contextmanager
 def stalled_log(peer):
+    """Keep the leader from appending proposals to its log during the block."""
     may_date = peer.proposer._may_date
     peer.proposer._may_date = lambda: False
     try:

@@ -15,14 +15,21 @@ from tests.harness.registry import Answer, Http
 
 OPENAPI = Document(openapi.document())
 DOCUMENT = OPENAPI.raw
-operations, resolved, parameters, check = OPENAPI.operations, OPENAPI.resolved, OPENAPI.parameters, OPENAPI.check
+operations = OPENAPI.operations
+resolved = OPENAPI.resolved
+parameters = OPENAPI.parameters
+check = OPENAPI.check
 
 
 class CheckedHttp:
-    """Sends requests to a peer, checks the answers against the document, and records them."""
+    """Sends requests to a peer, and checks the responses against the OpenAPI document.
+
+    `seen` collects the method, path template and status of each documented response.
+    """
 
     def __init__(self, http: Http, directory: Path) -> None:
-        self.http, self.directory = http, directory
+        self.http = http
+        self.directory = directory
         self.seen: set[tuple[str, str, str]] = set()
 
     async def __call__(
@@ -56,6 +63,7 @@ class CheckedHttp:
 
     @staticmethod
     def _template(path: str) -> str | None:
+        """Return the document's path template that matches `path`, or None."""
         for template in DOCUMENT["paths"]:
             if re.fullmatch(re.sub(r"\\\{\w+\\\}", "[^/]+", re.escape(template)), path):
                 return str(template)
@@ -63,6 +71,7 @@ class CheckedHttp:
 
 
 def check_headers(given: Mapping[str, str], response: dict[str, Any]) -> None:
+    """Assert that the headers include those that the documented response requires, and match their schemas."""
     for name, header in response.get("headers", {}).items():
         described = resolved(header)
         assert name in given or not described.get("required"), name

@@ -10,7 +10,7 @@ from raftreg.client.client import Client
 
 
 def prefer_endpoint(client: Client, url: str) -> None:
-    """The client tries this endpoint first; normally the choice is random."""
+    """Make the client try this endpoint first. Normally it chooses at random."""
     client.endpoints.preferred = next(endpoint for endpoint in client.endpoints if endpoint.url == url)
 
 
@@ -25,18 +25,19 @@ async def server(serve: object) -> AsyncIterator[str]:
 
 
 async def silent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """It accepts connections and never answers, like a peer behind a broken link."""
+    """Read from a connection and never respond, like a peer behind a broken link."""
     await reader.read()
     writer.close()
 
 
 def attempts_of(client):
-    """A list that gets the URL and the timeout of each attempt of the client."""
-    made, once = [], client.once
+    """Return a list that receives the URL and the timeout of each further attempt of the client."""
+    attempts = []
+    once = client.once
 
-    def noted(attempt, endpoint, timeout_s):
-        made.append((endpoint.url, timeout_s))
+    def record(attempt, endpoint, timeout_s):
+        attempts.append((endpoint.url, timeout_s))
         return once(attempt, endpoint, timeout_s)
 
-    client.once = noted
-    return made
+    client.once = record
+    return attempts

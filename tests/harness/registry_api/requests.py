@@ -10,6 +10,7 @@ from tests.harness.registry import Http
 
 UUID = "0b1c2d3e-0000-4000-8000-00000000000a"
 SESSION = "5e551017-0000-4000-8000-000000000001"
+# Invalid requests: method, path, body, and the expected status, error code and part of the message.
 BAD = [
     ("POST", "images", b"", 400, "invalid", "empty"),
     ("POST", "images", b"{", 400, "bad_json", "not JSON"),
@@ -63,17 +64,20 @@ BAD = [
 
 
 def image(name: str = "cirros", **more: Any) -> dict[str, Any]:
+    """Return the body of a request that creates an image."""
     return {"attributes": {"name": name, "disk_format": "qcow2", "container_format": "bare"}, **more}
 
 
 async def create(http: Http, name: str = "cirros", **more: Any) -> dict[str, Any]:
-    answer = await http("POST", "images", image(name, **more))
-    assert answer.status == 201, answer.body
-    made: dict[str, Any] = answer.body["image"]
-    return made
+    """Create an image, and return it."""
+    response = await http("POST", "images", image(name, **more))
+    assert response.status == 201, response.body
+    created: dict[str, Any] = response.body["image"]
+    return created
 
 
 def session(gateway: str = "ams-1", zone: str = "ams") -> dict[str, Any]:
+    """Return the body of a request that opens a gateway's session."""
     return {
         "gateway": gateway, "zone": zone, "session": SESSION, "highest_sequence": 0, "acked_sequence": 0,
         "acked_hash": wire.CHAIN_START.hex(),

@@ -6,9 +6,11 @@ from zonegw.servers.model.backups import Backup
 
 
 async def listed(zone, made_in):
-    found, query = [], ""
+    """Return the backups from the zone `made_in` that the gateway lists, oldest first."""
+    backups = []
+    query = ""
     while query is not None:
         page = await zone.get(f"/zonegw/v1/backups?zone={made_in}{query}", user="root")
-        found += msgspec.convert(page["backups"], list[Backup])
+        backups += msgspec.convert(page["backups"], list[Backup])
         query = page["next"] and f"&after={page['next']}"
-    return sorted(found, key=lambda one: one.created_us)
+    return sorted(backups, key=lambda backup: backup.created_us)

@@ -25,6 +25,7 @@ def address(text, mac="fa:16:3e:00:00:01", kind="fixed"):
 
 
 def server(**fields):
+    """Return the example server as Nova's API shows it. `fields` override its fields."""
     return {
         "id": ID, "name": "web-frontend-01", "status": "ACTIVE", "tenant_id": "demo", "key_name": "deploy",
         "flavor": {"original_name": "m1.small", "vcpus": 1, "ram": 2048, "disk": 20, "ephemeral": 0},
@@ -36,20 +37,24 @@ def server(**fields):
 
 
 def typed(shown):
+    """Convert Nova's document of a server to a `Server`."""
     return msgspec.convert(shown, Server)
 
 
 def nova_server(**fields):
+    """Return the example server as a `Server`. `fields` override its fields."""
     return typed(server(**fields))
 
 
 def properties(shown, at_s=MONDAY_S):
+    """Return the image properties that describe the server `shown` in a backup made at `at_s`."""
     return properties_of(
         shown["id"], shown["name"], TextFilter().description(describe(typed(shown), "demo", {"private"})), at_s
     )
 
 
 def backup(day=0, shown=None, **fields):
+    """Return a backup of the example server, made `day` days after MONDAY_S. `fields` override its fields."""
     at_s = MONDAY_S + day * DAY_S
     return Backup(**{
         "id": f"day {day}", "server": ID, "project": "demo", "owner": "demo", "status": "active",
@@ -62,12 +67,11 @@ ROOT, DATA = Volume("root", 1, boot_index=0), Volume("data", 1)
 
 
 def night(day, volumes=(ROOT, DATA), **details):
-    """The backups of a recovery point, the root disk first. Each upload takes two hours."""
-    shown, clock = (
-        nova_server(image="", **{"os-extended-volumes:volumes_attached": []}),
-        SimpleNamespace(now_s=lambda: now_s),
-    )
-    now_s, backups = MONDAY_S + day * DAY_S, []
+    """Return the backups of one day's recovery point, the root disk first. Each upload takes two hours."""
+    shown = nova_server(image="", **{"os-extended-volumes:volumes_attached": []})
+    clock = SimpleNamespace(now_s=lambda: now_s)
+    now_s = MONDAY_S + day * DAY_S
+    backups = []
     point = NewPoint(clock, shown, "daily", describe(shown, "demo", set()), Details(volumes=list(volumes), **details))
     for volume in point.saved:
         properties = point.properties(volume) | {"instance_uuid": ID}

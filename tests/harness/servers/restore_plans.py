@@ -49,12 +49,14 @@ def flavor(name, ram=2048, disk=20, **more):
 
 
 def matched(target, details=DETAILS, hosts=1, pairs=None, **backend):
+    """Match a server's `details` against the resources of the `target` zone, as a restore does."""
     offer = Offer([flavor("m1.small", extra_specs={})], target, hosts, pairs or {}, bool, backend=Backend(**backend))
     matcher = Matcher(offer, NameMap(), [], [])
     return matcher.match_details(backup(), FLAVOR, details, None, floating=True)
 
 
 def planned(backups, **options):
+    """Return the plan for restoring the example server from `backups`, which are ordered oldest first."""
     plan = choose_point(Series("demo", ID, backups[::-1]), RestoreOptions("fra", **options), bool, Outcome(ID, "", ""))
     add_volumes(plan, dict)
     return plan

@@ -20,6 +20,7 @@ _aliases = itertools.count()
 
 @pytest.fixture
 def life(tmp_path, monkeypatch):
+    """Yield a state at the highest feature level, with live ZONES and the rule BACKUPS."""
     monkeypatch.setattr(changes, "_STEP_SERVERS", 2)
     with a_state(tmp_path) as view:
         life = Life(view)
@@ -29,11 +30,12 @@ def life(tmp_path, monkeypatch):
 
 
 def backup(life, server="web", *, to=(), properties=None, members=(), actor=None, zone="fra", **more):
-    """As Nova makes it, an hour after the last; then copied."""
+    """Advance the clock by an hour, add a backup as Nova does, and copy it to the zones `to`. Return its number."""
     life.now_us += HOUR_US
-    alias, named = f"backup {next(_aliases)}", {"image_type": "backup", "instance_uuid": server} | (properties or {})
+    alias = f"backup {next(_aliases)}"
+    all_properties = {"image_type": "backup", "instance_uuid": server} | (properties or {})
     size = more.pop("size", 1)
-    number = life.ok(create(alias, properties=named, home_zone=zone, **{"owner": "p"} | more))["number"]
+    number = life.ok(create(alias, properties=all_properties, home_zone=zone, **{"owner": "p"} | more))["number"]
     life.ok(
         update(
             number, set={"status": "active", "size": size}, add_locations=[location(alias, zone) | {"size": size}],
@@ -46,37 +48,44 @@ def backup(life, server="web", *, to=(), properties=None, members=(), actor=None
 
 
 def listed(life, **selection):
-    report, found, after = Report(life.view, life.now_us, Selection(**selection)), [], b""
+    """Return the selected servers from all pages of the report, and assert that the report's sums agree."""
+    report = Report(life.view, life.now_us, Selection(**selection))
+    servers = []
+    after = b""
     while after is not None:
         page, after = report.page(after, 2)
-        found += page
-    assert report.sums()["servers"] + sum(report.sums()["exempt"].values()) == len(found)
-    return found
+        servers += page
+    assert report.sums()["servers"] + sum(report.sums()["exempt"].values()) == len(servers)
+    return servers
 
 
 def the_server(life):
+    """Return the report on the only server."""
     (server,) = listed(life)
     return server
 
 
 def last_in(life, number):
+    """Return the zones that hold a deleted image as a last copy."""
     uuid = queries.get_image(life.view, {"number": number})["uuid"]
     return queries.deletion_status(life.view, {"number": number, "uuid": uuid}).get("last_in", [])
 
 
 def report_health(life, zone="ams", **some):
+    """Apply a zone's health report, and then the replication rules. `some` overrides the fields of NO_DOUBTS."""
     life.ok({"op": "set_doubts", "zone": zone, "doubts": NO_DOUBTS | some})
     settle(life)
 
 
 def naming(life, name, server="web"):
-    """The description for the next `backup`."""
+    """Return the properties that give the server this name in the next `backup`."""
     return {"server_name": name, "server_described": described(server, (life.now_us + HOUR_US) / 1e6)}
 
 
 def finding(life, server, result, *, zone="fra", lacks=(), reason="", **more):
-    found = {"server": server, "project": "p", "name": "shop", "result": result, "reason": reason, "lacks": [*lacks]}
-    life.ok({"op": "report_servers", "zone": zone, "findings": [found | {"time": life.now_us + 1}], **more})
+    """Apply a backup run's report about one server."""
+    fields = {"server": server, "project": "p", "name": "shop", "result": result, "reason": reason, "lacks": [*lacks]}
+    life.ok({"op": "report_servers", "zone": zone, "findings": [fields | {"time": life.now_us + 1}], **more})
 
 
 def sums(life):
@@ -88,9 +97,11 @@ def states(life):
 
 
 def with_data(life, data, **more):
+    """Add a backup that has the hash of `data`, by default with a copy in ams. Return its number."""
     digest = hashlib.sha256(data.encode()).hexdigest()
     return backup(life, os_hash_algo="sha256", os_hash_value=digest, **{"to": ["ams"]} | more)
 
 
 def restores_from(life, number):
+    """Return whether the report names this image as the copy from which the only server would be restored."""
     return the_server(life)["copy"]["uuid"] == life.image(number)["uuid"]

@@ -20,18 +20,20 @@ BATCH = 250
 
 
 def image(number: int) -> dict[str, Any]:
+    """Return the command that creates an example image."""
     attributes = {"name": f"backup of server {number}", "owner": uuid_of(f"owner {number % 50}"), "min_disk": 20}
     properties = {"base_image_ref": uuid_of(f"base {number}"), "instance_uuid": uuid_of(f"instance {number}")}
     return {"op": "create_image", "uuid": uuid_of(f"{number}"), "attributes": attributes, "properties": properties}
 
 
 def entry_of(*commands: dict[str, Any]) -> bytes:
+    """Return the payload of a log entry with these commands."""
     packed: bytes = msgpack.packb([1, 1_700_000_000_000_000, list(commands)])
     return packed
 
 
 def fill(settings: PeerConfig, images: int = IMAGES) -> None:
-    """As if this peer had been started and had applied these images; one entry more is in its log, not applied."""
+    """Write a stopped peer's state as if it had applied this many images. Its log has one more, unapplied entry."""
     store = Store(settings.data_dir, map_size_bytes=1 << 30)
     store.put_log(1, 0, b"\1")
     index = 1
@@ -48,7 +50,7 @@ def fill(settings: PeerConfig, images: int = IMAGES) -> None:
 
 
 def create_stopped_peer(directory: Path, images: int = IMAGES) -> PeerConfig:
-    """A peer that is stopped and holds these images."""
+    """Initialise a cluster of one peer that holds this many images, and return the peer's configuration."""
     peer = cluster_init.PlannedPeer("a", "127.0.0.1:9", "127.0.0.1:10")
     cluster_init.initialise(directory, cluster_init.Plan([peer]), offline=True)
     settings = config.load(directory / "a")

@@ -15,10 +15,10 @@ def s3(tmp_path_factory):
 
 @pytest.fixture
 def in_s3(s3):
-    """Returns the TOML of a store in a new bucket."""
+    """Return a coroutine function that creates a bucket, and returns the TOML of a data store in it."""
 
-    async def made(**more):
+    async def make(**more):
         await s3.ask("PUT", bucket := f"images-{mint_key()}")
         return entry("s3", s3, bucket, name="default", **more)
 
-    return made
+    return make

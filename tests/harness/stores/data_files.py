@@ -9,7 +9,7 @@ from zonegw.blobs.mounts import IDENTITY_FILE
 
 
 def files(zone: Zone) -> list[Path]:
-    """All files with data in the data store, complete and incomplete."""
+    """Return all files with data in the data store, complete and incomplete."""
     return data_files(zone.gateway.blobs.own_stores.local.directory)
 
 
@@ -18,6 +18,7 @@ def data_files(directory: Path) -> list[Path]:
 
 
 async def no_bytes(zone: Zone) -> None:
+    """Wait until the data store has no data files, and counts no used bytes."""
     await until(lambda: not files(zone) and zone.gateway.blobs.own_stores.local.used_bytes == 0, "all bytes to go")
 
 

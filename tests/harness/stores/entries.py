@@ -17,7 +17,7 @@ DEDUPLICATED = '[[stores]]\nname = "default"\ntype = "filesystem"\ndirectory = "
 
 
 def entry(kind: str, server: Swift, container: str, **more: Any) -> str:
-    """TOML of one store."""
+    """Return the `[[stores]]` entry of a Swift container or an S3 bucket. A value of None in `more` omits its key."""
     login: dict[str, Any] = {"type": kind}
     if kind == "swift":
         login |= {"auth": "v1", "auth_url": server.auth_url, "user": f"{ACCOUNT}:{USER}", "container": container}
@@ -34,6 +34,10 @@ def directory_entry(name: str = "images", directory: str = "images", more: str =
 
 
 async def check(at: Path, stores: str, status: int, top: str = "") -> str:
+    """Configure a gateway in `at` with these stores, run `zonegw config check`, and return its output and errors.
+
+    `top` is TOML for the beginning of the file, and `status` the expected exit status.
+    """
     settings(at, more=stores)
     file = at / "zonegw.toml"
     file.write_text(top + file.read_text())
@@ -41,10 +45,12 @@ async def check(at: Path, stores: str, status: int, top: str = "") -> str:
 
 
 def named_entry(name: str, *, default: bool = False) -> str:
+    """Return the `[[stores]]` entry of a filesystem store in the directory `name`, with its setting `default`."""
     return f'[[stores]]\nname = "{name}"\ntype = "filesystem"\ndirectory = "{name}"\ndefault = {str(default).lower()}\n'
 
 
 def in_files(name="default", *, deduplicate=False):
+    """Return the `[[stores]]` entry of a filesystem store in the directory `name`, with its setting `deduplicate`."""
     return (
         f'[[stores]]\nname = "{name}"\ntype = "filesystem"\ndirectory = "{name}"\n'
         f"deduplicate = {str(deduplicate).lower()}\n"

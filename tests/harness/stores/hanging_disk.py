@@ -18,9 +18,13 @@ CALLS = ("stat", "fstat", "statvfs", "open", "close", "pread", "sendfile", "writ
 
 @contextmanager
 def hanging(store: FilesystemStore, *calls: str) -> Iterator[list[str]]:
-    """These functions of `os` block for files of the store, which waits only briefly meanwhile. Yields the calls
-    that block."""
-    back, stuck, in_loop = threading.Event(), list[str](), list[str]()
+    """Make these functions of `os` block for the store's files, and shorten the store's timeouts.
+
+    Yields a list that receives the name of each blocked call. Fails if such a call is made on the event loop.
+    """
+    released = threading.Event()
+    blocked = list[str]()
+    in_loop = list[str]()
 
     def is_below(argument: object) -> bool:
         path = os.path.realpath(f"/proc/self/fd/{argument}") if isinstance(argument, int) else str(argument)
@@ -32,8 +36,8 @@ def hanging(store: FilesystemStore, *calls: str) -> Iterator[list[str]]:
                 if threading.current_thread() is threading.main_thread():
                     in_loop.append(name)
                 else:
-                    stuck.append(name)
-                    back.wait()
+                    blocked.append(name)
+                    released.wait()
             return real(*arguments, **options)
 
         return call
@@ -43,7 +47,7 @@ def hanging(store: FilesystemStore, *calls: str) -> Iterator[list[str]]:
         for name in calls:
             patch.setattr(os, name, blocking(name, getattr(os, name)))
         try:
-            yield stuck
+            yield blocked
         finally:
-            back.set()
+            released.set()
     assert not in_loop

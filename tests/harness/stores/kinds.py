@@ -35,7 +35,7 @@ NEEDS = {"rbd": "ceph", "rgw": "ceph", "seaweed": "weed", "swift": "openstack", 
 
 
 def objects_by_image(ceph, pool):
-    """The RADOS objects, each after the name of its image if it has one."""
+    """Return the pool's RADOS objects as IMAGE/OBJECT. IMAGE is the name of the RBD image, or "None"."""
     rows = json.loads(ceph.rbd("ls", "-l", "--format=json", pool))
     images = {row[part]: row["image"] for row in rows for part in ("id", "image")}
     return [f"{images.get(name.split('.')[1])}/{name}" for name in ceph.objects(pool)]
@@ -68,31 +68,33 @@ class Kind:
         return S3Config(name="s", **values)  # type: ignore[arg-type]
 
     async def everything(self) -> list[str]:
-        """Everything in the store, including what is not readable under a key."""
+        """Return the names of all objects in the store, including those that are not readable under a key."""
         if self.server is None:
             return [path.name for path in self.directory.rglob("*") if path.is_file()]
         if self.kind == "rbd":
             return objects_by_image(self.server, self.container)
         if isinstance(self.server, S3Server):
             return await self.server.names(self.container)
-        beside = f"{self.container}_segments" if self.kind == "swift" else f"{self.container}+segments"
-        return await self.server.names(self.container) + await self.server.names(beside)
+        segments = f"{self.container}_segments" if self.kind == "swift" else f"{self.container}+segments"
+        return await self.server.names(self.container) + await self.server.names(segments)
 
 
 def case(name, *more):
-    """Parameters that begin with a kind of store."""
+    """Return a `pytest.param` of a kind of store and further values, with the marks that this kind needs."""
     need = NEEDS.get(name.split()[0])
     marks = [pytest.mark.needs(need)] if need else []
     return pytest.param(name, *more, marks=[*marks, pytest.mark.release] if name in BEFORE_A_RELEASE else marks)
 
 
 def for_kinds(*kinds):
+    """Run a test only with these kinds of store."""
     return pytest.mark.parametrize("kind", [*map(case, kinds)], indirect=True)
 
 
 @pytest.fixture(params=[*map(case, ["filesystem", "rbd", *REMOTE, *DISTURBED])])
 async def kind(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Kind]:
-    name, _, how = request.param.partition(" ")
+    """Yield each kind of store. Swift and S3 are reached through a `Link`, which may be slow or throttle requests."""
+    name, _, disturbance = request.param.partition(" ")
     if name == "filesystem":
         yield Kind(name, tmp_path / "data", None, "")
         return
@@ -105,9 +107,9 @@ async def kind(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[
     if name != "swift":
         await server.ask("PUT", container)
     async with linked(server.url) as link:
-        if how == "slow":
+        if disturbance == "slow":
             link.bytes_per_s = 40 * MIB
-        elif how == "throttling":
+        elif disturbance == "throttling":
             link.throttle(498 if name == "swift" else 503)
         yield Kind(name, tmp_path, server, container, link)
 

@@ -14,7 +14,7 @@ REQUEST_LINE = re.compile(rb"([A-Z]+ /\S*) HTTP/1\.1\r\n")
 
 @dataclass
 class Answer:
-    """Sent in place of the store's: at once, or `late`, when the store has done the request."""
+    """A response that replaces the store's. It is sent at once or, if `late`, after the store has done the request."""
 
     status: int
     body: str = ""
@@ -26,13 +26,18 @@ class Answer:
 
 
 class Link:
-    """`fault` gets "METHOD /target", and returns None, an Answer, "cut", "stall", "flip" or "cut answer"."""
+    """A TCP proxy to a store, which records requests and injects faults.
+
+    `fault` gets "METHOD /target", and returns None, an Answer, "cut", "stall", "flip" or "cut answer".
+    """
 
     def __init__(self, port):
-        self.port, self.url = port, ""
+        self.port = port
+        self.url = ""
         self.bytes_per_s = None
         self.fault = lambda line: None
-        self.asked, self.headers = [], []
+        self.asked = []
+        self.headers = []
         self.tasks = set()
         self._wire = asyncio.Lock()
 
@@ -47,12 +52,12 @@ class Link:
         self.fault = fault
 
     def once(self, pattern, fault):
-        """Disturb the next request that matches. Returns a list that is empty after that."""
-        left = [fault]
-        self.fault = lambda line: left.pop() if left and re.search(pattern, line) else None
-        return left
+        """Inject `fault` into the next request that matches. Return a list that is empty once that has happened."""
+        pending = [fault]
+        self.fault = lambda line: pending.pop() if pending and re.search(pattern, line) else None
+        return pending
 
-    async def _pass(self, piece, writer):
+    async def _forward(self, piece, writer):
         if self.bytes_per_s:
             async with self._wire:
                 await asyncio.sleep(len(piece) / self.bytes_per_s)
@@ -74,31 +79,33 @@ class Link:
                 if fault == "stall":
                     await asyncio.Event().wait()
                 if fault == "flip" and not line:
-                    piece, fault = piece[:-1] + bytes([piece[-1] ^ 1]), None
+                    piece = piece[:-1] + bytes([piece[-1] ^ 1])
+                    fault = None
                 if not isinstance(fault, Answer) or fault.late:
-                    await self._pass(piece, store)
+                    await self._forward(piece, store)
                 elif line:
                     client.write(bytes(fault))
 
         async def inward():
-            while piece := await answers.read(1 << 17):
+            while piece := await responses.read(1 << 17):
                 if isinstance(fault, Answer) and not piece.startswith(b"HTTP/1.1 100"):
                     return client.write(bytes(fault))
-                await self._pass(piece, client)
+                await self._forward(piece, client)
                 if fault == "cut answer" and len(piece) > 2000:
                     break
             return None
 
-        answers, store = await asyncio.open_connection("127.0.0.1", self.port)
-        ways = [asyncio.create_task(way()) for way in (outward, inward)]
-        self.tasks.update(ways)
-        await asyncio.wait(ways, return_when=asyncio.FIRST_COMPLETED)
+        responses, store = await asyncio.open_connection("127.0.0.1", self.port)
+        directions = [asyncio.create_task(forward()) for forward in (outward, inward)]
+        self.tasks.update(directions)
+        await asyncio.wait(directions, return_when=asyncio.FIRST_COMPLETED)
         client.close()
         store.close()
 
 
 @contextlib.asynccontextmanager
 async def linked(url, tls=None):
+    """Run a `Link` to the server at `url` during the block, and yield it."""
     link = Link(urlsplit(url).port)
     server = await asyncio.start_server(link.serve, "127.0.0.1", 0, ssl=tls, backlog=1024)
     link.url = f"{'https' if tls else 'http'}://127.0.0.1:{server.sockets[0].getsockname()[1]}"

@@ -1,4 +1,4 @@
-"""Rings of a Swift with one device, made by Swift's own builder: `python make_rings.py DIRECTORY SERVER=PORT...`.
+"""Builds the rings of a Swift with one device: `python make_rings.py DIRECTORY SERVER=PORT...`.
 
 Runs in Swift's environment.
 """

@@ -27,6 +27,7 @@ def pool(ceph):
 
 @contextlib.asynccontextmanager
 async def store_in(ceph, name, **options):
+    """Open an RBD store whose pool and Ceph user are both `name`."""
     config = RbdConfig(name="s", **{"pool": name, "user": name, "ceph_conf": ceph.conf} | options)
     store = RbdStore(config, Limits(store_probe_max_s=60, store_connect_max_s=25))
     try:
@@ -36,8 +37,10 @@ async def store_in(ceph, name, **options):
 
 
 async def soon(condition):
+    """Wait until `condition` holds. It runs in a thread, so it may block."""
     await until(lambda: asyncio.to_thread(condition), 2 * WAIT_S, 0.5)
 
 
 async def written(store, data=SMALL):
+    """Write data under a new key, and return the key."""
     return (await store.write(mint_key(), pieces(data))).key

@@ -23,15 +23,17 @@ class S3Server:
         return S3Config(name="test", endpoint=self.url, bucket=bucket, **keys)
 
     async def ask(self, method: str, bucket: str, **params: str) -> str:
+        """Send a signed request for a bucket, and return the text of the response."""
         return await request_bucket(self._config(bucket), method, **params)
 
     async def names(self, bucket: str) -> list[str]:
-        """The names of all objects and unfinished uploads."""
+        """Return the names of all objects and unfinished uploads in a bucket."""
         return await names(self._config(bucket))
 
 
 @contextlib.contextmanager
 def seaweed(directory: Path) -> Iterator[S3Server]:
+    """Run SeaweedFS during the block. USER has all rights, and READER may only read and list."""
     users = {f"{ACCOUNT}:{USER}": ["Admin"], f"{ACCOUNT}:{READER}": ["Read", "List"]}
     port = functools.cache(lambda _name: free_ports(1)[0])
     with serving("weed", configure(directory, users, KEY, port), directory, port("s3")):
@@ -40,7 +42,7 @@ def seaweed(directory: Path) -> Iterator[S3Server]:
 
 @contextlib.contextmanager
 def rgw(ceph, directory):
-    """READER has no rights in the buckets of USER."""
+    """Run Ceph's object gateway during the block. READER has no rights in the buckets of USER."""
     (directory / "key").write_text(KEY)
     for user in (USER, READER):
         keys = (f"--access-key={ACCOUNT}:{user}", f"--secret={KEY}", "--max-buckets=0")

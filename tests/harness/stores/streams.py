@@ -14,6 +14,7 @@ async def pieces(data: bytes, size: int = 300_000) -> AsyncIterator[bytes]:
 
 
 async def broken(data: bytes) -> AsyncIterator[bytes]:
+    """Yield the data, and then fail as an upload does whose client has disconnected."""
     async for piece in pieces(data):
         yield piece
     raise BadRequest("the client is gone")
@@ -24,4 +25,5 @@ async def read(store: DataStore, key: str, start: int, end: int) -> bytes:
 
 
 async def evil() -> AsyncIterator[bytes]:
+    """Yield the data with which a hostile zone tries to write to another zone's store."""
     yield b"EVIL"

@@ -3,7 +3,7 @@
 with swift(tmp_path) as server:
     server.auth_url, server.url for S3, server.key_file
 
-Its tokens are Fernet tokens, so that there is nothing of them to be remembered, and no memcached.
+It issues Fernet tokens, which need no storage, so it runs without memcached.
 """
 
 from __future__ import annotations
@@ -24,7 +24,9 @@ from chaos.cluster import environment, processes
 from ops.dev import setup
 from tests.harness.registry import free_ports
 
-ACCOUNT, USER, KEY = "images", "gateway", "s3cr3t"
+ACCOUNT = "images"
+USER = "gateway"
+KEY = "s3cr3t"
 READER = "reader"
 MIB = 1 << 20
 SERVERS = ("account", "container", "object", "proxy")
@@ -104,7 +106,7 @@ reseller_prefix = KEY
 
 
 class Swift:
-    """The servers; the proxy alone can be stopped and started again."""
+    """The processes of one Swift. The proxy can be stopped and started on its own."""
 
     def __init__(self, directory: Path, token_life_s: int) -> None:
         self.directory = directory
@@ -147,7 +149,7 @@ class Swift:
             self._make_rings()
         for server in servers or SERVERS:
             self._start(server, f"swift-{server}-server")
-        assert processes.wait_until(self._answers, START_S), self.log()
+        assert processes.wait_until(self._is_ready, START_S), self.log()
 
     def _start(self, server: str, program: str) -> None:
         with (self.directory / f"{server}.log").open("ab") as log:
@@ -161,18 +163,18 @@ class Swift:
 
     @property
     def keystone_url(self) -> str:
-        """Port of the proxy for Keystone's users. Its accounts are KEY_ and the project ID."""
+        """The URL of the proxy for Keystone's users. Its accounts are named KEY_ and the project ID."""
         return f"http://127.0.0.1:{self._keystone_port}"
 
     def start_keystone_proxy(self, project_id: str, token: str, **values: str) -> None:
-        """Wait until the token is accepted, which takes long at first."""
+        """Start a second proxy for Keystone's users, and wait until it accepts `token`, which takes long at first."""
         common = {"directory": self.directory, "port": self._keystone_port, "user": _user()}
         (self.directory / "keystone.conf").write_text((_COMMON + _KEYSTONE_PROXY + _APP).format(**common, **values))
         self._start("keystone", "swift-proxy-server")
         url = f"{self.keystone_url}/v1/KEY_{project_id}/ready"
-        assert processes.wait_until(lambda: self._lets_in(url, token), START_S), self.log()
+        assert processes.wait_until(lambda: self._accepts(url, token), START_S), self.log()
 
-    def _lets_in(self, url: str, token: str) -> bool:
+    def _accepts(self, url: str, token: str) -> bool:
         try:
             with urlopen(Request(url, b"", {"X-Auth-Token": token}, method="PUT"), timeout=ASK_S):
                 return True
@@ -186,8 +188,8 @@ class Swift:
             [setup.OPENSTACK.python, "-I", maker, self.directory, *rings], env=environment.clean(os.environ), check=True
         )
 
-    def _answers(self) -> bool:
-        """Whether a container and an object can be created."""
+    def _is_ready(self) -> bool:
+        """Return whether a container and an object can be created. Fail if a server has exited."""
         assert all(process.poll() is None for process in self._running.values()), self.log()
         try:
             return all(self._put(path) for path in ("ready", "ready/object"))
@@ -196,14 +198,14 @@ class Swift:
 
     def _put(self, path: str) -> bool:
         login = Request(self.auth_url, headers={"X-Auth-User": f"{ACCOUNT}:{USER}", "X-Auth-Key": KEY})
-        with urlopen(login, timeout=ASK_S) as answer:
-            token = answer.headers["X-Auth-Token"]
+        with urlopen(login, timeout=ASK_S) as response:
+            token = response.headers["X-Auth-Token"]
         url = f"{self.account_url}/{path}"
-        with urlopen(Request(url, b"", {"X-Auth-Token": token}, method="PUT"), timeout=ASK_S) as answer:
-            return answer.status in (201, 202)
+        with urlopen(Request(url, b"", {"X-Auth-Token": token}, method="PUT"), timeout=ASK_S) as response:
+            return response.status in (201, 202)
 
     def log(self) -> str:
-        """The last lines of the servers' logs."""
+        """Return the last lines of the servers' logs."""
         return "\n".join((self.directory / f"{server}.log").read_text()[-2000:] for server in self._running)
 
     @property
@@ -211,20 +213,20 @@ class Swift:
         return f"{self.url}/v1/AUTH_{ACCOUNT}"
 
     async def login(self, http: aiohttp.ClientSession) -> dict[str, str]:
-        """Headers of a user with all rights in the account."""
+        """Log in as the user with all rights in the account, and return the header with its token."""
         headers = {"X-Auth-User": f"{ACCOUNT}:{USER}", "X-Auth-Key": KEY}
-        async with http.get(self.auth_url, headers=headers) as answer:
-            return {"X-Auth-Token": answer.headers.get("X-Auth-Token", "")}
+        async with http.get(self.auth_url, headers=headers) as response:
+            return {"X-Auth-Token": response.headers.get("X-Auth-Token", "")}
 
     async def ask(self, method: str, path: str, **options: Any) -> tuple[int, str]:
-        """A request with the account's rights; `path` is below the account."""
+        """Send a request with all rights, and return its status code and text. `path` is relative to the account."""
         async with aiohttp.ClientSession() as http:
             headers = await self.login(http) | options.pop("headers", {})
-            async with http.request(method, f"{self.account_url}/{path}", headers=headers, **options) as answer:
-                return answer.status, await answer.text()
+            async with http.request(method, f"{self.account_url}/{path}", headers=headers, **options) as response:
+                return response.status, await response.text()
 
     async def names(self, container: str) -> list[str]:
-        """The names of all objects in a container."""
+        """Return the names of the objects in a container, or an empty list if it can't be listed."""
         status, text = await self.ask("GET", container)
         return text.split() if status == 200 else []
 
@@ -240,7 +242,7 @@ class Swift:
 
 
 def _user() -> str:
-    """The user that Swift's servers run as; only root can change the user."""
+    """Return the current user's name. Swift's servers run as that user, since only root can switch to another."""
     return pwd.getpwuid(os.geteuid()).pw_name
 
 

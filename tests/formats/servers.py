@@ -21,7 +21,7 @@ from typing import Any
 from unittest import mock
 
 from tests.formats.zones import DEDUPLICATING, KEEP_S, disk, replicated
-from tests.harness.cli.in_process import zonegw_data
+from tests.harness.cli.in_process import command
 from tests.harness.dedup.backups import swept
 from tests.harness.gateway import Zone, running
 from tests.harness.registry import registry, until
@@ -47,7 +47,7 @@ async def back_up(zone: Zone, server: str, day: int) -> dict[str, Any]:
 
 async def in_ams(directory: Path, *arguments: str) -> Any:
     """The result of `zonegw data`."""
-    return await zonegw_data(*arguments, "--config", directory / "ams/zonegw.toml")
+    return await command(*arguments, "--config", directory / "ams/zonegw.toml")
 
 
 async def deleted(directory: Path) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from tests.formats.freeze import unpack
 from tests.formats.servers import deleted, in_ams
 from tests.formats.site import site, source_of
 from tests.formats.zones import BORROWED, DAYS, KEEP_S, back_up, disk, replicated
-from tests.harness.cli.in_process import zonegw_data
+from tests.harness.cli.in_process import command
 from tests.harness.dedup.backups import quick_and_small, size_of, swept
 from tests.harness.gateway import FORMATS, OCTETS, until
 from tests.harness.group import group
@@ -26,11 +26,11 @@ LIVE = {f"day {day}": disk(day) for day in range(1, DAYS)}
 @pytest.mark.parametrize(("zone", "days"), [("fra/a", range(1, DAYS)), ("ams", range(DAYS))])
 async def test_backups_are_extracted_from_their_store_alone(archive, tmp_path, zone, days):
     extract = ("extract", "--directory", unpack(archive, tmp_path) / zone / "images")
-    rows = {row["name"]: row for row in (await zonegw_data(*extract))["images"]}
+    rows = {row["name"]: row for row in (await command(*extract))["images"]}
     assert sorted(rows) == [f"day {day}" for day in days]
     for day in days:
         assert rows[f"day {day}"]["sha512"] == hashlib.sha512(disk(day)).hexdigest()
-        await zonegw_data(*extract, rows[f"day {day}"]["image"], "--output", tmp_path / str(day))
+        await command(*extract, rows[f"day {day}"]["image"], "--output", tmp_path / str(day))
         assert (tmp_path / str(day)).read_bytes() == disk(day)
 
 

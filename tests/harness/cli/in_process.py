@@ -78,8 +78,11 @@ async def operator(zone: Zone, capsys: pytest.CaptureFixture[str], *words: str) 
     return json.loads(printed) if status == 0 else None
 
 
-async def zonegw_data(*arguments, status=0):
-    """Run `zonegw data ARGUMENT...`, and return its JSON output."""
+async def command(*arguments, status=0):
+    """Run `zonegw data ARGUMENT...`, and return its JSON output.
+
+    Keep this name: `tests/formats/servers.py` also imports it from the harness of earlier releases.
+    """
     parsed = zonegw_cli.parser().parse_args(["data", *map(str, arguments), "--json"])
     with contextlib.redirect_stdout(io.StringIO()) as printed:
         assert await asyncio.to_thread(parsed.run, parsed) == status, printed.getvalue()

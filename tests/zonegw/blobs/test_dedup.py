@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from tests.harness.cli.in_process import zonegw_data
+from tests.harness.cli.in_process import command
 from tests.harness.dedup.backups import (
     PLAIN,
     SIZE,
@@ -38,14 +38,14 @@ async def test_backups_cost_what_changed_and_the_last_is_extracted_without_a_gat
         assert (status["dedup_uploaded_bytes"], status["dedup_stored_bytes"]) == (SIZE, size_of(tmp_path))
     shutil.rmtree(tmp_path / "data")
     extract, output = ("extract", "--directory", tmp_path / "images"), tmp_path / "disk"
-    (row,) = (await zonegw_data(*extract))["images"]
+    (row,) = (await command(*extract))["images"]
     assert (row["image"], row["name"], row["sha512"]) == (image["id"], "day 3", image["os_hash_value"])
-    await zonegw_data(*extract, image["id"], "--output", output)
+    await command(*extract, image["id"], "--output", output)
     assert output.read_bytes() == day(3)
     pack = corrupt_pack(tmp_path, day(3)[-50:])
     (lost,) = (file for file in objects(tmp_path, "*.pack") if day(3)[:50] in file.read_bytes())
     lost.unlink()
-    gaps = (await zonegw_data(*extract, row["key"], "--output", tmp_path / "rest", status=1))["gaps"]
+    gaps = (await command(*extract, row["key"], "--output", tmp_path / "rest", status=1))["gaps"]
     assert [gap["object"] for gap in gaps] == [f"pack {file.name[:48]}" for file in (lost, pack)]
     rest = bytearray(day(3))
     for gap in gaps:
@@ -104,7 +104,7 @@ async def test_a_store_is_converted_in_both_directions_and_outlives_its_database
     async with running(tmp_path, registry=cluster, more=STORE) as zone:
         await zone.drained()
         assert await zone.data(images[0]) == day(0)
-        assert [(await zonegw_data(*convert))["converted"] for _ in range(2)] == [3, 0]
+        assert [(await command(*convert))["converted"] for _ in range(2)] == [3, 0]
         await until(lambda: not objects(tmp_path, "?" * 32), "the whole files to go")
         assert await swept(zone.gateway, 3) == size_of(tmp_path) < 1.4 * SIZE
     shutil.rmtree(tmp_path / "data")
@@ -120,7 +120,7 @@ async def test_a_store_is_converted_in_both_directions_and_outlives_its_database
         await until(lambda: not objects(tmp_path, "?" * 32), "the staged file to go")
     async with running(tmp_path, registry=cluster, more=PLAIN) as zone:
         await zone.drained()
-        assert (await zonegw_data(*convert))["converted"] == 4
+        assert (await command(*convert))["converted"] == 4
         assert await swept(zone.gateway, 0) == 0
         assert {file.read_bytes() for file in objects(tmp_path)} == set(map(day, range(4)))
         assert [await zone.data(image) for image in images] == list(map(day, range(4)))

@@ -6,7 +6,7 @@ from contextlib import suppress
 import aiohttp
 import pytest
 
-from tests.harness.cli.in_process import zonegw_data
+from tests.harness.cli.in_process import command
 from tests.harness.dedup.backups import STORE, back_up, day, objects, quick_and_small, size_of
 from tests.harness.dedup.corruption import corrupt_pack, late_repair, wait_marked_corrupt
 from tests.harness.gateway import running, until
@@ -104,11 +104,11 @@ async def test_a_deleted_backup_that_is_withheld_is_not_undeleted_until_its_pack
         await zone.gateway.blobs.scrub.begin()
         await wait_marked_corrupt(zone, 1)
         with pytest.raises(RuntimeError, match="corrupt here"):
-            await zonegw_data(*undelete, image["id"])
+            await command(*undelete, image["id"])
         (tmp_path / "away").rename(pack)
         await zone.gateway.blobs.scrub.begin()
         await wait_marked_corrupt(zone, 0)
-        await zonegw_data(*undelete, image["id"])
+        await command(*undelete, image["id"])
         (new,) = (await zone.get("/v2/images"))["images"]
         assert await zone.data(new) == day(0)
 

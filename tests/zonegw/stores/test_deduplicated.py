@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.harness.cli.in_process import zonegw_data
+from tests.harness.cli.in_process import command
 from tests.harness.dedup.backups import day, quick_and_small, rotation, swept
 from tests.harness.dedup.corruption import late_repair
 from tests.harness.gateway import running
@@ -29,7 +29,7 @@ async def test_backups_are_rotated_read_without_their_gateway_and_leave_nothing(
     alone.write_text(store)
     async with running(tmp_path, more=store) as zone:
         image = await rotation(zone)
-        await zonegw_data("extract", "--config", alone, "--store", "far", image["id"], "--output", tmp_path / "disk")
+        await command("extract", "--config", alone, "--store", "far", image["id"], "--output", tmp_path / "disk")
         assert (tmp_path / "disk").read_bytes() == day(3)
         far, size = zone.gateway.blobs.own_stores.get("far"), len(day(3))
         pieces = from_shared_store(far, Copy("fra", zone.known(image)["locations"][0]["key"]), size, [(7, size)])

@@ -17,6 +17,7 @@ class KillZone(Fault):
     """A fault that kills all gateways of a zone with SIGKILL."""
 
     name = "kill-s3-gateway"
+    crashes = True
     zone: ClassVar[str] = ON_S3
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:

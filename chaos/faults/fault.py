@@ -42,6 +42,8 @@ class Fault(ABC):
     """The names of the workloads whose checks don't hold under this fault; a run with any of them skips the fault."""
     within_zone: ClassVar[bool] = False
     """Whether the fault neither needs nor heals a zone's link to the registry, and so can hit a partitioned zone."""
+    crashes: ClassVar[bool] = False
+    """Whether the processes that the fault takes down end without a clean stop, when it is injected or healed."""
     longer_s: ClassVar[float] = 0.0
     """The seconds by which this fault outlasts its scheduled duration."""
     needs_names: ClassVar[bool] = False

@@ -19,6 +19,7 @@ class FullDisk(Fault):
     """
 
     name = "full-disk"
+    crashes = True
     _victim = ""
     _left = 0
 

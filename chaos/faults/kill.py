@@ -19,6 +19,7 @@ LAST_ANSWERS_S = 0.05
 
 class Kill(OfOneProcess):
     name = "kill"
+    crashes = True
 
     def inject(self, cluster: ClusterUnderTest) -> None:
         cluster.kill(self._victim)
@@ -31,6 +32,7 @@ class RestartAll(Fault):
     """A fault that kills all peers and gateways at once, like a site-wide power failure, and restarts them together."""
 
     name = "restart-all"
+    crashes = True
     alone = True
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:

@@ -19,6 +19,7 @@ class PowerLoss(Fault):
     """
 
     name = "power-loss"
+    crashes = True
     alone = True
     # That workload reads the gateways' disks all the time, also while they are being moved.
     spoils = ("servers",)

@@ -27,6 +27,7 @@ class RolledBackZone(Fault):
     """
 
     name = "rolled-back-zone"
+    crashes = True
     alone = True
     _victim = ""
 

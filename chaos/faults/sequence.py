@@ -176,7 +176,8 @@ class FaultSequence:
     def _record(self, fault: Fault, aim: Aim, began: float, open_operations: contextlib.ExitStack) -> None:
         history = self._site.history
         fields = {"name": fault.name, "detail": aim.target, "began": began, "down": aim.down, "cut": aim.cut}
-        operation = history.invoke(FAULTS_PROCESS, FAULT, **fields, clock=aim.clock)
+        crashed = [name for name in self._site.cluster.single_gateways if fault.crashes and name in aim.down]
+        operation = history.invoke(FAULTS_PROCESS, FAULT, **fields, clock=aim.clock, crashed_gateways=crashed)
         open_operations.callback(history.ok, operation)
 
     async def _heal(self, faults: Sequence[Fault]) -> None:

@@ -220,6 +220,7 @@ class KilledGateway(_OfOneZone):
     """
 
     name = "killed-gateway"
+    crashes = True
     _processes: Sequence[str] = ()
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:

@@ -15,6 +15,7 @@ from chaos.checker.checks import Evidence, check_run
 from chaos.checker.history import FAIL, INFO, History
 from chaos.checker.parked import ParkedWrite
 from chaos.checker.results import NOTHING, PASS, Check, overall
+from chaos.checker.validators.sessions import check_monotonic
 from tests.chaos.history_builder import HistoryBuilder
 
 HASH, OTHER_HASH = "a" * 128, "b" * 128
@@ -417,3 +418,25 @@ def test_a_run_is_checked_again_from_its_files(tmp_path: Path, capsys: pytest.Ca
     assert "image one was acknowledged" in output
     (tmp_path / run_checks.EVIDENCE_FILE).write_text("{")
     assert run_checks.main([str(tmp_path)]) == 2
+
+
+@pytest.mark.parametrize(
+    ("crashed", "shown_at", "read_at", "holds"),
+    [
+        (["ams-1"], 97.0, 105.0, True),
+        (["ams-1"], 97.0, 115.0, True),
+        (["ams-1"], 90.0, 105.0, False),
+        (["ams-1"], 90.0, 115.0, False),
+        (["ams-1"], 95.0, 98.0, False),
+        (["ams-1"], 115.0, 120.0, False),
+        (["fra-1"], 97.0, 115.0, False),
+        ([], 97.0, 115.0, False),
+    ],
+)
+def test_only_a_crash_may_undo_a_revision_and_only_a_recent_one(crashed, shown_at, read_at, holds):
+    history = HistoryBuilder()
+    history.add("fault", at=100.0, took=9.0, down=["ams-1", "fra-1"], crashed_gateways=crashed)
+    history.add("healing", at=109.0)
+    at_gateway(history, "list", at=shown_at, answered={"revision": "1.2"})
+    at_gateway(history, "list", at=read_at, answered={"revision": "1.1"})
+    assert (check_monotonic(history.operations).violations == 0) is holds

@@ -5,8 +5,9 @@ Each operation names its `gateway`. Each response has the gateway's `revision`, 
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from chaos.checker.history import Operation
@@ -15,6 +16,11 @@ from chaos.checker.results import Check
 
 Revision = tuple[int, int]
 
+UNSYNCED_MAX_S = 5.0
+"""How much of the changefeed a single gateway may have to fetch again after a crash, as P7 states."""
+# The commit of those changes begins after that time, and may be slow.
+_COMMIT_MAX_S = 2.0
+
 
 def revision_of(cursor: Any) -> Revision | None:
     """Parse a cursor "EPOCH.REVISION". Returns None for any other value, as from a gateway that has no cursor yet."""
@@ -22,9 +28,9 @@ def revision_of(cursor: Any) -> Revision | None:
     return (int(epoch), int(revision)) if dot and epoch.isdecimal() and revision.isdecimal() else None
 
 
-def check_monotonic(operations: Iterable[Operation]) -> Check:
+def check_monotonic(operations: Sequence[Operation]) -> Check:
     """Check that the revisions that a gateway returns never decrease, and are at least what a request demands
-    (`after`).
+    (`after`). A crash of a single gateway may undo the revisions of its last `UNSYNCED_MAX_S`.
     """
     check = Check("reads at a gateway are monotonic", "P7")
     by_gateway: dict[str, list[Operation]] = defaultdict(list)
@@ -41,8 +47,40 @@ def check_monotonic(operations: Iterable[Operation]) -> Check:
                 operation.number,
             )
     for gateway, responses in by_gateway.items():
-        check_never_decreases(check, responses, _revision, f"gateway {gateway} returned revision")
+        what = f"gateway {gateway} returned revision"
+        for life in _lives(responses, _crashes(operations, gateway)):
+            check_never_decreases(check, life, _revision, what)
     return check
+
+
+def _crashes(operations: Sequence[Operation], gateway: str) -> list[tuple[float, float]]:
+    """Return the beginning and the end of each period in which a fault may have crashed a single gateway."""
+    healed = [operation.completed for operation in operations if operation.kind == "healing"]
+    return [
+        (fault.invoked, min((end for end in healed if end > fault.invoked), default=math.inf))
+        for fault in operations
+        if gateway in fault.asked.get("crashed_gateways", ())
+    ]
+
+
+def _lives(responses: list[Operation], crashes: list[tuple[float, float]]) -> Iterator[list[Operation]]:
+    """Yield lists of a gateway's responses, in each of which revisions must not decrease: one for the time before each
+    crash, and one for the end.
+
+    Each list also has the durable responses from before the earlier crashes. A response from within a crash's period is
+    compared only with those.
+    """
+    remaining = responses
+    for began, ended in crashes:
+        yield [response for response in remaining if response.completed < began]
+        unsynced_from = began - UNSYNCED_MAX_S - _COMMIT_MAX_S
+        durable = [response for response in remaining if response.completed < unsynced_from]
+        highest = [max(durable, key=_revision)] if durable else []
+        for response in remaining:
+            if response.completed >= began and response.invoked <= ended:
+                yield [*highest, response]
+        remaining = [*highest, *(response for response in remaining if response.invoked > ended)]
+    yield remaining
 
 
 def _revision(operation: Operation) -> Revision:

@@ -176,7 +176,7 @@ class FaultSequence:
     def _record(self, fault: Fault, aim: Aim, began: float, open_operations: contextlib.ExitStack) -> None:
         history = self._site.history
         fields = {"name": fault.name, "detail": aim.target, "began": began, "down": aim.down, "cut": aim.cut}
-        crashed = [name for name in self._site.cluster.single_gateways if fault.crashes and name in aim.down]
+        crashed = [name for name in aim.down if fault.crashes and name in self._site.cluster.single_gateways]
         operation = history.invoke(FAULTS_PROCESS, FAULT, **fields, clock=aim.clock, crashed_gateways=crashed)
         open_operations.callback(history.ok, operation)
 

@@ -148,7 +148,7 @@ async def test_data_that_are_two_formats_at_once_are_refused() -> None:
 
 async def test_an_iso_with_a_partition_table_is_an_iso() -> None:
     data = bytearray(disks.iso())
-    data[:512] = disks.partitioned()[:512]
+    data[:512] = disks.partitioned(disks.FAT_PARTITION)[:512]
     assert await inspected("iso", bytes(data)) == 2_048_000
 
 

@@ -1,7 +1,7 @@
-"""The action `plan`: checks the inventory against the machines and the keys, and returns what each machine is to have.
+"""The action `plan`: checks the inventory against the machines and the keys, and returns each machine's desired state.
 
-It changes nothing, and returns no secret. A machine takes part in the run if it has the result of inspect.sh in its
-variable `inspected`; with --limit, the others have none.
+It changes nothing, and returns no secret. A machine takes part in the run if its variable `inspected` has the output of
+inspect.sh. The machines that --limit leaves out don't have it.
 """
 
 from __future__ import annotations
@@ -29,31 +29,31 @@ PEERS = "raftreg_peers"
 GATEWAYS = "raftreg_gateways"
 BACKUP_HOSTS = "raftreg_backup_hosts"
 # The variables without `raftreg_`, with their types: of the whole cloud, of a zone, and of a machine.
-OF_CLOUD: Table = {
+CLOUD_VARIABLES: Table = {
     "package": str, "secrets": str, "rules": dict, "wait_s": int, "restore": str, "bootstrap_registry": bool,
     "bootstrap_zones": str, "retire": str, "new_home": str, "accept_loss": bool, "restrictions": dict,
     "force_restrictions": bool,
 }  # fmt: skip
-OF_ZONE: Table = dict.fromkeys((
+ZONE_VARIABLES: Table = dict.fromkeys((
     "zone_address", "public_address", "tls_pem", "tls_ca", "keystone_url", "keystone_ca", "region", "admin_user",
     "admin_password", "admin_project", "backup_host",
 ), str) | {"server_backups": dict}  # fmt: skip
-OF_MACHINE: Table = {
+MACHINE_VARIABLES: Table = {
     "address": str, "zone": str, "peer_settings": dict, "gateway_settings": dict, "gateway_files": dict, "wheel": bool,
 }  # fmt: skip
-VARIABLES = OF_CLOUD | OF_ZONE | OF_MACHINE
+VARIABLES = CLOUD_VARIABLES | ZONE_VARIABLES | MACHINE_VARIABLES
 # Enough for an election and a restart on a busy machine, but not to fill a large disk again.
 WAIT_S = 300
 # HAProxy has the ports that clients and other zones know. The gateway listens behind it.
-IMAGES = 9292
-INTERZONE = 9293
-OWN_IMAGES = 9392
-OWN_INTERZONE = 9393
-# The shipped haproxy.cfg has so many servers.
+IMAGES_PORT = 9292
+INTERZONE_PORT = 9293
+GATEWAY_IMAGES_PORT = 9392
+GATEWAY_INTERZONE_PORT = 9393
+# The number of servers in the shipped haproxy.cfg.
 PROXIED_MAX = 3
 _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,59}[A-Za-z0-9])?")
 _TLS = {"ca": "tls/ca.pem", "cert": "tls/cert.pem", "key": "tls/key.pem"}
-_KINDS = {
+_TYPE_DESCRIPTIONS = {
     str: "a string; put it in quotes",
     dict: "a mapping, such as {name: value}",
     int: "a whole number",
@@ -69,76 +69,93 @@ class ActionModule(ActionBase):  # type: ignore[misc]
 
     def run(self, tmp: None = None, task_vars: Any = None) -> Table:
         try:
-            if lacking := {PEERS, GATEWAYS} - set(task_vars["groups"]):
-                raise Refused(f"The inventory has no group {min(lacking)}. Add it, even if it is empty.")
+            if missing := {PEERS, GATEWAYS} - set(task_vars["groups"]):
+                raise Refused(f"The inventory has no group {min(missing)}. Add it, even if it is empty.")
             groups = {group: list(task_vars["groups"].get(group, ())) for group in (PEERS, GATEWAYS, BACKUP_HOSTS)}
             hosts = {host: task_vars["hostvars"][host] for members in groups.values() for host in members}
             is_upgrade, retires = (self._task.args.get(name) in (True, "True") for name in ("upgrade", "retire"))
-            needed = ("package", "wait_s", "wheel") if is_upgrade else (*OF_CLOUD, "zone") if retires else VARIABLES
-            given = {host: self._variables(host, found, needed) for host, found in hosts.items()}
-            seen = {
-                host: _sections(found["inspected"]["stdout"]) for host, found in hosts.items() if "inspected" in found
+            needed = (
+                ("package", "wait_s", "wheel") if is_upgrade else (*CLOUD_VARIABLES, "zone") if retires else VARIABLES
+            )
+            variables = {host: self._read_variables(host, host_vars, needed) for host, host_vars in hosts.items()}
+            states = {
+                host: _parse_sections(host_vars["inspected"]["stdout"])
+                for host, host_vars in hosts.items()
+                if "inspected" in host_vars
             }
-            plan = _Plan(groups, given, seen, Path(task_vars["inventory_dir"] or "."))
+            plan = _Plan(groups, variables, states, Path(task_vars["inventory_dir"] or "."))
             if retires:
-                return plan.of_retirement(task_vars["ansible_play_hosts_all"])
-            return plan.of_package() if is_upgrade else plan.of_cloud(self._task.check_mode)
+                return plan.for_retirement(task_vars["ansible_play_hosts_all"])
+            return plan.for_upgrade() if is_upgrade else plan.for_deployment(self._task.check_mode)
         except (Refused, OSError) as error:
             return {"failed": True, "msg": f"{error} Nothing was changed."}
 
-    def _variables(self, host: str, found: Mapping[str, Any], needed: Container[str]) -> Table:
-        """The `needed` variables of this collection, without their prefix. An upgrade needs no password."""
-        given = {"address": str(found.get("ansible_host", host))}
-        for full in [name for name in found if name.startswith("raftreg_")]:
-            if (name := full.removeprefix("raftreg_")) not in VARIABLES:
-                near = difflib.get_close_matches(name, VARIABLES, 1, 0)[0]
-                raise Refused(f"{host}: there is no variable {full}. Did you mean raftreg_{near}?")
+    def _read_variables(self, host: str, host_vars: Mapping[str, Any], needed: Container[str]) -> Table:
+        """Return a host's `needed` variables without the prefix `raftreg_`. Raises Refused for an invalid variable.
+
+        The other variables are not evaluated, so that an upgrade needs no password.
+        """
+        variables = {"address": str(host_vars.get("ansible_host", host))}
+        for full_name in [name for name in host_vars if name.startswith("raftreg_")]:
+            if (name := full_name.removeprefix("raftreg_")) not in VARIABLES:
+                closest = difflib.get_close_matches(name, VARIABLES, 1, 0)[0]
+                raise Refused(f"{host}: there is no variable {full_name}. Did you mean raftreg_{closest}?")
             if name not in needed:
                 continue
             try:
                 # Before ansible-core 2.19, hostvars leaves an expression with an undefined variable as it is.
-                value = _plain(self._templar.template(found[full]))
+                value = _to_builtin(self._templar.template(host_vars[full_name]))
             except AnsibleError:  # Its message has the value.
                 raise Refused(
-                    f"{host}: {full} has an expression that can't be evaluated, as with an undefined variable or a "
-                    "missing file. If its braces are text, write !unsafe before the value."
+                    f"{host}: {full_name} has an expression that can't be evaluated, as with an undefined variable or "
+                    "a missing file. If its braces are text, write !unsafe before the value."
                 ) from None
             if VARIABLES[name] is int and str(value).isdecimal():
                 value = int(value)
             if VARIABLES[name] is bool:  # -e gives strings
                 value = {"true": True, "yes": True, "false": False, "no": False}.get(str(value).lower(), value)
             if value == "":
-                raise Refused(f"{host}: {full} is empty. If it is read from the environment, set the variable there.")
+                raise Refused(
+                    f"{host}: {full_name} is empty. If it is read from the environment, set the variable there."
+                )
             if value is not None and type(value) is not VARIABLES[name]:
-                raise Refused(f"{host}: {full} must be {_KINDS[VARIABLES[name]]}.")
-            given |= {} if value is None else {name: value}
-        return given
+                raise Refused(f"{host}: {full_name} must be {_TYPE_DESCRIPTIONS[VARIABLES[name]]}.")
+            variables |= {} if value is None else {name: value}
+        return variables
 
 
 class _Plan:
-    """`given` has the variables of all machines, and `seen` the state of those that take part."""
+    """Computes the desired state for the playbooks `deploy`, `upgrade` and `retire`. Methods raise Refused.
 
-    def __init__(self, groups: dict[str, list[str]], given: Table, seen: Table, directory: Path) -> None:
-        self._peers, self._gateways = sorted(groups[PEERS]), groups[GATEWAYS]
-        self._given, self._seen, self._directory = given, seen, directory
-        self._cloud = self._shared(OF_CLOUD, list(given), "the whole cloud", may_lack=True)
+    `variables` has the variables of every machine, and `states` the inspected state of each machine in this run.
+    """
+
+    def __init__(self, groups: dict[str, list[str]], variables: Table, states: Table, directory: Path) -> None:
+        self._peers = sorted(groups[PEERS])
+        self._gateways = groups[GATEWAYS]
+        self._variables = variables
+        self._states = states
+        self._directory = directory
+        self._cloud = self._shared_variables(CLOUD_VARIABLES, list(variables), "the whole cloud", may_lack=True)
         self._secrets = self._path(self._cloud.get("secrets", "raftreg-secrets"))
 
-    def of_package(self) -> Table:
+    def for_upgrade(self) -> Table:
+        """Return the package for each machine in this run, and the release of these packages."""
         found = packages.find(self._path(self._cloud.get("package", ".")))
         return {
             "packages": {
-                host: packages.choose(host, state, found, self._given[host].get("wheel", False))
-                for host, state in self._seen.items()
+                host: packages.choose(host, state, found, self._variables[host].get("wheel", False))
+                for host, state in self._states.items()
             },
             "release": packages.release_of(found[0].version),
             "wait_s": self._cloud.get("wait_s", WAIT_S),
         }
 
-    def of_retirement(self, in_run: list[str]) -> Table:
+    def for_retirement(self, in_run: list[str]) -> Table:
+        """Check that the zone in raftreg_retire can be retired, and return the steps of the playbook `retire`."""
         zone, new_home = (self._cloud.get(name, "") for name in ("retire", "new_home"))
         accepts_loss = self._cloud.get("accept_loss", False)
-        hosts = [host for host in self._gateways if self._given[host].get("zone") == zone]
+        hosts = [host for host in self._gateways if self._variables[host].get("zone") == zone]
         if absent := set(hosts) - set(in_run):
             raise Refused(f"{min(absent)} is left out. Run without --limit; if that machine is lost, delete its line.")
         row = registry.check_retirement(self._secrets, zone, new_home, accepts_loss)
@@ -154,7 +171,8 @@ class _Plan:
             "wait_s": self._cloud.get("wait_s", WAIT_S),
         }
 
-    def of_cloud(self, is_dry_run: bool) -> Table:
+    def for_deployment(self, is_dry_run: bool) -> Table:
+        """Check the whole inventory, and return the steps and configurations of the playbook `deploy`."""
         if "retire" in self._cloud:
             raise Refused("raftreg_retire is for the playbook raftreg.cloud.retire.")
         if len(self._peers) % 2 == 0:
@@ -164,31 +182,32 @@ class _Plan:
                 raise Refused(f"Two of {', '.join(group)} have the same address. List each machine under one name.")
         by_zone: dict[str, list[str]] = {}
         for host in self._gateways:
-            if "zone" not in self._given[host]:
+            if "zone" not in self._variables[host]:
                 raise Refused(f"{host} is in {GATEWAYS}, and needs the variable raftreg_zone.")
-            by_zone.setdefault(_checked(self._given[host]["zone"], f"{host}: raftreg_zone"), []).append(host)
+            by_zone.setdefault(_check_name(self._variables[host]["zone"], f"{host}: raftreg_zone"), []).append(host)
         if alike := [zone for zone in by_zone if [other.lower() for other in by_zone].count(zone.lower()) > 1]:
             raise Refused(f"The zones {' and '.join(alike)} differ only in their capitals. Spell each zone in one way.")
-        keys.check_authority(self._secrets / "registry", r".*/tls/ca\.pem", list(self._given), self._seen)
-        package, (steps, members) = self.of_package(), self._clusters(by_zone)
+        keys.check_authority(self._secrets / "registry", r".*/tls/ca\.pem", list(self._variables), self._states)
+        package = self.for_upgrade()
+        steps, members = self._plan_clusters(by_zone)
         for host, chosen in package["packages"].items():
             self._check_machine(host, members)
-            packages.check_same_release(host, self._seen[host]["version"], chosen)
+            packages.check_same_release(host, self._states[host]["version"], chosen)
         # Earlier releases refuse the keys `bootstrap` and `images.hold_public`.
         is_recent = not re.match(r"0\.[0-3]\.", package["release"])
         guard = {"bootstrap": False} if is_recent else {}
         zones = {
-            zone: self._zone(zone, hosts)
+            zone: self._plan_zone(zone, hosts)
             | {"holds_public": is_recent and self._holds_public(zone, hosts), "guard": guard}
             for zone, hosts in by_zone.items()
-            if self._seen.keys() & set(hosts)
+            if self._states.keys() & set(hosts)
         }
-        peers = {host: self._peer(host, steps, guard) for host in self._peers if host in self._seen}
+        peers = {host: self._plan_peer(host, steps, guard) for host in self._peers if host in self._states}
         rules = self._cloud.get("rules", {})
         project_lists = restrictions.plan(self._cloud.get("restrictions", {}), by_zone)
-        backup_steps, warnings = backups.plan(by_zone, self._given, self._seen)
+        backup_steps, warnings = backups.plan(by_zone, self._variables, self._states)
         if is_dry_run:
-            clusters.check_dry_run(steps, [host for host, state in self._seen.items() if not state["version"]])
+            clusters.check_dry_run(steps, [host for host, state in self._states.items() if not state["version"]])
         return package | steps | {
             "secrets": str(self._secrets),
             "warnings": steps["warnings"] + warnings,
@@ -197,30 +216,36 @@ class _Plan:
             "forces_restrictions": self._cloud.get("force_restrictions", False),
             "has_permits": is_recent,
             "changes_peers": steps["changes_peers"] or any(peer["is_adopted"] for peer in peers.values()),
-            "peer_options": [f"--peer={_name(h)}={self._at(h, 9590)},{self._at(h, 9591)}" for h in self._peers],
+            "peer_options": [
+                f"--peer={_peer_name(host)}={self._endpoint(host, 9590)},{self._endpoint(host, 9591)}"
+                for host in self._peers
+            ],
             "gateway_options": [f"--gateway={zone}-1={zone}" for zone in zones],
             "rules": {name: as_options(rules[name], f"raftreg_rules.{name}", "raftreg rule set") for name in rules},
             "peers": peers,
             "zones": zones,
             "gateways": {
-                host: self._gateway(host, name, zone, by_zone[name])
-                for name, zone in zones.items() for host in by_zone[name] if host in self._seen
+                host: self._plan_gateway(host, name, zone, by_zone[name])
+                for name, zone in zones.items() for host in by_zone[name] if host in self._states
             },
         }  # fmt: skip
 
-    def _clusters(self, by_zone: dict[str, list[str]]) -> tuple[Table, dict[str, str]]:
-        """The steps that bootstrap clusters and change the peers, and the members of the running registry."""
-        recorded, listed = clusters.recorded_peers(self._secrets), self._listed(self._peers, 9590)
+    def _plan_clusters(self, by_zone: dict[str, list[str]]) -> tuple[Table, dict[str, str]]:
+        """Return the steps that bootstrap clusters and change the peers, and the running registry's members."""
+        recorded = clusters.recorded_peers(self._secrets)
+        listed = self._endpoints(self._peers, 9590)
         running = registry.Registry()
         if clusters.has_started(self._secrets) and recorded:
-            running = registry.ask(self._secrets, [*recorded.values(), *listed.values()])
-        peers = [self._machine(host, self._at(host, 9590)) for host in self._peers]
+            running = registry.query(self._secrets, [*recorded.values(), *listed.values()])
+        peers = [self._machine(host, self._endpoint(host, 9590)) for host in self._peers]
         zones = {zone: [*map(self._machine, hosts)] for zone, hosts in by_zone.items()}
         backup = {"restore": self._file(self._cloud["restore"], "restore")} if "restore" in self._cloud else {}
         steps = clusters.plan(self._secrets, peers, zones, running, self._cloud | backup)
         # Only after such a plan are the listed peers known to be all of the voters.
         is_exact = running.members or steps["voters"]["begins"]
-        units = {host: re.findall(r"wants/raftreg@(.*)\.service", "\n".join(self._seen[host])) for host in self._seen}
+        units = {
+            host: re.findall(r"wants/raftreg@(.*)\.service", "\n".join(self._states[host])) for host in self._states
+        }
         return steps | {
             "is_new": not recorded,
             "changes_peers": bool(recorded)
@@ -232,18 +257,19 @@ class _Plan:
         }, running.members
 
     def _machine(self, host: str, address: str = "") -> clusters.Machine:
-        return clusters.Machine(host, _name(host), address or self._address(host), self._seen.get(host, {}))
+        return clusters.Machine(host, _peer_name(host), address or self._address(host), self._states.get(host, {}))
 
     # What must hold before anything is changed.
 
     def _check_machine(self, host: str, voters: Mapping[str, str]) -> None:
-        state = self._seen[host]
+        """Refuse a machine that lacks a program, has hand-written configuration, or has another zone or name."""
+        state = self._states[host]
         needed = {"tar", "haproxy", "openssl"} if host in self._gateways else {"tar"}
         if " " not in state["system"] and (missing := sorted(needed - set(state["programs"].split()))):
             raise Refused(f"{host}: install {' and '.join(missing)}. The playbook can do that only with apt.")
         # `raftreg join` has written the file of a new voter.
-        is_stranger = host in self._peers and _name(host) not in voters
-        files = [f"/var/lib/raftreg/{_name(host)}/raftreg.toml"] if is_stranger else []
+        is_new_peer = host in self._peers and _peer_name(host) not in voters
+        files = [f"/var/lib/raftreg/{_peer_name(host)}/raftreg.toml"] if is_new_peer else []
         for file in files + (["/etc/zonegw/zonegw.toml"] if host in self._gateways else []):
             if file in state and f"{file}.ansible" not in state:
                 raise Refused(f"{host}: {file} was written by hand, and would be lost. Use only raftreg.cloud.upgrade.")
@@ -255,17 +281,19 @@ class _Plan:
                 "delete the file if it is only your system's sample."
             )
         before = tomllib.loads(state["gateway"])
-        if before.get("zone", self._given[host]["zone"]) != self._given[host]["zone"]:
+        if before.get("zone", self._variables[host]["zone"]) != self._variables[host]["zone"]:
             raise Refused(f"{host} is a gateway of the zone {before['zone']}. Correct its raftreg_zone, or wipe it.")
-        if before.get("group", {}).get("name", _name(host)) != _name(host):
+        if before.get("group", {}).get("name", _peer_name(host)) != _peer_name(host):
             raise Refused(f"{host} is called {before['group']['name']} in its group. Use that name in the inventory.")
 
-    # What the machines are to have.
+    # The desired state of each machine.
 
-    def _peer(self, host: str, steps: Table, guard: Table) -> Table:
-        name, voters = _name(host), steps["voters"]
+    def _plan_peer(self, host: str, steps: Table, guard: Table) -> Table:
+        """Return a peer's addresses and configuration. `guard` has the settings that forbid a bootstrap."""
+        name = _peer_name(host)
+        voters = steps["voters"]
         has_data, has_file, is_managed = (
-            f"/var/lib/raftreg/{name}/{file}" in self._seen[host]
+            f"/var/lib/raftreg/{name}/{file}" in self._states[host]
             for file in ("store/data.mdb", "raftreg.toml", "raftreg.toml.ansible")
         )
         is_adopted = name in voters["joining"] or (has_file and not is_managed)
@@ -276,10 +304,10 @@ class _Plan:
             )
         fixed = {
             "name": name, "data_dir": ".", "declared": True, "tls": _TLS,
-            "raft": {"listen": self._at(host, 9590), "peers": self._listed(self._peers, 9590)},
+            "raft": {"listen": self._endpoint(host, 9590), "peers": self._endpoints(self._peers, 9590)},
             "api": {
-                "listen": self._at(host, 9591),
-                "peers": {peer: f"https://{at}" for peer, at in self._listed(self._peers, 9591).items()},
+                "listen": self._endpoint(host, 9591),
+                "peers": {peer: f"https://{address}" for peer, address in self._endpoints(self._peers, 9591).items()},
             },
         }  # fmt: skip
         defaults: Table = {"monitoring": {"listen": "127.0.0.1:9592"}}
@@ -287,78 +315,84 @@ class _Plan:
             defaults["backup"] = _BACKUPS
         return {
             "name": name,
-            "raft": self._at(host, 9590),
-            "api": self._at(host, 9591),
-            "toml": as_toml(self._settings(host, "peer_settings", defaults, fixed | guard)),
+            "raft": self._endpoint(host, 9590),
+            "api": self._endpoint(host, 9591),
+            "toml": as_toml(self._merge_settings(host, "peer_settings", defaults, fixed | guard)),
             "record": as_toml(fixed),
             "has_data": has_data,
             "is_adopted": is_adopted,
         }
 
-    def _zone(self, name: str, hosts: list[str]) -> Table:
-        given, secrets = self._shared(OF_ZONE, hosts, f"the zone {name}"), self._secrets / "zones" / name
-        inside = _host(given.get("zone_address", self._address(hosts[0])), "raftreg_zone_address")
-        public = _host(given.get("public_address", inside), "raftreg_public_address")
+    def _plan_zone(self, name: str, hosts: list[str]) -> Table:
+        """Return what the gateways of a zone share: addresses, certificates and the Keystone account."""
+        variables = self._shared_variables(ZONE_VARIABLES, hosts, f"the zone {name}")
+        secrets = self._secrets / "zones" / name
+        inside = _check_host(variables.get("zone_address", self._address(hosts[0])), "raftreg_zone_address")
+        public = _check_host(variables.get("public_address", inside), "raftreg_public_address")
         issued = self._secrets / "registry"
         copies = {f"tls/{file}": f"{issued}/gateways/{name}-1/tls/{file}" for file in ("cert.pem", "key.pem")}
         copies["tls/ca.pem"] = f"{issued}/ca.pem"
         zone: Table = {
-            "first": next(host for host in hosts if host in self._seen), "secrets": str(secrets), "copies": copies,
+            "first": next(host for host in hosts if host in self._states), "secrets": str(secrets), "copies": copies,
             "is_group": clusters.is_group(self._secrets, name, [*map(self._machine, hosts)]),
-            "host": _bracketed(inside), "advertise": f"https://{_bracketed(inside)}:{INTERZONE}",
+            "host": _bracketed(inside), "advertise": f"https://{_bracketed(inside)}:{INTERZONE_PORT}",
             "machines": sorted(map(self._address, hosts)),
         }  # fmt: skip
         if zone["is_group"]:
-            keys.check_authority(secrets / "group", r".*/group-authority/ca\.pem", hosts, self._seen)
+            keys.check_authority(secrets / "group", r".*/group-authority/ca\.pem", hosts, self._states)
             copies |= {f"group-authority/{file}": f"{secrets}/group/{file}" for file in ("ca.pem", "ca.key")}
         zone["trusted"] = [file for file in _TRUSTED if Path(file).exists()][:1]
-        zone["trusted"] += [self._file(given[key], key) for key in ("tls_ca", "keystone_ca") if key in given]
-        if "tls_pem" in given:
-            zone["tls_pem"] = self._file(given["tls_pem"], "tls_pem")
+        zone["trusted"] += [self._file(variables[key], key) for key in ("tls_ca", "keystone_ca") if key in variables]
+        if "tls_pem" in variables:
+            zone["tls_pem"] = self._file(variables["tls_pem"], "tls_pem")
             keys.check_certificate(zone["tls_pem"], [inside, public])
         else:
             keys.check_images_authority(self._secrets)
             names = sorted({inside, public, *map(self._address, hosts)})
-            zone["tls_names"] = ",".join(f"{'IP' if is_address(one) else 'DNS'}:{one}" for one in names)
+            zone["tls_names"] = ",".join(f"{'IP' if is_address(tls_name) else 'DNS'}:{tls_name}" for tls_name in names)
             # Other names need another certificate.
             zone["tls_pem"] = f"{secrets}/images-{hashlib.sha256(zone['tls_names'].encode()).hexdigest()[:8]}.pem"
             zone["trusted"].append(str(self._secrets / "images-ca.pem"))
-        if "keystone_url" not in given:
-            if "server_backups" in given:
+        if "keystone_url" not in variables:
+            if "server_backups" in variables:
                 raise Refused(f"{hosts[0]}: raftreg_server_backups needs raftreg_keystone_url.")
             return zone
-        url = urlsplit(given["keystone_url"])
+        url = urlsplit(variables["keystone_url"])
         if url.scheme not in ("http", "https") or "@" in url.netloc:
             raise Refused(f"{hosts[0]}: raftreg_keystone_url must be like https://HOST:5000/v3.")
-        if "admin_password" not in given:
+        if "admin_password" not in variables:
             raise Refused(f"{hosts[0]}: set raftreg_admin_password to the password of Keystone's administrator.")
         zone["user"] = f"zonegw-{name}"
         zone["login"] = {
-            "url": given["keystone_url"].rstrip("/").removesuffix("/v3") + "/v3", "region": given.get("region", name),
-            "user": given.get("admin_user", "admin"), "project": given.get("admin_project", "admin"),
+            "url": variables["keystone_url"].rstrip("/").removesuffix("/v3") + "/v3",
+            "region": variables.get("region", name),
+            "user": variables.get("admin_user", "admin"), "project": variables.get("admin_project", "admin"),
         }  # fmt: skip
         zone["endpoints"] = {
-            interface: f"https://{_bracketed(at)}:{IMAGES}"
-            for interface, at in (("internal", inside), ("public", public))
+            interface: f"https://{_bracketed(address)}:{IMAGES_PORT}"
+            for interface, address in (("internal", inside), ("public", public))
         }
         copies["keystone-password"] = f"{secrets}/keystone-password"
-        if "keystone_ca" in given:
-            copies["keystone-ca.pem"] = self._file(given["keystone_ca"], "keystone_ca")
+        if "keystone_ca" in variables:
+            copies["keystone-ca.pem"] = self._file(variables["keystone_ca"], "keystone_ca")
             zone["login"]["ca_file"] = "/etc/zonegw/keystone-ca.pem"
         return zone
 
     def _holds_public(self, zone: str, hosts: list[str]) -> bool:
-        """The default of images.hold_public. secrets.yml records it for a new zone, before it makes the certificate."""
+        """Return the default of images.hold_public. secrets.yml records it before it creates a zone's certificate."""
         has_certificate = (self._secrets / "registry/gateways" / f"{zone}-1").exists()
-        is_new = not has_certificate and not any(self._seen[host]["gateway"] for host in hosts if host in self._seen)
+        is_new = not has_certificate and not any(
+            self._states[host]["gateway"] for host in hosts if host in self._states
+        )
         return is_new or (self._secrets / "zones" / zone / "hold-public").exists()
 
-    def _gateway(self, host: str, name: str, zone: Table, hosts: list[str]) -> Table:
-        given = self._given[host]
-        files = [_checked(file, f"{host}: raftreg_gateway_files") for file in given.get("gateway_files", {})]
+    def _plan_gateway(self, host: str, name: str, zone: Table, hosts: list[str]) -> Table:
+        """Return the configuration, files, packages and HAProxy variables of a gateway in the zone `name`."""
+        variables = self._variables[host]
+        files = [_check_name(file, f"{host}: raftreg_gateway_files") for file in variables.get("gateway_files", {})]
         for file in files:
-            if not isinstance(given["gateway_files"][file], str):
-                raise Refused(f"{host}: raftreg_gateway_files.{file} must be {_KINDS[str]}.")
+            if not isinstance(variables["gateway_files"][file], str):
+                raise Refused(f"{host}: raftreg_gateway_files.{file} must be {_TYPE_DESCRIPTIONS[str]}.")
             if file.startswith("zonegw.toml") or file in zone["copies"]:
                 raise Refused(f"{host}: the playbook writes {file} itself. Take it out of raftreg_gateway_files.")
         values = self._gateway_settings(host, name, zone, hosts)
@@ -370,13 +404,13 @@ class _Plan:
         # Each HAProxy has the gateway on its own machine, and the next ones.
         proxied = (hosts * 2)[hosts.index(host) :][: min(len(hosts), PROXIED_MAX)]
         everywhere = "::" if ":" in self._address(host) else ""
-        haproxy = {"IMAGES_BIND": f"{everywhere}:{IMAGES}", "INTERZONE_BIND": f"{everywhere}:{INTERZONE}"}
+        haproxy = {"IMAGES_BIND": f"{everywhere}:{IMAGES_PORT}", "INTERZONE_BIND": f"{everywhere}:{INTERZONE_PORT}"}
         for number, other in enumerate(proxied, 1):
-            haproxy[f"IMAGES_{number}"] = self._at(other, OWN_IMAGES)
-            haproxy[f"INTERZONE_{number}"] = self._at(other, OWN_INTERZONE)
+            haproxy[f"IMAGES_{number}"] = self._endpoint(other, GATEWAY_IMAGES_PORT)
+            haproxy[f"INTERZONE_{number}"] = self._endpoint(other, GATEWAY_INTERZONE_PORT)
         return {
             "zone": name, "host": _bracketed(self._address(host)), "toml": as_toml(values), "files": files,
-            "directories": [str(Path("/etc/zonegw", one)) for one in directories if isinstance(one, str)],
+            "directories": [str(Path("/etc/zonegw", path)) for path in directories if isinstance(path, str)],
             "packages": ["haproxy", *(package for package, is_needed in needed.items() if is_needed)],
             "haproxy": haproxy | {"IMAGES_PEM": "/etc/haproxy/images.pem"},
             "read_at_start": [f"/etc/zonegw/{file}" for file in (*files, "keystone-ca.pem")],
@@ -385,14 +419,14 @@ class _Plan:
     def _gateway_settings(self, host: str, name: str, zone: Table, hosts: list[str]) -> Table:
         defaults: Table = {
             "images": {"stale_reads": True, "trusted_proxies": sorted(map(self._address, hosts))},
-            "registry": {"endpoints": [f"https://{self._at(peer, 9591)}" for peer in self._peers]},
+            "registry": {"endpoints": [f"https://{self._endpoint(peer, 9591)}" for peer in self._peers]},
             "interzone": {"advertise": zone["advertise"]}, "monitoring": {"listen": "127.0.0.1:9294"},
             "auth": {"methods": ["tokens"], "tokens_file": "tokens.json"},
         }  # fmt: skip
         fixed: Table = {
             "zone": name, "gateway": f"{name}-1", "data_dir": "/var/lib/zonegw", "tls": _TLS,
-            "images": {"listen": self._at(host, OWN_IMAGES), "tls_cert": None},
-            "interzone": {"listen": self._at(host, OWN_INTERZONE)},
+            "images": {"listen": self._endpoint(host, GATEWAY_IMAGES_PORT), "tls_cert": None},
+            "interzone": {"listen": self._endpoint(host, GATEWAY_INTERZONE_PORT)},
         }  # fmt: skip
         if zone["holds_public"]:
             defaults["images"]["hold_public"] = True
@@ -402,18 +436,23 @@ class _Plan:
             fixed["auth"] = {"keystone": account | {"password_file": "keystone-password"}}
         if zone["is_group"]:
             fixed["group"] = {
-                "name": _name(host), "authority": "group-authority", "directory": "/var/lib/zonegw/group",
-                "raft_listen": self._at(host, 9390), "raft_peers": self._listed(hosts, 9390),
-                "api_listen": self._at(host, 9391), "api_peers": self._listed(hosts, 9391), **zone["guard"],
+                "name": _peer_name(host), "authority": "group-authority", "directory": "/var/lib/zonegw/group",
+                "raft_listen": self._endpoint(host, 9390), "raft_peers": self._endpoints(hosts, 9390),
+                "api_listen": self._endpoint(host, 9391), "api_peers": self._endpoints(hosts, 9391), **zone["guard"],
             }  # fmt: skip
-        values = self._settings(host, "gateway_settings", defaults, fixed)
+        values = self._merge_settings(host, "gateway_settings", defaults, fixed)
         # The same settings may serve zones with and without a group.
         return {key: value for key, value in values.items() if key != "group" or zone["is_group"]}
 
-    def _settings(self, host: str, variable: str, defaults: Table, fixed: Table) -> Table:
-        """The user's settings replace `defaults`, and must not touch `fixed`, in which None keeps a key unset."""
-        values, taken = dict(leaves(defaults)), dict(leaves(fixed))
-        for key, value in leaves(self._given[host].get(variable, {})):
+    def _merge_settings(self, host: str, variable: str, defaults: Table, fixed: Table) -> Table:
+        """Merge `defaults`, the user's settings in `variable`, and `fixed` into one configuration.
+
+        The user's settings replace defaults, and must not touch `fixed`. A value of None in `fixed` keeps its key
+        unset.
+        """
+        values = dict(leaves(defaults))
+        taken = dict(leaves(fixed))
+        for key, value in leaves(self._variables[host].get(variable, {})):
             named = f"{host}: raftreg_{variable}.{'.'.join(key)}"
             if "." in key[0]:
                 raise Refused(f"{named}: nest the parts of a key, as in {{log: {{format: json}}}}.")
@@ -432,13 +471,17 @@ class _Plan:
 
     # Variables.
 
-    def _shared(self, names: Table, hosts: list[str], whole: str, *, may_lack: bool = False) -> Table:
-        """The variables that these machines have in common. With `may_lack`, it suffices if some have one."""
-        shared = {name: self._given[host][name] for host in hosts for name in names if name in self._given[host]}
+    def _shared_variables(self, names: Table, hosts: list[str], scope: str, *, may_lack: bool = False) -> Table:
+        """Return the variables in `names`, which must be equal on all `hosts`. With `may_lack`, a host may omit one."""
+        shared = {
+            name: self._variables[host][name] for host in hosts for name in names if name in self._variables[host]
+        }
         for name, value in shared.items():
-            if other := [host for host in hosts if self._given[host].get(name, value if may_lack else None) != value]:
+            if other := [
+                host for host in hosts if self._variables[host].get(name, value if may_lack else None) != value
+            ]:
                 raise Refused(
-                    f"raftreg_{name} must be the same in {whole}, but differs at {other[0]}. Set it for a group."
+                    f"raftreg_{name} must be the same in {scope}, but differs at {other[0]}. Set it for a group."
                 )
         return shared
 
@@ -451,30 +494,32 @@ class _Plan:
         return str(self._path(text))
 
     def _address(self, host: str) -> str:
-        if not is_address(address := str(self._given[host]["address"])):
+        if not is_address(address := str(self._variables[host]["address"])):
             raise Refused(
                 f"{host}: {address!r} is no IP address. Set raftreg_address to the one that the others reach."
             )
         return address
 
-    def _at(self, host: str, port: int) -> str:
+    def _endpoint(self, host: str, port: int) -> str:
         return f"{_bracketed(self._address(host))}:{port}"
 
-    def _listed(self, hosts: list[str], port: int) -> dict[str, str]:
-        return {_name(host): self._at(host, port) for host in sorted(hosts)}
+    def _endpoints(self, hosts: list[str], port: int) -> dict[str, str]:
+        """Return ADDRESS:PORT of each host, by its peer name."""
+        return {_peer_name(host): self._endpoint(host, port) for host in sorted(hosts)}
 
 
-def _plain(value: Any) -> Any:
-    """The value in Python's own types. Ansible has others for strings from YAML and from its vault."""
+def _to_builtin(value: Any) -> Any:
+    """Convert a value to Python's own types. Ansible has other types for strings from YAML and from its vault."""
     if isinstance(value, Mapping):
-        return {str(key): _plain(item) for key, item in value.items()}
+        return {str(key): _to_builtin(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [_plain(item) for item in value]
+        return [_to_builtin(item) for item in value]
     kind = next((kind for kind in (bool, int, float) if isinstance(value, kind)), None)
     return None if value is None else kind(value) if kind else "".join(str(value))
 
 
-def _sections(output: str) -> dict[str, str]:
+def _parse_sections(output: str) -> dict[str, str]:
+    """Split the output of inspect.sh into its sections, by name."""
     _, *parts = re.split(r"(?m)^==> (.*)\n", output.replace("\r", "") + "\n")
     # A terminal may add lines after the last section, which is therefore empty.
     return {name: text.strip() for name, text in zip(parts[::2], parts[1::2], strict=True)}
@@ -484,18 +529,18 @@ def _bracketed(host: str) -> str:
     return f"[{host}]" if ":" in host else host
 
 
-def _host(text: str, variable: str) -> str:
+def _check_host(text: str, variable: str) -> str:
     if not (is_address(text) or re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9.-]*", text)):
         raise Refused(f"{variable} is {text!r}. Give a host name or an IP address, without https:// and port.")
     return text
 
 
-def _checked(name: str, where: str) -> str:
+def _check_name(name: str, where: str) -> str:
     if not _NAME.fullmatch(name):
         raise Refused(f"{where}: {name!r} must have up to 61 letters, digits, dots, dashes and underscores.")
     return name
 
 
-def _name(host: str) -> str:
-    """A machine's name as a peer. TLS would not take an address for a name."""
-    return _checked(re.sub("[.:]", "-", host) if is_address(host) else host, "the inventory")
+def _peer_name(host: str) -> str:
+    """Return a machine's name as a peer. An IP address gets dashes, because TLS does not accept it as a name."""
+    return _check_name(re.sub("[.:]", "-", host) if is_address(host) else host, "the inventory")

@@ -40,26 +40,30 @@ options:
     default: {}
 """
 
-ASK_S = 60.0
+REQUEST_TIMEOUT_S = 60.0
 # Keystone keeps attributes that it does not know.
 MARK = {"description": "Written by raftreg.cloud.deploy"}
 
 
 class Refused(Exception):
+    """A request to Keystone has failed, or a change is unsafe. `status` is the HTTP status, or 0 without one."""
+
     def __init__(self, message: str, status: int = 0) -> None:
         super().__init__(message)
         self.status = status
 
 
 class WouldChange(Exception):
-    """Ends a run in check mode: the later steps need what this one would have made."""
+    """Ends a run in check mode at its first change, because the later steps depend on that change."""
 
 
 class Keystone:
     """An administrator's session. Methods raise Refused and WouldChange."""
 
     def __init__(self, login: dict[str, str], password: str, *, may_change: bool) -> None:
-        self._url, self._region, self._may_change = login["url"], login["region"], may_change
+        self._url = login["url"]
+        self._region = login["region"]
+        self._may_change = may_change
         self._context = ssl.create_default_context(cafile=login.get("ca_file"))
         self._headers = {"Content-Type": "application/json"}
         self.changed = False
@@ -67,20 +71,25 @@ class Keystone:
             raise Refused(f"{self._url} refuses the login: check raftreg_admin_user, _password and _project")
         self._headers["X-Auth-Token"] = token
 
-    def account(self, name: str, password: str) -> None:
-        project = self._found_or_made("project", {"name": "service", "domain_id": "default"})
-        user = self._found_or_made("user", {"name": name, "domain_id": "default"}, password=password)
+    def ensure_account(self, name: str, password: str) -> None:
+        """Create the gateways' user with its project and roles, unless they exist, and correct its password."""
+        project = self._find_or_create("project", {"name": "service", "domain_id": "default"})
+        user = self._find_or_create("user", {"name": name, "domain_id": "default"}, password=password)
         for scope, role in ((f"projects/{project}", "service"), ("system", "reader")):
-            grant = f"{scope}/users/{user}/roles/{self._found_or_made('role', {'name': role})}"
+            grant = f"{scope}/users/{user}/roles/{self._find_or_create('role', {'name': role})}"
             if not self._exists(grant):
                 self._change("PUT", grant)
         if self._log_in(name, password, "service") is None:
             self._change("PATCH", f"users/{user}", {"user": {"password": password}})
 
-    def endpoints(self, urls: dict[str, str]) -> None:
+    def ensure_endpoints(self, urls: dict[str, str]) -> None:
+        """Create or update the region's image endpoints.
+
+        Refuses to change an endpoint that this module did not create.
+        """
         if not self._exists(f"regions/{quote(self._region, safe='')}"):
             self._change("POST", "regions", {"region": {"id": self._region}})
-        service = self._found_or_made("service", {"type": "image"}, name="glance")
+        service = self._find_or_create("service", {"type": "image"}, name="glance")
         place = {"service_id": service, "region_id": self._region}
         found = [row for row in self._list("endpoint", place) if row["interface"] in urls]
         for row in found:
@@ -96,7 +105,7 @@ class Keystone:
                 self._change("PATCH", f"endpoints/{row['id']}", {"endpoint": {"url": url}})
 
     def _log_in(self, name: str, password: str, project: str) -> str | None:
-        """Returns a token, or None if the login is refused."""
+        """Return a token, or None if the login is refused."""
         domain = {"id": "default"}
         identity = {
             "methods": ["password"],
@@ -110,8 +119,8 @@ class Keystone:
                 raise
         return None
 
-    def _found_or_made(self, kind: str, key: dict[str, str], **more: str) -> str:
-        """Returns the ID."""
+    def _find_or_create(self, kind: str, key: dict[str, str], **more: str) -> str:
+        """Return the ID of the object that matches `key`. If there is none, create it with the attributes `more`."""
         found = self._list(kind, key) or [self._change("POST", f"{kind}s", {kind: key | more})[kind]]
         return str(found[0]["id"])
 
@@ -128,17 +137,20 @@ class Keystone:
         return True
 
     def _change(self, method: str, path: str, body: Any = None) -> Any:
+        """Send a request that changes Keystone, and return the response's body. Raises WouldChange in check mode."""
         if not self._may_change:
             raise WouldChange
         self.changed = True
         return self._send(method, path, body)[1]
 
     def _send(self, method: str, path: str, body: Any = None) -> tuple[Any, Any]:
-        url, data = f"{self._url}/{path}", None if body is None else json.dumps(body).encode()
+        """Send a request, and return the headers and the parsed body of its response."""
+        url = f"{self._url}/{path}"
+        data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(url, data, self._headers, method=method)
         try:
-            with urllib.request.urlopen(request, timeout=ASK_S, context=self._context) as answer:
-                return answer.headers, json.loads(answer.read() or "null")
+            with urllib.request.urlopen(request, timeout=REQUEST_TIMEOUT_S, context=self._context) as response:
+                return response.headers, json.loads(response.read() or "null")
         except urllib.error.HTTPError as error:
             # Keystone quotes a request that it finds malformed.
             detail = "" if b'"password"' in (data or b"") else f": {error.read(1000).decode(errors='replace')}"
@@ -157,13 +169,15 @@ def main() -> None:
         },
         required_together=[("user", "password_file")], supports_check_mode=True,
     )  # fmt: skip
-    given = module.params
+    parameters = module.params
     try:
-        keystone = Keystone(given["login"], given["admin_password"], may_change=not module.check_mode)
-        if given["user"]:
-            keystone.account(given["user"], Path(given["password_file"]).read_text(encoding="utf-8").strip())
-        if given["endpoints"]:
-            keystone.endpoints(given["endpoints"])
+        keystone = Keystone(parameters["login"], parameters["admin_password"], may_change=not module.check_mode)
+        if parameters["user"]:
+            keystone.ensure_account(
+                parameters["user"], Path(parameters["password_file"]).read_text(encoding="utf-8").strip()
+            )
+        if parameters["endpoints"]:
+            keystone.ensure_endpoints(parameters["endpoints"])
     except WouldChange:
         module.exit_json(changed=True)
     except (Refused, OSError) as error:

@@ -62,46 +62,53 @@ STATES = ("checked", "restarted", "spare", "healthy", "reachable", "drained")
 SANDBOX = "/etc/systemd/system/zonegw.service.d/stores.conf"
 UNITS = ("raftreg@*", "raftreg-observer@*", "zonegw", "zonegw-witness")
 # Longer than an election, for which a check may wait.
-ASK_S = 10.0
-# So long, a zone that has lost its disk causes a warning.
-NEWS_S = 24 * 3600
+REQUEST_TIMEOUT_S = 10.0
+# For this long after a zone has lost its disk, each run warns of it.
+LOST_DISK_WARNING_S = 24 * 3600
 # A restarted service is ready before it has tried its stores and Keystone.
 SETTLE_S = 5.0
-# With an error of these parts, a gateway fails requests.
-VITAL = re.compile("keystone|tokens file|disk|store .*")
+# With an error in one of these components, a gateway fails requests.
+VITAL_COMPONENTS = re.compile("keystone|tokens file|disk|store .*")
 
 
 class Unhealthy(Exception):
-    """The message has the reason."""
+    """A service or a command has failed a check. The message is the reason."""
 
 
 class Service:
-    """One unit of the package. Methods raise Unhealthy."""
+    """One systemd unit of the package: a peer, observer, gateway or witness. Methods raise Unhealthy."""
 
     def __init__(self, unit: str) -> None:
-        self.unit, self.is_peer = unit, "@" in unit
+        self.unit = unit
+        self.is_peer = "@" in unit
         directory = Path("/var/lib/raftreg", unit.partition("@")[2]) if self.is_peer else Path("/etc/zonegw")
         self._file = directory / ("raftreg.toml" if self.is_peer else "zonegw.toml")
         self._next = self._file.with_suffix(".toml.ansible")
         # It exists from before a restart until the service is healthy, so a repeated run stops here too.
         self._earlier_errors = directory / "errors-before-restart"
         self.status: dict[str, Any] = {}
-        """As it was last seen."""
+        """The service's status at the last health check."""
 
     # The configuration.
 
     def is_outdated(self, read_at_start: list[str]) -> bool:
+        """Return whether the next configuration differs, or it or a file in `read_at_start` is newer than the one in
+        use.
+        """
         if not self._file.exists() or self._file.read_bytes() != self._next.read_bytes():
             return True
         files = [file for file in (self._next, *map(Path, read_at_start)) if file.exists()]
         return any(file.stat().st_mtime_ns > self._file.stat().st_mtime_ns for file in files)
 
     def check(self) -> None:
+        """Validate the next configuration with the program's `config check`."""
         command = ("raftreg", "config", "check") if self.is_peer else ("zonegw", "config", "check", "--config")
         _run(*command, str(self._next))
 
-    def take_next(self) -> None:
-        unfinished, owner = self._file.with_name(f".{self._file.name}.new"), self._next.stat()
+    def install_next_config(self) -> None:
+        """Replace the configuration in use by the next one, without a restart."""
+        unfinished = self._file.with_name(f".{self._file.name}.new")
+        owner = self._next.stat()
         shutil.copy(self._next, unfinished)
         os.chown(unfinished, owner.st_uid, owner.st_gid)
         if not self.is_peer:
@@ -110,13 +117,15 @@ class Service:
         _run("systemctl", "daemon-reload")
 
     def prepare_restart(self, wait_s: int) -> None:
+        """Wait until the cluster can do without this service, and record the errors that it has already."""
         _wait(self._require_spare, wait_s)
         if self.status and not self._earlier_errors.exists():
             self._earlier_errors.write_text(json.dumps(list(self.errors)))
 
     def restart(self, wait_s: int) -> None:
+        """Restart the service with the next configuration, and wait until it is healthy."""
         self.prepare_restart(wait_s)
-        self.take_next()
+        self.install_next_config()
         # It stays outdated until it is healthy, so the next run does not go on to another machine.
         os.utime(self._file, (0, 0))
         _run("systemctl", "restart", self.unit)
@@ -126,12 +135,13 @@ class Service:
     # Health.
 
     @property
-    def process(self) -> int:
+    def main_pid(self) -> int:
+        """The PID of the unit's main process, or 0 if it does not run."""
         return int(_run("systemctl", "show", "--value", "--property=MainPID", self.unit))
 
     @property
     def errors(self) -> dict[str, str]:
-        """The errors by part. Those of a peer name none, and are told apart by their words."""
+        """The errors of the last status, by component. A peer's errors name none, so their words serve as the key."""
         found = self.status.get("errors", {})
         return {re.sub(r"\S*\d\S*", "", error): error for error in found} if self.is_peer else dict(found)
 
@@ -155,14 +165,16 @@ class Service:
 
     def _require_health(self) -> None:
         self._require_ready()
-        if re.search(r"(/usr/lib/raftreg/|/opt/raftreg).* \(deleted\)", Path(f"/proc/{self.process}/maps").read_text()):
+        if re.search(
+            r"(/usr/lib/raftreg/|/opt/raftreg).* \(deleted\)", Path(f"/proc/{self.main_pid}/maps").read_text()
+        ):
             raise Unhealthy("it runs a release that is no longer installed; restart it")
-        self._require_others()
+        self._require_healthy_cluster()
         if not self.is_peer and (state := self.status.get("state", "online")) != "online":
             raise Unhealthy(f"its zone is {state}, and not in step with the registry: {self.errors}")
         known = json.loads(self._earlier_errors.read_text()) if self._earlier_errors.exists() else self.errors
         for part, error in self.errors.items():
-            if not self.is_peer and VITAL.fullmatch(part):
+            if not self.is_peer and VITAL_COMPONENTS.fullmatch(part):
                 raise Unhealthy(f"{part}: {error}")
             if part not in known:
                 raise Unhealthy(
@@ -171,7 +183,10 @@ class Service:
                 )
 
     def require_listed_group(self) -> None:
-        """A gateway whose line was deleted still counts for the majority."""
+        """Check that the inventory lists every gateway of the group.
+
+        An unlisted gateway still counts for the majority.
+        """
         listed = self._settings().get("group", {}).get("raft_peers")
         for name, peer in self.status.get("group", {}).get("peers", {}).items():
             if listed and name not in listed and peer["api"]:  # a witness has none
@@ -181,14 +196,15 @@ class Service:
                 )
 
     def _require_spare(self) -> None:
+        """Check that the cluster can do without this service during a restart."""
         try:
             self._require_ready()
         except Unhealthy:
             return  # It serves no client, and the restart may be the cure.
-        self._require_others()
+        self._require_healthy_cluster()
 
     def _require_ready(self) -> None:
-        if not self.process:
+        if not self.main_pid:
             raise Unhealthy("it does not run")
         # While a member waits for the others, only this port is open.
         if monitoring := self._settings().get("monitoring", {}).get("listen"):
@@ -196,7 +212,8 @@ class Service:
         elif self.unit != "zonegw-witness":
             self._get(f"{self._own_url()}/readyz")
 
-    def _require_others(self) -> None:
+    def _require_healthy_cluster(self) -> None:
+        """Refresh `status`, and check the other voters of the registry or the group, and the group's copies."""
         if self.is_peer:
             self.status = json.loads(self._get(f"{self._own_url()}/registry/v1/status"))
             for name, voter in json.loads(self._get(f"{self._own_url()}/registry/v1/voters"))["voters"].items():
@@ -222,7 +239,8 @@ class Service:
     def _get(self, url: str, advice: str = "") -> bytes:
         # A certificate need not name the address that its owner listens on, and nothing secret is sent.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
         if self.is_peer:
             files = {name: self._file.parent / path for name, path in self._settings()["tls"].items()}
             renewed = self._file.with_name(f"renewed-{hashlib.sha256(files['cert'].read_bytes()).hexdigest()[:16]}.pem")
@@ -231,8 +249,8 @@ class Service:
             urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
         )
         try:
-            with opener.open(url, timeout=ASK_S) as answer:
-                return bytes(answer.read())
+            with opener.open(url, timeout=REQUEST_TIMEOUT_S) as response:
+                return bytes(response.read())
         except urllib.error.HTTPError as error:
             lines = [line for line in error.read().decode(errors="replace").splitlines() if not line.startswith("[+]")]
             raise Unhealthy(f"{url} returns {error.code}: {'; '.join(lines)}") from None
@@ -248,6 +266,7 @@ def _run(*command: str) -> str:
 
 
 def _wait(require: Callable[[], object], wait_s: int) -> None:
+    """Call `require` every second until it raises nothing. Raises Unhealthy after `wait_s`."""
     end = time.monotonic() + wait_s
     while True:
         try:
@@ -260,31 +279,36 @@ def _wait(require: Callable[[], object], wait_s: int) -> None:
 
 
 def _units() -> list[str]:
+    """Return the package's units that are enabled or running on this machine."""
     patterns = [f"{unit}.service" for unit in UNITS]
     running = _run("systemctl", "list-units", "--plain", "--no-legend", "--state=active", *patterns).splitlines()
-    enabled = [link.name for one in patterns for link in Path("/etc/systemd/system/multi-user.target.wants").glob(one)]
+    enabled = [
+        link.name for pattern in patterns for link in Path("/etc/systemd/system/multi-user.target.wants").glob(pattern)
+    ]
     return sorted({line.split()[0].removesuffix(".service") for line in (*running, *enabled)})
 
 
-def _bring_about(service: Service, given: dict[str, Any], is_dry_run: bool) -> dict[str, bool]:
-    state, wait_s = given["state"], given["wait_s"]
+def _apply_state(service: Service, parameters: dict[str, Any], is_dry_run: bool) -> dict[str, bool]:
+    """Do what the parameter `state` asks for, and return the fields of the module's result."""
+    state = parameters["state"]
+    wait_s = parameters["wait_s"]
     if state == "healthy":
         service.await_health(wait_s)
         service.require_listed_group()
     elif state == "reachable":
-        service.await_response(given["url"], wait_s)
+        service.await_response(parameters["url"], wait_s)
     elif state == "drained":
         _wait(service.require_drained, wait_s)
     elif state == "spare" and not is_dry_run:
         service.prepare_restart(wait_s)
     elif state == "restarted" and not is_dry_run:
         service.restart(wait_s)
-    elif state == "checked" and service.is_outdated(given["read_at_start"]):
+    elif state == "checked" and service.is_outdated(parameters["read_at_start"]):
         service.check()
-        if service.process:
+        if service.main_pid:
             return {"needs_restart": True}
         if not is_dry_run:
-            service.take_next()
+            service.install_next_config()
         return {"changed": True}
     return {"changed": state == "restarted"}
 
@@ -298,20 +322,21 @@ def main() -> None:
         },
         supports_check_mode=True,
     )  # fmt: skip
-    given, result = module.params, {"changed": False, "needs_restart": False}
-    services = [Service(unit) for unit in ([given["name"]] if given["name"] else _units())]
+    parameters = module.params
+    result = {"changed": False, "needs_restart": False}
+    services = [Service(unit) for unit in ([parameters["name"]] if parameters["name"] else _units())]
     if not services:
         module.fail_json(msg="No peer or gateway is enabled or runs on this machine.")
     for service in services:
         try:
-            result |= _bring_about(service, given, module.check_mode)
+            result |= _apply_state(service, parameters, module.check_mode)
         except (Unhealthy, OSError, tomllib.TOMLDecodeError) as reason:
             module.fail_json(msg=f"{service.unit}: {reason}. See `journalctl -u {service.unit}` on this machine.")
         for name, error in service.errors.items():
             module.warn(
                 f"{service.unit}: {error}" if service.is_peer else f"zone {service.status['zone']}, {name}: {error}"
             )
-        if (began := service.status.get("began_empty")) and time.time() - began["at_us"] / 1e6 < NEWS_S:
+        if (began := service.status.get("began_empty")) and time.time() - began["at_us"] / 1e6 < LOST_DISK_WARNING_S:
             module.warn(
                 f"zone {service.status['zone']} began anew on an empty disk. Its queued writes are lost, and so are "
                 "the data of the images that `raftreg image lost` lists."

@@ -1,4 +1,7 @@
-"""Joins the machines' state and the records in raftreg_secrets for `membership`, and returns the steps of a run."""
+"""Plans the bootstraps and peer changes of a run, from the machines' state and the records in raftreg_secrets.
+
+The module `membership` makes the decisions.
+"""
 
 from __future__ import annotations
 
@@ -12,15 +15,18 @@ from typing import Any
 from . import membership
 from .errors import Refused
 from .membership import Member
-from .registry import Registry, restore_of
+from .registry import Registry, plan_restore
 
 _GATEWAY = "/var/lib/zonegw"
 
 
 @dataclass(frozen=True)
 class Machine:
-    """`state` has the sections of inspect.sh, and is empty if --limit leaves the machine out. The `address` of a peer
-    includes its Raft port."""
+    """A machine of the inventory.
+
+    `state` has the sections of inspect.sh, and is empty if --limit leaves the machine out. The `address` of a peer
+    includes its Raft port.
+    """
 
     host: str
     name: str
@@ -29,50 +35,60 @@ class Machine:
 
 
 def recorded_peers(secrets: Path) -> dict[str, str]:
-    """The Raft addresses by name that `raftreg --config` uses on the control machine."""
+    """Return the peers' Raft addresses by name, as the last run has recorded them on the control machine."""
     file = min(secrets.glob("registry/[!.]*/raftreg.toml"), default=None)
     return dict(tomllib.loads(file.read_text())["raft"]["peers"]) if file else {}
 
 
 def has_started(secrets: Path) -> bool:
-    """Whether an earlier run has recorded a registry or a zone."""
+    """Return whether an earlier run has recorded a registry or a zone."""
     return (secrets / "founded").exists() or any(secrets.glob("zones/*/machines"))
 
 
 def is_group(secrets: Path, zone: str, gateways: list[Machine]) -> bool:
-    """A group stays one with a single gateway too."""
+    """Return whether a zone's gateways form a group. A group remains a group when only one gateway is left."""
     has_authority = any("/etc/zonegw/group-authority/ca.pem" in machine.state for machine in gateways)
     return len(gateways) > 1 or has_authority or (secrets / "zones" / zone / "group").exists()
 
 
 def plan(
-    secrets: Path, peers: list[Machine], zones: dict[str, list[Machine]], registry: Registry, given: Mapping[str, Any]
+    secrets: Path,
+    peers: list[Machine],
+    zones: dict[str, list[Machine]],
+    registry: Registry,
+    variables: Mapping[str, Any],
 ) -> dict[str, Any]:
-    """`given` are the variables of the cloud. The result has the `records` to write before any member starts, and for
-    each member of a cluster that is `beginning`, its unit, the file of its permit, and whether it gets one."""
-    requests = [f"raftreg_{name}" for name in ("restore", "bootstrap_registry") if given.get(name)]
+    """Return the steps that bootstrap or restore clusters and change the voters. Raises Refused.
+
+    `variables` are those of the whole cloud. The result's `records` must be written before any member starts.
+    `beginning` lists each member of a new cluster: its unit, the file of its bootstrap permit, and whether it gets that
+    permit.
+    """
+    requests = [f"raftreg_{name}" for name in ("restore", "bootstrap_registry") if variables.get(name)]
     if len(requests) > 1:
         raise Refused(f"Set only one of {' and '.join(requests)}.")
     in_run = {zone: gateways for zone, gateways in zones.items() if any(machine.state for machine in gateways)}
-    requested = given.get("bootstrap_zones", "").replace(",", " ").split()
+    requested = variables.get("bootstrap_zones", "").replace(",", " ").split()
     if unknown := set(requested) - in_run.keys():
         raise Refused(f"raftreg_bootstrap_zones: this run has no gateway of a zone {min(unknown)}.")
     members = [*map(_peer, peers), *(_gateway(machine) for gateways in zones.values() for machine in gateways)]
     existed = has_started(secrets) or any(member.has_data for member in members)
     recorded = (recorded_peers(secrets) or {peer.name: peer.address for peer in peers}) if existed else None
     voters = membership.plan_registry([*map(_peer, peers)], recorded, registry, *requests)
-    restore = restore_of(Path(given["restore"]), secrets / "founded") if "restore" in given else {}
-    records, beginning = {}, []
+    restore = plan_restore(Path(variables["restore"]), secrets / "founded") if "restore" in variables else {}
+    records = {}
+    beginning = []
     if voters.begins:
         records[str(secrets / "founded")] = json.dumps(restore["record"]) if restore else ""
-        beginning += _beginning(peers, "raftreg@{}", "/var/lib/raftreg/{}", has_permit=not restore)
+        beginning += _initial_members(peers, "raftreg@{}", "/var/lib/raftreg/{}", has_permit=not restore)
     for name, gateways in in_run.items():
-        record, has_group = secrets / "zones" / name / "machines", is_group(secrets, name, gateways)
+        record = secrets / "zones" / name / "machines"
+        has_group = is_group(secrets, name, gateways)
         addresses = record.read_text().split() if record.exists() else []
         zone = membership.Zone(name, [*map(_gateway, gateways)], has_group, addresses, registry.zones.get(name, {}))
         if membership.zone_begins(zone, name in requested):
             records[str(record)] = " ".join(sorted(machine.address for machine in gateways))
-            beginning += _beginning(gateways, "zonegw", _GATEWAY, has_permit=has_group)
+            beginning += _initial_members(gateways, "zonegw", _GATEWAY, has_permit=has_group)
     unlisted = {record.parent.name for record in secrets.glob("zones/*/machines")} - zones.keys()
     return {
         "voters": asdict(voters),
@@ -89,7 +105,7 @@ def plan(
 
 
 def check_dry_run(steps: Mapping[str, Any], without_package: list[str]) -> None:
-    """--check can't follow steps on which later tasks depend, so it ends with their list."""
+    """Raise Refused with a list of the planned steps if later tasks depend on them, since --check skips them."""
     voters = steps["voters"]
     tasks = {
         "install the package on": without_package,
@@ -101,7 +117,8 @@ def check_dry_run(steps: Mapping[str, Any], without_package: list[str]) -> None:
         raise Refused(f"--check can't go further than the plan, which is to {planned}.")
 
 
-def _beginning(machines: list[Machine], unit: str, directory: str, *, has_permit: bool) -> list[dict[str, Any]]:
+def _initial_members(machines: list[Machine], unit: str, directory: str, *, has_permit: bool) -> list[dict[str, Any]]:
+    """Describe the members of a new cluster. With `has_permit`, the first by name may bootstrap it."""
     first = min(machine.name for machine in machines)
     return [
         {
@@ -115,13 +132,15 @@ def _beginning(machines: list[Machine], unit: str, directory: str, *, has_permit
 
 
 def _peer(machine: Machine) -> Member:
-    directory, state = f"/var/lib/raftreg/{machine.name}", machine.state
+    directory = f"/var/lib/raftreg/{machine.name}"
+    state = machine.state
     has_data, has_permit = (f"{directory}/{file}" in state for file in ("store/data.mdb", "bootstrap"))
     return Member(machine.name, machine.address, bool(state), has_data, has_permit)
 
 
 def _gateway(machine: Machine) -> Member:
-    state, files = machine.state, ("store/data.mdb", "replica/store/data.mdb", "bootstrap")
+    state = machine.state
+    files = ("store/data.mdb", "replica/store/data.mdb", "bootstrap")
     has_database, has_replica, has_permit = (f"{_GATEWAY}/{file}" in state for file in files)
     has_data = has_replica or (has_database and not state["group"])
     return Member(machine.name, machine.address, bool(state), has_data, has_permit, has_database)

@@ -1,5 +1,5 @@
-"""The error of the action `plan`."""
+"""The error of the collection's actions."""
 
 
 class Refused(Exception):
-    """The message says what is wrong, and what to do."""
+    """The playbook must not go on. The message says what is wrong, and what to do."""

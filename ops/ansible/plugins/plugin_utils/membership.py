@@ -17,7 +17,7 @@ from .registry import Registry
 
 @dataclass(frozen=True)
 class Member:
-    """A peer or gateway of the inventory. Nothing more is known of one that --limit leaves out of the run.
+    """A peer or gateway of the inventory. If --limit leaves it out, only its name and address are known.
 
     A gateway that `may_have_data` has a database, which is empty unless it was a single gateway before.
     """
@@ -32,8 +32,11 @@ class Member:
 
 @dataclass(frozen=True)
 class Voters:
-    """What a run does with the registry. One that `begins` is bootstrapped or restored; the peers of one that
-    `is_lost` are configured, but not started. A peer is `displaced` if a joining one needs its name or address."""
+    """The changes that a run makes to the registry's voters.
+
+    With `begins`, the registry is bootstrapped or restored. With `is_lost`, its peers are configured, but not started.
+    A peer is `displaced` if a joining peer needs its name or address.
+    """
 
     begins: bool = False
     is_lost: bool = False
@@ -45,8 +48,11 @@ class Voters:
 def plan_registry(
     peers: Sequence[Member], recorded: Mapping[str, str] | None, registry: Registry, request: str = ""
 ) -> Voters:
-    """`recorded` are the Raft addresses of the last run by name; None: the cloud never had a registry. `request` is
-    the variable that asks for a bootstrap or a restore."""
+    """Decide whether the run bootstraps the registry, changes its voters, or leaves it alone. Raises Refused.
+
+    `recorded` has the Raft addresses of the last run by name, and is None if the cloud never had a registry. `request`
+    names the variable that asks for a bootstrap or a restore.
+    """
     listed = {peer.name: peer.address for peer in peers}
     holders = sorted(registry.running | {peer.name for peer in peers if peer.has_data})
     if request and holders:
@@ -58,25 +64,27 @@ def plan_registry(
         _require_all(peers, "bootstrap or restore the registry")
         return Voters(begins=True)
     if registry.members and (listed != registry.members or listed != recorded or registry.learners):
-        return _change(peers, registry)
+        return _plan_changes(peers, registry)
     if recorded is not None and listed != recorded:
         raise Refused(
             f"The peers can change only while the registry has a leader, and none responds to the control machine. "
-            f"List those of the last run: {_in_words(recorded)}. If most of them are lost, restore a backup with "
+            f"List those of the last run: {_format_peers(recorded)}. If most of them are lost, restore a backup with "
             "-e raftreg_restore=FILE."
         )
     return Voters(is_lost=not holders and any(peer.is_in_run for peer in peers))
 
 
-def _change(peers: Sequence[Member], registry: Registry) -> Voters:
-    members, voters = registry.members, registry.members.keys() - registry.learners
-    _require_all(peers, f"change the peers, which are {_in_words(members)}")
+def _plan_changes(peers: Sequence[Member], registry: Registry) -> Voters:
+    """Return the changes that turn the registry's voters into `peers`. Raises Refused if they are unsafe."""
+    members = registry.members
+    voters = registry.members.keys() - registry.learners
+    _require_all(peers, f"change the peers, which are {_format_peers(members)}")
     new = [peer for peer in peers if members.get(peer.name) != peer.address]
     staying = {peer.name for peer in peers if peer not in new}
     if len(voters - staying) > 1 or not voters & staying:
         raise Refused(
-            f"The registry has {_in_words(members)}. A run removes only one of them, and never the last. Replace one "
-            "peer at a time; for fewer peers, run `raftreg peer remove NAME` first."
+            f"The registry has {_format_peers(members)}. A run removes only one of them, and never the last. Replace "
+            "one peer at a time; for fewer peers, run `raftreg peer remove NAME` first."
         )
     gone = sorted(members.keys() - staying)
     joining = [peer.name for peer in peers if peer.name not in voters & staying]
@@ -85,9 +93,9 @@ def _change(peers: Sequence[Member], registry: Registry) -> Voters:
     for peer in new:
         if peer.has_data:
             raise Refused(
-                f"{peer.name} has data, but the registry has only {_in_words(members)}. If its address has changed, "
-                f"run `raftreg peer move`. To add it as a new peer, stop it and move /var/lib/raftreg/{peer.name} "
-                "away. Otherwise delete its line."
+                f"{peer.name} has data, but the registry has only {_format_peers(members)}. If its address has "
+                "changed, run `raftreg peer move`. To add it as a new peer, stop it and move "
+                f"/var/lib/raftreg/{peer.name} away. Otherwise delete its line."
             )
     displaced = [name for name in gone if any(peer.name == name or peer.address == members[name] for peer in new)]
     if running := sorted(registry.running & set(displaced)):
@@ -110,8 +118,10 @@ class Zone:
 
 
 def zone_begins(zone: Zone, is_requested: bool) -> bool:
-    """Whether the run starts this zone without data, as a new one."""
-    name, gateways, is_live = zone.name, zone.gateways, zone.registered.get("live", False)
+    """Return whether the run starts this zone without data, as a new zone. Raises Refused if that is unsafe."""
+    name = zone.name
+    gateways = zone.gateways
+    is_live = zone.registered.get("live", False)
     holders = [gateway.name for gateway in gateways if gateway.has_data]
     if "retired" in zone.registered:
         raise Refused(f"The zone {name} is retired, and its name can't be used again. Delete its lines.")
@@ -149,5 +159,5 @@ def _require_all(members: Sequence[Member], task: str) -> None:
         raise Refused(f"To {task}, run without --limit: {absent[0]} is left out.")
 
 
-def _in_words(peers: Mapping[str, str]) -> str:
+def _format_peers(peers: Mapping[str, str]) -> str:
     return ", ".join(f"{name} at {address}" for name, address in sorted(peers.items()))

@@ -34,7 +34,10 @@ def system_of(version: str) -> str:
 
 
 def find(place: Path) -> list[Package]:
-    """This file, or the packages in this directory and in its subdirectory `packages`. All are of one release."""
+    """Return the package `place`, or those in that directory and in its subdirectory `packages`.
+
+    Raises Refused if there is none, or if they are of different releases.
+    """
     below = [file for folder in (place, place / "packages") for name in _PATTERNS for file in sorted(folder.glob(name))]
     if not (packages := [_read(file) for file in ([place] if place.is_file() else below)]):
         raise Refused(f"There is no {' and no '.join(_PATTERNS)} in {place}. Put one there, or set raftreg_package.")
@@ -47,10 +50,10 @@ def _read(file: Path) -> Package:
     try:
         with file.open("rb") as stream:
             if stream.read(8) != b"!<arch>\n":
-                return Package(file, _member(file.read_bytes(), "raftreg/version").strip())
+                return Package(file, _read_member(file.read_bytes(), "raftreg/version").strip())
             # The second member of this `ar` archive has the metadata. Not every control machine has dpkg.
             _, members = (stream.read(int(stream.read(60)[48:58])) for _ in range(2))
-        fields = email.message_from_string(_member(members, "./control"))
+        fields = email.message_from_string(_read_member(members, "./control"))
         if fields["Package"] == "raftreg":
             return Package(file, fields["Version"], fields["Architecture"])
     except (tarfile.TarError, KeyError, ValueError, EOFError):
@@ -58,7 +61,7 @@ def _read(file: Path) -> Package:
     raise Refused(f"{file} is neither of {' and '.join(_PATTERNS)}, or is incomplete. `make package` builds these.")
 
 
-def _member(archive: bytes, name: str) -> str:
+def _read_member(archive: bytes, name: str) -> str:
     with tarfile.open(fileobj=io.BytesIO(archive)) as members:
         return (members.extractfile(name) or io.BytesIO()).read().decode()
 
@@ -68,8 +71,12 @@ def _names(packages: list[Package]) -> str:
 
 
 def choose(host: str, state: Mapping[str, str], packages: list[Package], wants_wheel: bool) -> dict[str, Any]:
-    """The package of a machine, from the sections of inspect.sh. A machine keeps its kind of installation."""
-    installed, (system, _, architecture) = state["version"], state["system"].partition(" ")
+    """Select the package for a machine from its inspected `state`, or raise Refused.
+
+    A machine keeps its kind of installation: Debian package or wheel.
+    """
+    installed = state["version"]
+    system, _, architecture = state["system"].partition(" ")
     has_wheel = system_of(installed).startswith(WHEEL)
     has_deb = bool(installed) and not has_wheel
     if has_deb and wants_wheel:
@@ -100,7 +107,7 @@ def choose(host: str, state: Mapping[str, str], packages: list[Package], wants_w
 
 
 def check_same_release(host: str, installed: str, chosen: Mapping[str, Any]) -> None:
-    """The playbook `deploy` replaces a package only by the same release for another operating system."""
+    """Raise Refused if `deploy` would change a machine's build, except to the same release for another system."""
     wanted = chosen["version"]
     has_moved = release_of(installed) == release_of(wanted) and system_of(installed) != system_of(wanted)
     if installed not in ("", wanted) and not has_moved:

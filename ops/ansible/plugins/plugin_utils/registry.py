@@ -1,4 +1,4 @@
-"""What the control machine learns from the `raftreg` command: of the running registry, and of a backup."""
+"""Queries the running registry and inspects backups, with the `raftreg` command on the control machine."""
 
 from __future__ import annotations
 
@@ -14,8 +14,11 @@ from .errors import Refused
 
 @dataclass(frozen=True)
 class Registry:
-    """The names of the `running` peers. Only with a leader there are `members`, which are the Raft addresses of voters
-    and learners by name, and the `zones` of `raftreg zone list`."""
+    """What the running registry reports about itself.
+
+    `running` names the peers that respond. The other fields are empty without a leader: `members` has the Raft
+    addresses of voters and learners by name, and `zones` the result of `raftreg zone list`.
+    """
 
     running: frozenset[str] = frozenset()
     members: dict[str, str] = field(default_factory=dict)
@@ -31,8 +34,8 @@ def run_raftreg(*arguments: object) -> Any:
     return json.loads(done.stdout)
 
 
-def ask(secrets: Path, raft_addresses: Iterable[str]) -> Registry:
-    """Ask the peers at these addresses."""
+def query(secrets: Path, raft_addresses: Iterable[str]) -> Registry:
+    """Return what the peers at these addresses report. Raises Refused if they belong to different clusters."""
     options = [f"--endpoint=https://{address.rpartition(':')[0]}:9591" for address in sorted(set(raft_addresses))]
     options.append(f"--tls={secrets}/registry/clients/operator/tls")
     peers = [peer for peer in run_raftreg("status", *options).values() if "cluster_id" in peer]
@@ -47,9 +50,13 @@ def ask(secrets: Path, raft_addresses: Iterable[str]) -> Registry:
     return Registry(running, members, frozenset(voters["learners"]), run_raftreg("zone", "list", *options)["zones"])
 
 
-def restore_of(backup: Path, record: Path) -> dict[str, Any]:
-    """The files and the new epoch of a restore. `record` has the cluster and its last epoch, unless 0.3.0 wrote it."""
-    label, text = run_raftreg("backup", "verify", backup), record.read_text() if record.exists() else ""
+def plan_restore(backup: Path, record: Path) -> dict[str, Any]:
+    """Verify a backup, and return the files and the new epoch for its restore. Raises Refused.
+
+    The file `record` has the cluster's ID and last epoch, unless release 0.3.0 wrote it.
+    """
+    label = run_raftreg("backup", "verify", backup)
+    text = record.read_text() if record.exists() else ""
     known = json.loads(text) if text.startswith("{") else label
     if label["cluster_id"] != known["cluster_id"]:
         raise Refused(
@@ -67,7 +74,10 @@ def restore_of(backup: Path, record: Path) -> dict[str, Any]:
 
 
 def check_retirement(secrets: Path, zone: str, new_home: str, accepts_loss: bool) -> Any:
-    """Return the zone's row. Refuses the loss of image data, and what the registry would refuse later."""
+    """Check that a zone can be retired, and return its row in the registry.
+
+    Raises Refused if the registry would refuse later, or if image data would be lost without `accepts_loss`.
+    """
     config = f"--config={secrets}/registry"
     zones = run_raftreg("zone", "list", config)["zones"]
     homes = sorted(name for name, row in zones.items() if name != zone and "retired" not in row)

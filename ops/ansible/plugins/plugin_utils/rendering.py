@@ -18,7 +18,10 @@ _HEADER = "# Written by raftreg.cloud.deploy. Change the inventory, not this fil
 
 
 def as_options(table: Any, where: str, command: str) -> list[str]:
-    """{to: [ams, fra], exact: true, property: {a: b}} as the options of a command."""
+    """Convert a mapping such as {to: [ams, fra], exact: true} to the options of `command`.
+
+    Raises Refused, with the variable's name `where`, if the command would not accept them.
+    """
     if not isinstance(table, dict):
         raise Refused(f"{where} must be a mapping, such as {{name: value}}, with the options of the command.")
     options = []
@@ -36,14 +39,17 @@ def as_options(table: Any, where: str, command: str) -> list[str]:
             options += [f"{flag}={value}" for value in values]
         else:
             raise Refused(f"{where}.{key} needs strings or whole numbers. Put values such as no or 1.10 in quotes.")
-    if mistake := _mistake_in(command, *options):
+    if mistake := _find_option_error(command, *options):
         raise Refused(f"{where}: {mistake}.")
     return options
 
 
 @functools.cache
-def _mistake_in(command: str, *options: str) -> str:
-    """The command checks the values before it prints its help, which has the names."""
+def _find_option_error(command: str, *options: str) -> str:
+    """Return why `command` rejects the options, or an empty string.
+
+    With --help, a command checks the values first, and then prints the names of its options.
+    """
     done = subprocess.run([*command.split(), *options, "--help"], capture_output=True, text=True, check=False)
     if done.returncode != 0:
         return done.stderr.strip().rpartition("\n")[2]
@@ -52,6 +58,7 @@ def _mistake_in(command: str, *options: str) -> str:
 
 
 def leaves(table: Table, above: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
+    """Yield each value of nested tables with its path of keys."""
     for key, value in table.items():
         if isinstance(value, dict):
             yield from leaves(value, (*above, key))

@@ -21,14 +21,14 @@ class Restriction(TypedDict):
     projects: list[str] | None
 
 
-def plan(given: Mapping[str, Any], zones: Collection[str]) -> list[Restriction]:
+def plan(entries: Mapping[str, Any], zones: Collection[str]) -> list[Restriction]:
     """Check raftreg_restrictions against the inventory's `zones`, and return its entries. Raises Refused."""
-    if unknown := given.keys() - set(zones):
+    if unknown := entries.keys() - set(zones):
         raise Refused(
             f"raftreg_restrictions names the zone {min(unknown)}, but the inventory's zones are: "
             f"{', '.join(sorted(zones)) or 'none'}. Correct the name, or delete the entry."
         )
-    return [{"zone": zone, "projects": _projects(zone, value)} for zone, value in given.items()]
+    return [{"zone": zone, "projects": _projects(zone, value)} for zone, value in entries.items()]
 
 
 def _projects(zone: str, value: object) -> list[str] | None:
@@ -52,7 +52,8 @@ def apply(restriction: Restriction, config: str, *, force: bool, is_dry_run: boo
 
     `config` is the cluster's directory. A new zone is registered first.
     """
-    zone, projects = restriction["zone"], restriction["projects"]
+    zone = restriction["zone"]
+    projects = restriction["projects"]
     connection = f"--config={config}"
     zones = run_raftreg("zone", "list", connection)["zones"]
     before = zones.get(zone, {}).get("restriction", {}).get("projects")

@@ -1,4 +1,4 @@
-"""`make cloud`. Exit status 0: all was as the story says; 1: it was not; 3: something is missing."""
+"""`make cloud`. The exit status is 0 if the story passed, 1 if it failed, and 3 if this machine lacks something."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from chaos.cluster.processes import ProcessError
 from chaos.cluster.state_file import ClusterError, cluster_lock, stop_remaining
 from ops.cloud import machine, opening, prompt
 from ops.cloud.cloud import HOME, OTHER, Plan
-from ops.cloud.identity import Way
+from ops.cloud.identity import KeystoneLayout
 from ops.cloud.story import Story
 from ops.cloud.user import CloudError
 
@@ -36,9 +36,9 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--stay", action="store_true", help="after the first backup, leave the cloud running to try it")
     made.add_argument(
         "--keystones",
-        type=Way,
-        choices=list(Way),
-        default=Way.COMMON,
+        type=KeystoneLayout,
+        choices=list(KeystoneLayout),
+        default=KeystoneLayout.COMMON,
         help="common (default): one in each zone, with the same project IDs; separate: with IDs that the gateways map; "
         f"central: only one, in {OTHER}, which shows what {HOME} then loses in a cut",
     )
@@ -47,6 +47,7 @@ def parser() -> argparse.ArgumentParser:
 
 
 def play(base: Path, plan: Plan, stay: bool) -> None:
+    """Start a cloud, and run the story. With `stay`, hand the cloud to the user after the first backup."""
     began = time.monotonic()
 
     def say(line: str) -> None:
@@ -63,10 +64,10 @@ def play(base: Path, plan: Plan, stay: bool) -> None:
             say("The servers have outlived their zone. To try such a cloud yourself: make cloud ARGS=--stay")
 
 
-def _end(number: int, _frame: object) -> None:
-    """A second signal must not interrupt the clean-up."""
-    for one in ENDING_SIGNALS:
-        signal.signal(one, lambda *_: None)
+def _exit_on_signal(number: int, _frame: object) -> None:
+    """Exit on a signal, and ignore further signals, which would interrupt the clean-up."""
+    for ignored in ENDING_SIGNALS:
+        signal.signal(ignored, lambda *_: None)
     with contextlib.suppress(OSError):  # after SIGHUP there is no terminal
         os.write(sys.stderr.fileno(), b"The cloud stops; that takes some seconds.\n")
     raise SystemExit(128 + number)
@@ -78,11 +79,11 @@ def main(arguments: Sequence[str]) -> int:
     environment.clean_own()
     if options.directory and base.exists():
         parser().error(f"{base} exists: name a new directory")
-    if lack := machine.why_not():
-        print(lack, file=sys.stderr)
+    if reason := machine.why_not():
+        print(reason, file=sys.stderr)
         return 3
     for number in ENDING_SIGNALS:
-        signal.signal(number, _end)
+        signal.signal(number, _exit_on_signal)
     try:
         with cluster_lock(base.with_name(f"{base.name}.lock")):
             stop_remaining(base / "cluster.json", grace_s=0)

@@ -21,8 +21,8 @@ from chaos.cluster.processes import Process, run_module, wait_until
 from chaos.cluster.state_file import ClusterError
 from chaos.cluster.wiring import INIT_IMAGE_SETTINGS
 from ops.cloud import guest, stand_in
-from ops.cloud.identity import Identity, Way
-from ops.cloud.machine import LOOK_EVERY_S, WAIT_MAX_S
+from ops.cloud.identity import Identity, KeystoneLayout
+from ops.cloud.machine import POLL_S, WAIT_MAX_S
 from ops.cloud.mariadb import MariaDb
 from ops.cloud.nova import USER, Nova, Settings, Site, disks_in
 from ops.cloud.ovn import Ovn
@@ -40,11 +40,14 @@ STORE = {"name": "default", "type": "filesystem", "directory": "data/data", "ded
 
 @dataclass(frozen=True)
 class Plan:
-    """The choices of a cloud. With `ceph`, images and guests of HOME are in Ceph. `nova` is added to each nova.conf.
-    With `spare`, there is a third zone SPARE, which has only a gateway. With `volumes`, each zone has Cinder and Ceph.
-    Without `networks`, a stand-in that has none replaces Neutron."""
+    """The options of a cloud.
 
-    keystones: Way = Way.COMMON
+    With `ceph`, images and guests of HOME are in Ceph. `nova` is added to each nova.conf. With `spare`, there is a
+    third zone SPARE, which has only a gateway. With `volumes`, each zone has Cinder and Ceph. Without `networks`, a
+    stand-in that has no networks replaces Neutron.
+    """
+
+    keystones: KeystoneLayout = KeystoneLayout.COMMON
     token_life_s: int = TOKEN_LIFE_S
     ceph: bool = False
     nova: Settings = field(default_factory=dict)
@@ -52,7 +55,7 @@ class Plan:
     volumes: bool = False
     networks: bool = True
     rescopes: bool = False
-    """Keystone's default, which hardened clouds turn off. The commands of release 0.3.0 need it."""
+    """Whether a scoped token can be exchanged for another, as by default. The commands of release 0.3.0 need that."""
     barbicans: bool = False
     """Whether each zone has a Barbican, which its gateways, Nova and Cinder use."""
     ceph_on_disk: bool = False
@@ -70,7 +73,9 @@ class Cloud:
 
     def __init__(self, base: Path, plan: Plan, stack: contextlib.ExitStack) -> None:
         base.mkdir(0o700, parents=True)
-        self.base, self.logs, self.clouds_yaml = base, base / "logs", base / "clouds.yaml"
+        self.base = base
+        self.logs = base / "logs"
+        self.clouds_yaml = base / "clouds.yaml"
         sockets = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cloud-", dir="/tmp")))
         with_ceph = ZONES if plan.volumes else [HOME] * plan.ceph
         self.cephs = {
@@ -124,7 +129,7 @@ class Cloud:
             self.image_urls[zone] = f"http://{self.cluster.links.create(self.images_link(zone), address)}"
 
     def services(self, zone: str) -> dict[str, Service]:
-        """The zone's real Neutron and Cinder, by their types in the catalogue."""
+        """Return the zone's real Neutron and Cinder, by their types in the catalogue."""
         found = {"network": self.neutrons[zone], "block-storage": self.cinders.get(zone)}
         return {kind: service for kind, service in found.items() if service and kind not in self._stand_ins[zone]}
 
@@ -136,7 +141,7 @@ class Cloud:
         barbicans = [barbican.start for barbican in self.barbicans.values()]
         ovns = [ovn.start for ovn in self.ovns.values()]
         novas = [nova.prepare for nova in self.novas.values()]
-        self._together(self._rabbit.start, *keystones, *barbicans, *ovns, *novas)
+        self._run_concurrently(self._rabbit.start, *keystones, *barbicans, *ovns, *novas)
         for service in (service for zone in ZONES for service in self.services(zone).values()):
             service.create_database()
             self.cluster.adopt([service])
@@ -156,8 +161,8 @@ class Cloud:
         self.cluster.start_and_wait(*self.cluster.peers, timeout_s=WAIT_MAX_S)
         self.cluster.start_gateways(WAIT_MAX_S)
 
-    def _together(self, *steps: Callable[[], None]) -> None:
-        """Run the steps at once. Meanwhile the state file gets their processes, for `make down`."""
+    def _run_concurrently(self, *steps: Callable[[], None]) -> None:
+        """Run the steps concurrently. Meanwhile record their processes in the state file, for `make down`."""
         others: list[Process] = [self._database.process, self._rabbit.epmd, self._rabbit.server]
         others += [keystone.process for keystone in self.identity.own.values()]
         others += [barbican.process for barbican in self.barbicans.values()]
@@ -170,7 +175,7 @@ class Cloud:
         self.cluster.adopt(others)
         with ThreadPoolExecutor(len(steps)) as pool:
             futures = [pool.submit(step) for step in steps]
-            while wait(futures, LOOK_EVERY_S).not_done:
+            while wait(futures, POLL_S).not_done:
                 self.cluster.save()
         for future in futures:
             future.result()
@@ -189,7 +194,7 @@ class Cloud:
                     file.write(to_toml({"key_manager": {"region": zone, "wait_max_s": WAIT_MAX_S}}))
 
     def gateways(self, zone: str) -> list[str]:
-        """The names of the zone's gateway processes."""
+        """Return the names of the zone's gateway processes."""
         return self.cluster.wiring.processes_of(f"{zone}-1")
 
     @staticmethod
@@ -197,12 +202,12 @@ class Cloud:
         return f"clients-{zone}"
 
     def status(self, zone: str) -> dict[str, Any]:
-        """What `zonegw status` shows; empty without an answer."""
+        """Return what `zonegw status` shows in a zone, or an empty dict if the gateway does not respond."""
         return self.cluster.gateway_status(f"{zone}-1") or {}
 
     def wait_state(self, zone: str, state: str) -> None:
-        """Wait until the zone is `online`, or has noticed a cut and is `degraded`."""
-        if not wait_until(lambda: self.status(zone).get("state") == state, WAIT_MAX_S, LOOK_EVERY_S):
+        """Wait until the zone reports `state`, such as `online` or `degraded`."""
+        if not wait_until(lambda: self.status(zone).get("state") == state, WAIT_MAX_S, POLL_S):
             raise ClusterError(f"{zone} is not {state} after {WAIT_MAX_S:.0f} s: {self.status(zone)}")
 
     def raftreg(self, line: str, status: int = 0) -> str:
@@ -211,40 +216,40 @@ class Cloud:
         return run_module("raftreg.cli.main", *words, timeout_s=WAIT_MAX_S, status=status)
 
     def report(self) -> dict[str, Any]:
-        """The first page of the registry's report by server."""
+        """Return the first page of the registry's report by server."""
         return self.cluster.query_peer(self.cluster.peers[0], "/registry/v1/servers") or {"servers": []}
 
     def reported(self, server_id: str) -> dict[str, Any]:
-        """The server's line of `raftreg server list`; empty if it has none."""
-        return next((one for one in self.report()["servers"] if one["server"] == server_id), {})
+        """Return the server's row of `raftreg server list`, or an empty dict if it has none."""
+        return next((row for row in self.report()["servers"] if row["server"] == server_id), {})
 
     def edit_nova(self, zone: str, statement: str) -> str:
         """Run SQL in the database of the zone's cell, for a state that would take days, or that no API shows."""
         return self._database.execute(f"USE {zone}_nova", statement)
 
     def cut(self, zone: str, mode: Mode = "blackhole") -> None:
-        """Cut the links between the zone and the rest of the cloud."""
+        """Partition the zone from the rest of the cloud."""
         self.cluster.isolate(zone, mode)
         if zone not in self.identity.own:
             self.identity.cut()
 
     def heal(self) -> None:
-        """Undo every cut."""
+        """End all partitions."""
         for zone in ZONES:
             self.cluster.reconnect(zone)
         self.identity.heal()
 
     @contextlib.contextmanager
-    def store_away(self, zone: str) -> Iterator[None]:
-        """The directory of the zone's data store is missing at all its gateways."""
+    def store_missing(self, zone: str) -> Iterator[None]:
+        """Make the directory of the zone's data store disappear at all its gateways during the block."""
         with contextlib.ExitStack() as stack:
             for gateway in self.gateways(zone):
                 directory = self.cluster.wiring.gateway_dir(gateway) / str(STORE["directory"])
                 stack.callback(directory.rename(directory.with_name("away")).rename, directory)
             yield
 
-    def burn(self, zone: str) -> None:
-        """Kill the zone's guests, services, gateways, Ceph and Keystone, and erase their data, unless that is done."""
+    def destroy(self, zone: str) -> None:
+        """Kill the zone's guests, services, gateways, Ceph and Keystone, and erase their data. Can be repeated."""
         if not (self.base / zone).exists():
             return
         self.cluster.kill(*self.gateways(zone))
@@ -261,13 +266,13 @@ class Cloud:
             self.identity.own[zone].process.kill()
         for directory in (
             self.base / zone,
-            *(self.cluster.wiring.gateway_dir(one) / "data" for one in self.gateways(zone)),
+            *(self.cluster.wiring.gateway_dir(gateway) / "data" for gateway in self.gateways(zone)),
         ):
             shutil.rmtree(directory)
 
 
 def _broker(directory: Path, stack: contextlib.ExitStack) -> RabbitMq:
-    """A RabbitMQ with a virtual host for each zone."""
+    """Return a RabbitMQ with a virtual host for each zone."""
     directory.mkdir()
     rights = {"user": USER, "configure": ".*", "write": ".*", "read": ".*"}
     definitions = {

@@ -1,7 +1,7 @@
-"""What the compute service of this cloud does otherwise than Nova's. `serve` runs this file in that process.
+"""Patches Nova's compute drivers for this cloud. `serve` runs this file in the compute service's process.
 
-Guests get no network card for their ports, which would need devices of the machine. The fake
-driver, which has no guests, uploads a small image as a snapshot, and fails or hangs if a server's metadata say so.
+Guests get no network card for their ports, which would need devices of the machine. The fake driver, which has no
+guests, uploads a small image as a snapshot, and fails or hangs if a server's metadata say so.
 """
 
 from __future__ import annotations
@@ -16,12 +16,14 @@ from typing import Any
 
 _libvirt = importlib.import_module("nova.virt.libvirt.driver").LibvirtDriver
 _fake = importlib.import_module("nova.virt.fake").FakeDriver
-_guest_xml, _add_agent = _libvirt._get_guest_xml, _libvirt._add_qga_device
-_init_host, _spawn = _fake.init_host, _fake.spawn
+_guest_xml = _libvirt._get_guest_xml
+_add_agent = _libvirt._add_qga_device
+_init_host = _fake.init_host
+_spawn = _fake.spawn
 
 
 def _wait_for_ports(networks: Any) -> None:
-    """Nova binds the ports in the background. The first use of their list waits for that, and raises its error."""
+    """Wait until Nova has bound the ports in the background. The first use of their list does that, or raises."""
     list(networks or ())
 
 
@@ -31,13 +33,13 @@ def _xml_without_cards(driver: Any, context: Any, instance: Any, networks: Any, 
 
 
 def _add_private_agent(driver: Any, guest: Any, instance: Any) -> None:
-    """Nova would put the socket of the guest's agent into the machine's /var/lib/libvirt."""
+    """Add the guest agent's device, with its socket beside libvirt's instead of in the machine's /var/lib/libvirt."""
     _add_agent(driver, guest, instance)
     guest.devices[-1].source_path = f"{driver._uri().partition('socket=')[2]}-{instance.name}"
 
 
 def _fake_init_host(driver: Any, host: str) -> None:
-    """For its PCI devices, each build would ask Placement about every server of the host, which here has hundreds."""
+    """Initialize the host, and stop each build from asking Placement about all its servers for their PCI devices."""
     _init_host(driver, host)
     placement = importlib.import_module("nova.scheduler.client.report").SchedulerReportClient
     placement.get_allocations_for_provider_tree = lambda *_: {}
@@ -77,4 +79,6 @@ _libvirt._get_guest_xml = _xml_without_cards
 _libvirt.plug_vifs = _libvirt._unplug_vifs = lambda *_, **__: None
 _libvirt.get_volume_connector = lambda *_: {"host": "local"}  # or it would examine the machine's storage adapters
 _libvirt._add_qga_device = _add_private_agent
-_fake.init_host, _fake.spawn, _fake.snapshot = _fake_init_host, _fake_spawn, _fake_snapshot
+_fake.init_host = _fake_init_host
+_fake.spawn = _fake_spawn
+_fake.snapshot = _fake_snapshot

@@ -27,19 +27,20 @@ class Report:
         return f"disk {self.label}: booted at record {self.booted_at}, wrote record {self.wrote}"
 
     def continues(self, earlier: Report) -> bool:
-        """Whether this guest has booted from the disk of `earlier`, with all that was written until then."""
+        """Return whether this guest has booted from the disk of `earlier`, with all that was written until then."""
         return self.label == earlier.label and self.booted_at >= earlier.wrote
 
 
 def last_report(console: str) -> Report | None:
-    """The last whole line of a console's output."""
+    """Parse the last whole line of a console's output, or return None if there is none."""
     lines = _LINE.findall(console)
     return Report(*map(int, lines[-1])) if lines else None
 
 
 def build(directory: Path) -> None:
     """Write guest.raw and guest.qcow2. Raises ProcessError."""
-    code, raw = directory / "guest.o", directory / "guest.raw"
+    code = directory / "guest.o"
+    raw = directory / "guest.raw"
     run("as", "--32", "-o", code, Path(__file__).with_name("guest.s"))
     run("objcopy", "--output-target=binary", "--only-section=.text", code, raw)
     with raw.open("ab") as disk:
@@ -48,7 +49,7 @@ def build(directory: Path) -> None:
 
 
 def has_filling(image: Path) -> bool:
-    """Whether a qcow2 image has all data of the built disk that the guest never changes."""
+    """Return whether a qcow2 image has all sectors of the built disk that the guest never changes."""
     raw = image.with_suffix(".raw")
     run("qemu-img", "convert", "-f", "qcow2", "-O", "raw", image, raw)
     with raw.open("rb") as disk:
@@ -56,5 +57,5 @@ def has_filling(image: Path) -> bool:
 
 
 def _filling() -> bytes:
-    """All sectors after the guest's two. They can't be compressed."""
+    """Return all sectors after the guest's two. They can't be compressed."""
     return random.Random(0).randbytes(DISK_BYTES - 2 * SECTOR_BYTES)

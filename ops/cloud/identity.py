@@ -21,7 +21,7 @@ LINK = "central-keystone"
 _SYSTEM_READER = (("users", "zonegw"), ("roles", "reader"))
 
 
-class Way(StrEnum):
+class KeystoneLayout(StrEnum):
     """How the zones get their tokens."""
 
     COMMON = "common"
@@ -29,15 +29,18 @@ class Way(StrEnum):
     SEPARATE = "separate"
     """A Keystone in each zone, with its own IDs, which the gateways map to those of the first zone."""
     CENTRAL = "central"
-    """One Keystone in the last zone. The others lose it when they are cut off."""
+    """One Keystone in the last zone. The others lose it when they are partitioned."""
 
 
 class Identity:
-    """`keystones` and `urls` have an entry for each zone. The processes end with `stack`."""
+    """The Keystones of a cloud. Their processes end with `stack`.
+
+    `keystones` and `urls` have an entry for each zone, and `own` for each zone that runs a Keystone.
+    """
 
     def __init__(
         self,
-        way: Way,
+        layout: KeystoneLayout,
         directories: Mapping[str, Path],
         token_life_s: int,
         links: Links,
@@ -45,7 +48,8 @@ class Identity:
         *,
         rescopes: bool,
     ) -> None:
-        self.way, self._links = way, links
+        self.layout = layout
+        self._links = links
         *others, last = directories
         self.own = {
             zone: Keystone(directories[zone], token_life_s) for zone in ([last] if self.is_central else directories)
@@ -63,7 +67,7 @@ class Identity:
 
     @property
     def is_central(self) -> bool:
-        return self.way is Way.CENTRAL
+        return self.layout is KeystoneLayout.CENTRAL
 
     def add_users(self) -> None:
         """Create the accounts of services and tenants in the running Keystones."""
@@ -72,13 +76,13 @@ class Identity:
             user, role = (keystone.ask("GET", f"{kind}?name={name}")[kind][0]["id"] for kind, name in _SYSTEM_READER)
             keystone.ask("PUT", f"system/users/{user}/roles/{role}")
             keystone.add_user(nova.USER, "service", "admin", "service")
-            if self.way is Way.COMMON:
+            if self.layout is KeystoneLayout.COMMON:
                 for project, common_id in self._first_ids.items():
                     keystone.manage("project_setup", "--project-name", project, "--project-id", common_id)
             self._ids[zone] = {project: keystone.add_user(user, project, "member") for user, project in TENANTS.items()}
 
     def project_id(self, zone: str, name: str) -> str:
-        """The ID of a tenant's project in the zone."""
+        """Return the ID of a tenant's project in the zone."""
         return self._ids.get(zone, self._first_ids)[name]
 
     @property
@@ -99,11 +103,11 @@ class Identity:
                 file.write(to_toml({"auth": {"projects": mapped}}))
 
     def nova_settings(self, zone: str) -> nova.Settings:
-        """A catalogue with several regions needs the region in each section."""
+        """Return the options that name the region in nova.conf, which only a catalogue with several regions needs."""
         return {section: {"region_name": zone} for section in ("glance", "keystone") if self.is_central}
 
     def write_clouds_yaml(self, file: Path) -> None:
-        """A cloud ZONE-USER for each zone and user."""
+        """Write a clouds.yaml with an entry ZONE-USER for each zone and user."""
         common = {"password": PASSWORD, "user_domain_id": "default", "project_domain_id": "default"}
         clouds = {
             f"{zone}-{user}": {
@@ -116,7 +120,7 @@ class Identity:
         file.write_text(json.dumps({"clouds": clouds}, indent=2))
 
     def cut(self) -> None:
-        """The zones without a Keystone lose theirs. Connections are refused, as Nova would wait for ever."""
+        """Partition the central Keystone from the other zones. Connections are refused, as Nova would wait forever."""
         if self.is_central:
             self._links.cut(LINK)
 

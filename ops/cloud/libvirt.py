@@ -16,10 +16,11 @@ _NOBODY = 65534
 
 
 class Libvirt:
-    """`home` must be short, because it begins the paths of sockets."""
+    """A zone's libvirtd. The path `home` must be short, because the sockets are below it."""
 
     def __init__(self, name: str, home: Path, logs: Path) -> None:
-        self._settings, self._socket = home / "libvirt", home / "libvirt" / "libvirt-sock"
+        self._settings = home / "libvirt"
+        self._socket = home / "libvirt" / "libvirt-sock"
         self.uri = f"qemu+unix:///session?socket={self._socket}"
         self._settings.mkdir(parents=True)
         # Without these it would need virtlogd, and would drop a client that a busy machine delays.
@@ -32,7 +33,7 @@ class Libvirt:
         self.process = Machine(name, command, log=logs / f"{name}.log", env=env)
 
     def add_secret(self, ceph: Ceph, user: str) -> None:
-        """Before the start: store the key of a Ceph user, under the cluster's fsid."""
+        """Store the key of a Ceph user under the cluster's fsid. Call this before `start`."""
         keyring = configparser.ConfigParser()
         keyring.read(ceph.keyring)
         (secrets := self._settings / "secrets").mkdir()

@@ -17,7 +17,8 @@ from ops.dev.deps import GUEST_AGENT, GUEST_DIR
 
 RAM_MIB = 192
 _MIB = 1 << 20
-_BOOT_MIB, _EXT4_MIB = 31, 32
+_BOOT_MIB = 31
+_EXT4_MIB = 32
 # In the order of their dependencies. A kernel may have some of them built in.
 _MODULES = "virtio_ring virtio virtio_pci_modern_dev virtio_pci_legacy_dev virtio_pci virtio_blk virtio_console"
 _INIT = """#!/bin/busybox sh
@@ -66,7 +67,8 @@ def build(directory: Path) -> tuple[Path, Path]:
 
 
 def _initrd(directory: Path) -> Path:
-    busybox, agent = next(GUEST_DIR.glob("**/bin/busybox")), GUEST_AGENT
+    busybox = next(GUEST_DIR.glob("**/bin/busybox"))
+    agent = GUEST_AGENT
     files = {"init": _INIT.encode(), "bin/busybox": busybox.read_bytes(), "bin/qemu-ga": agent.read_bytes()}
     files |= {library[1:]: Path(library).read_bytes() for library in re.findall(r"/\S+", run("ldd", agent))}
     for place, name in enumerate(_MODULES.split()):

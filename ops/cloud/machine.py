@@ -16,13 +16,13 @@ from ops.dev import deps, setup
 DEBIAN_MODULES = Path("/usr/lib/python3/dist-packages")
 # The longest start or action of a server, on two cores that other tests use too.
 WAIT_MAX_S = 400.0
-# Each look costs Nova a twentieth of a second.
-LOOK_EVERY_S = 0.5
+# Each poll costs Nova a twentieth of a second.
+POLL_S = 0.5
 _NAMESPACES = ("--pid", "--fork", "--kill-child", "--mount-proc")
 
 
 def why_not() -> str | None:
-    """What this machine lacks for the cloud, and what to do about it."""
+    """Return what this machine lacks for the cloud and what to do about it, or None if it lacks nothing."""
     if sys.platform != "linux" or os.geteuid() != 0:
         return "The cloud needs Debian and root, as Nova's compute service does: run `make deps cloud` as root."
     missing = deps.missing_cloud_packages()
@@ -41,7 +41,7 @@ def why_not() -> str | None:
 
 
 def variables() -> dict[str, str]:
-    """The environment of the cloud's programs."""
+    """Return the environment of the cloud's programs."""
     return environment.clean(os.environ) | {"PATH": programs.search_path(), "PYTHONWARNINGS": "ignore"}
 
 
@@ -70,7 +70,7 @@ class Machine(Process):
         super().__init__(name, words, log=log, env=variables() | dict(env), cwd=Path("/"))
 
     def kill(self) -> None:
-        """SIGKILL, and wait for the end of all its processes."""
+        """Send SIGKILL, and wait until all processes of the namespace have ended."""
         if self.running and self.identity:
             # The first process of a namespace ends last, and `unshare` waits for it.
             for first in filter(None, map(processes.identify, process_trees.family([self.identity.pid])[1:2])):

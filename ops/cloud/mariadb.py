@@ -16,7 +16,7 @@ _OPTIONS = (
 
 
 class MariaDb:
-    """The server, with its data in `directory`."""
+    """A MariaDB server with its data in `directory`."""
 
     def __init__(self, directory: Path, socket: Path, log: Path) -> None:
         directory.mkdir()
@@ -34,6 +34,6 @@ class MariaDb:
         return f"mysql+pymysql://root@localhost/{database}?unix_socket={self._socket}"
 
     def execute(self, *statements: str) -> str:
-        """Returns the selected rows."""
+        """Run SQL statements, and return the selected rows as the client prints them."""
         options = "--no-defaults", f"--socket={self._socket}", "--raw", "--skip-column-names"
         return machine.run("mariadb", *options, "--execute", ";".join(statements))

@@ -26,13 +26,13 @@ USER = "nova"
 _SERVE = (str(setup.OPENSTACK.python), "-P", str(Path(__file__).with_name("serve.py")))
 _DATABASES = ("placement", "api", "nova", "nova_cell0")
 # Where the services differ from their defaults for no reason but this small and busy machine.
-_PATIENT: Settings = {
+_BUSY_MACHINE: Settings = {
     "DEFAULT": {"rpc_response_timeout": int(WAIT_MAX_S), "service_down_time": 3600, "report_interval": 60},
     "oslo_messaging_rabbit": {"heartbeat_timeout_threshold": 0},
     "oslo_messaging_notifications": {"driver": "noop"},
 }
 # Likewise for Nova alone. [glance] has the defaults.
-_SMALL: Settings = {
+_SMALL_NOVA: Settings = {
     "DEFAULT": {
         "my_ip": HOST,
         # Neutron has no agent that would report a port as plugged.
@@ -54,7 +54,7 @@ _SMALL: Settings = {
 
 @dataclass(frozen=True)
 class Site:
-    """What the services of a zone use. `directory` is Nova's. `sockets` is a private directory with a short path."""
+    """What the services of a zone share. `directory` is Nova's. `sockets` is a private directory with a short path."""
 
     zone: str
     directory: Path
@@ -75,21 +75,24 @@ class Site:
 
 
 class Nova:
-    """The processes end with `stack`. Guests can use disks in `ceph`."""
+    """Nova, Placement and libvirt of one zone. The processes end with `stack`. Guests can use disks in `ceph`."""
 
     def __init__(self, site: Site, stack: ExitStack, ceph: cephs.Ceph | None, *settings: Settings) -> None:
-        self._site, zone = site, site.zone
-        self._api, self._placement = Reservation(), Reservation()
+        self._site = site
+        zone = site.zone
+        self._api = Reservation()
+        self._placement = Reservation()
         stack.callback(self._api.release)
         stack.callback(self._placement.release)
-        self.url, self.placement_url = f"http://{self._api.address}/v2.1", f"http://{self._placement.address}"
+        self.url = f"http://{self._api.address}/v2.1"
+        self.placement_url = f"http://{self._placement.address}"
         self.instances = site.directory / "instances"
         self.instances.mkdir(parents=True)
         self._compute_log = site.logs / f"{zone}-nova-compute.log"
         self._libvirt = Libvirt(f"{zone}-libvirt", site.sockets / zone, site.logs)
         if ceph:
             self._libvirt.add_secret(ceph, USER)
-        self._configure(_SMALL, *settings)
+        self._configure(_SMALL_NOVA, *settings)
         env = {"PYTHONPATH": str(self._bindings()), "OS_NOVA_DISABLE_EVENTLET_PATCHING": "true"}
         arguments = {"placement": [self._placement.address], "nova": [self._api.address, f"{site.logs}/{zone}-nova"]}
         self._placement_process, self.process = (
@@ -110,11 +113,11 @@ class Nova:
         self._placement_process.wait_listening(self._placement.address, WAIT_MAX_S)
 
     def repeated_uploads(self) -> int:
-        """How often the compute service has repeated the upload of an image."""
+        """Return how often the compute service has repeated the upload of an image."""
         return self._compute_log.read_text(errors="replace").count("for 'upload', retrying")
 
     def check_host(self) -> None:
-        """Raises ProcessError if the compute service can't report its host. It would try for ever."""
+        """Raise ProcessError if the compute service can't report its host. The service itself would retry forever."""
         if self._compute_log.exists() and b"Error updating resources" in self._compute_log.read_bytes():
             raise ProcessError(f"Nova can't report its host; see {self._compute_log}")
 
@@ -126,14 +129,17 @@ class Nova:
         self._site.database.execute(*(f"DROP DATABASE {self._site.zone}_{name}" for name in _DATABASES))
 
     def _bindings(self) -> Path:
-        """A directory with Debian's modules for libvirt and Ceph. Its other modules would hide those of the lock."""
+        """Return a directory with only Debian's modules for libvirt and Ceph. Its others would hide the locked
+        versions.
+        """
         linked = cephs.bindings(self._site.directory)
         for module in DEBIAN_MODULES.glob("libvirt*"):
             (linked / module.name).symlink_to(module)
         return linked
 
     def _configure(self, *settings: Settings) -> None:
-        site, file = self._site, self._site.directory / "nova.conf"
+        site = self._site
+        file = self._site.directory / "nova.conf"
         placement, api, main, _ = (site.database.url(f"{site.zone}_{name}") for name in _DATABASES)
         account = site.account
         database = {"placement_database": {"connection": placement, "sync_on_startup": True}}
@@ -153,7 +159,7 @@ class Nova:
 
 
 def disks_in(ceph: cephs.Ceph, zone: str) -> Settings:
-    """Nova's settings for root disks in Ceph, as docs/guide/ceph.md describes."""
+    """Return nova's settings for root disks in Ceph, as docs/guide/ceph.md describes."""
     options = {
         "images_type": "rbd", "images_rbd_pool": "vms", "images_rbd_ceph_conf": ceph.conf, "rbd_user": USER,
         "rbd_secret_uuid": ceph.fsid, "images_rbd_glance_store_name": f"{zone}.{ceph.store()['name']}",
@@ -166,12 +172,12 @@ def serve_command(*arguments: object) -> list[str]:
 
 
 def privsep_command(file: Path) -> str:
-    """The default begins with sudo."""
+    """Return the command that starts oslo.privsep's helper without sudo."""
     return shlex.join(["env", *serve_command("privsep", f"--config-file={file}")])
 
 
 def configure(file: Path, site: Site, *settings: Settings) -> None:
-    """Write a service's file, with the settings that all services of the zone have."""
+    """Write a service's configuration file: `settings` on top of those that all services of the zone share."""
     common: Settings = {
         "DEFAULT": {"host": f"{site.zone}-host", "state_path": file.parent, "transport_url": site.transport_url},
         "keystone_authtoken": site.account | {"interface": "public", "service_token_roles_required": "true"},
@@ -179,7 +185,7 @@ def configure(file: Path, site: Site, *settings: Settings) -> None:
         "barbican": {"auth_endpoint": site.auth_url, "barbican_region_name": site.zone},
         "oslo_concurrency": {"lock_path": file.parent / "locks"},
     }
-    _write(file, common, _PATIENT, *settings)
+    _write(file, common, _BUSY_MACHINE, *settings)
 
 
 def _write(file: Path, *layers: Settings) -> None:

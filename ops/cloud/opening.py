@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from ops.cloud.cloud import HOME, OTHER, ZONES, Cloud, Plan
-from ops.cloud.machine import LOOK_EVERY_S, WAIT_MAX_S
+from ops.cloud.machine import POLL_S, WAIT_MAX_S
 from ops.cloud.user import FLAVOR, User
 from ops.dev.keystone import USER as ADMIN
 
@@ -17,7 +17,7 @@ RULE = f"rule set backups --property image_type=backup --from {HOME} --to {OTHER
 
 @contextlib.contextmanager
 def running(base: Path, plan: Plan, say: Callable[[str], None] = print) -> Iterator[Cloud]:
-    """A new cloud in `base` with FLAVOR, the public IMAGE, which is uploaded in HOME, and RULE."""
+    """Run a new cloud in `base`, with FLAVOR, the public IMAGE, which is uploaded in HOME, and RULE."""
     with contextlib.ExitStack() as stack:
         cloud = Cloud(base, plan, stack)
         cloud.start()
@@ -27,7 +27,7 @@ def running(base: Path, plan: Plan, say: Callable[[str], None] = print) -> Itera
         file = base / f"guest.{kind}"
         User(cloud, HOME, ADMIN, say).openstack(f"image create --public --disk-format {kind} --file '{file}' {IMAGE}")
         for zone in ZONES:
-            _open_nova(User(cloud, zone, ADMIN))
+            _set_up_nova(User(cloud, zone, ADMIN))
             _wait_for_services(User(cloud, zone, ADMIN))
         yield cloud
 
@@ -36,10 +36,11 @@ def _wait_for_services(admin: User) -> None:
     for service in admin.cloud.services(admin.zone).values():
         service.wait_listening(service.address, WAIT_MAX_S)
     if cinder := admin.cloud.cinders.get(admin.zone):
-        cinder.wait_for(lambda: admin.cinder("scheduler-stats/get_pools")["pools"], WAIT_MAX_S, 2 * LOOK_EVERY_S)
+        cinder.wait_for(lambda: admin.cinder("scheduler-stats/get_pools")["pools"], WAIT_MAX_S, 2 * POLL_S)
 
 
-def _open_nova(admin: User) -> None:
+def _set_up_nova(admin: User) -> None:
+    """Wait until Nova has a compute host, and create FLAVOR."""
     nova = admin.nova
 
     def has_host() -> bool:
@@ -50,5 +51,5 @@ def _open_nova(admin: User) -> None:
         except OSError:
             return False
 
-    nova.process.wait_for(has_host, WAIT_MAX_S, 2 * LOOK_EVERY_S)
+    nova.process.wait_for(has_host, WAIT_MAX_S, 2 * POLL_S)
     admin.ask(f"{nova.url}/flavors", {"flavor": {"name": FLAVOR, "vcpus": 1, "ram": 64, "disk": 1}})

@@ -1,4 +1,4 @@
-"""Leaves the cloud to the user: shows what to try, and takes commands that cut, heal and burn."""
+"""Hands the cloud to the user: shows what to try, and takes commands that partition, heal and destroy a zone."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _COMMANDS = f"""Type here:
 
 
 def serve(cloud: Cloud) -> None:
-    """Returns after `stop`. Without input, only a signal ends it."""
+    """Print what to try, and run the user's commands until `stop`. After the end of input, wait for a signal."""
     paths = {
         "clouds_yaml": cloud.clouds_yaml, "clients": setup.CLIENTS.python.parent, "logs": cloud.logs,
         "raftreg": Path(sys.executable).with_name("raftreg"), "registry": cloud.cluster.wiring.registry,
@@ -57,15 +57,15 @@ def serve(cloud: Cloud) -> None:
     actions: dict[str, tuple[Callable[[], None], str]] = {
         "cut": (partial(cloud.cut, HOME), f"{HOME} is partitioned."),
         "heal": (cloud.heal, "The links are healed."),
-        "burn": (partial(cloud.burn, HOME), f"{HOME} is destroyed."),
+        "burn": (partial(cloud.destroy, HOME), f"{HOME} is destroyed."),
     }
-    for word in (line.strip().lower() for line in sys.stdin):
-        if word == "stop":
+    for command in (line.strip().lower() for line in sys.stdin):
+        if command == "stop":
             return
-        if word in actions:
-            act, done = actions[word]
-            act()
-            print(done, flush=True)
+        if command in actions:
+            action, confirmation = actions[command]
+            action()
+            print(confirmation, flush=True)
         else:
             print(_COMMANDS, flush=True)
     signal.pause()

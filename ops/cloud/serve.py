@@ -30,12 +30,13 @@ def serve_api(module: str, address: str) -> None:
     importlib.import_module("paste.httpserver").serve(application, host, port, use_threadpool=False)
 
 
-def compute(main: Callable[[], int | None]) -> int | None:
+def run_compute(main: Callable[[], int | None]) -> int | None:
+    """Patch the compute drivers, and run the compute service."""
     runpy.run_path(os.path.join(os.path.dirname(__file__), "drivers.py"))
     return main()
 
 
-def forked(main: Callable[[], int | None], arguments: list[str], log: str | None = None) -> int:
+def fork_main(main: Callable[[], int | None], arguments: list[str], log: str | None = None) -> int:
     """Run a program's `main` in a child, and return its process ID."""
     if child := os.fork():
         return child
@@ -53,8 +54,8 @@ def forked(main: Callable[[], int | None], arguments: list[str], log: str | None
         os._exit(status)
 
 
-def nova(directory: str, address: str, log_prefix: str) -> str:
-    """Create the databases' tables, and run the services until one ends. Returns the reason."""
+def run_nova(directory: str, address: str, log_prefix: str) -> str:
+    """Create Nova's tables, and run its services until one ends. Return a message that says why it stopped."""
     gc.disable()
     mains = {name: importlib.import_module(f"nova.cmd.{name}").main for name in (*SERVICES, "manage")}
     for module in ("nova.api.openstack.wsgi_app", "nova.compute.api", "nova.conductor.manager"):
@@ -66,17 +67,17 @@ def nova(directory: str, address: str, log_prefix: str) -> str:
     gc.enable()
     options = ["--config-file", f"{directory}/nova.conf"]
     for command in PREPARATIONS:
-        if os.waitpid(forked(mains["manage"], ["nova-manage", *options, *command.split()]), 0)[1]:
+        if os.waitpid(fork_main(mains["manage"], ["nova-manage", *options, *command.split()]), 0)[1]:
             return f"nova-manage {command} failed"
-    mains["compute"] = partial(compute, mains["compute"])
+    mains["compute"] = partial(run_compute, mains["compute"])
     mains["api"] = partial(serve_api, "nova.wsgi.osapi_compute", address)
     return supervise("nova", {name: mains[name] for name in ("api", *SERVICES)}, options, log_prefix)
 
 
 def supervise(service: str, mains: dict[str, Callable[[], int | None]], options: list[str], log_prefix: str) -> str:
-    """Run the programs until one ends. Returns the reason."""
+    """Run the programs until one ends, and return a message that names it."""
     children = {
-        forked(mains[name], [f"{service}-{name}", *options], f"{log_prefix}-{name}.log"): name for name in mains
+        fork_main(mains[name], [f"{service}-{name}", *options], f"{log_prefix}-{name}.log"): name for name in mains
     }
     while (ended := _waitpid(-1, 0)[0]) not in children:
         pass  # an orphan
@@ -88,11 +89,11 @@ def run_main(module: str) -> int | None:
     return status
 
 
-def neutron(directory: str, address: str, _log_prefix: str) -> str:
+def run_neutron(directory: str, address: str, _log_prefix: str) -> str:
     gc.disable()
     sys.argv[1:] = options = ["--config-file", f"{directory}/neutron.conf"]
     migrate = partial(run_main, "neutron.db.migration.cli")
-    if _waitpid(forked(migrate, ["neutron-db-manage", *options, "upgrade", "heads"]), 0)[1]:
+    if _waitpid(fork_main(migrate, ["neutron-db-manage", *options, "upgrade", "heads"]), 0)[1]:
         return "neutron-db-manage failed"
     importlib.import_module("neutron.wsgi.api")
     gc.freeze()
@@ -101,14 +102,14 @@ def neutron(directory: str, address: str, _log_prefix: str) -> str:
     return "Neutron has ended"
 
 
-def cinder(directory: str, _address: str, log_prefix: str) -> str:
+def run_cinder(directory: str, _address: str, log_prefix: str) -> str:
     gc.disable()
     importlib.import_module("cinder.objects").register_all()
     importlib.import_module("cinder.service")
     gc.freeze()
     gc.enable()
     options = ["--config-file", f"{directory}/cinder.conf"]
-    if _waitpid(forked(partial(run_main, "cinder.cmd.manage"), ["cinder-manage", *options, "db", "sync"]), 0)[1]:
+    if _waitpid(fork_main(partial(run_main, "cinder.cmd.manage"), ["cinder-manage", *options, "db", "sync"]), 0)[1]:
         return "cinder-manage failed"
     names = "api", "scheduler", "volume"
     return supervise("cinder", {name: partial(run_main, f"cinder.cmd.{name}") for name in names}, options, log_prefix)
@@ -130,7 +131,7 @@ def main() -> str | None:
     if service == "placement":
         serve_api("placement.wsgi.api", address)
         return None
-    return {"nova": nova, "neutron": neutron, "cinder": cinder}[service](directory, address, *rest)
+    return {"nova": run_nova, "neutron": run_neutron, "cinder": run_cinder}[service](directory, address, *rest)
 
 
 if __name__ == "__main__":

@@ -37,11 +37,14 @@ class Service(Machine):
     """All processes of one service, which end with `stack`. `wrapper` comes before their command."""
 
     def __init__(self, name: str, site: Site, stack: ExitStack, wrapper: Sequence[object] = ()) -> None:
-        self._site, self._service, self._database = site, name, f"{site.zone}_{name}"
+        self._site = site
+        self._service = name
+        self._database = f"{site.zone}_{name}"
         self._directory = directory = site.directory.with_name(name)
         self._modules = cephs.bindings(directory)
         stack.callback((port := Reservation()).release)
-        self.address, self.url = port.address, f"http://{port.address}"
+        self.address = port.address
+        self.url = f"http://{port.address}"
         log_prefix = f"{site.logs}/{site.zone}-{name}"
         env = {"PYTHONPATH": str(self._modules), "XDG_CACHE_HOME": str(directory)}
         # Neutron elects its first worker by a file in TMPDIR, whose name is the same in each PID namespace. For
@@ -64,7 +67,7 @@ class Service(Machine):
 
 
 class Neutron(Service):
-    """The API with ML2, routers, port security and the default policy. Without `ovn`, its driver is `unwired`."""
+    """Neutron's API with ML2, routers, port security and the default policy. Without `ovn`, its driver is `unwired`."""
 
     def __init__(self, site: Site, stack: ExitStack, ovn: Ovn | None) -> None:
         # Outside uWSGI and Apache, the OVN driver reads the number of API workers from this variable.
@@ -85,7 +88,7 @@ class Neutron(Service):
 
 
 class Cinder(Service):
-    """API, scheduler and volume service."""
+    """Cinder's API, scheduler and volume service, with the volumes in `ceph`."""
 
     def __init__(self, site: Site, stack: ExitStack, ceph: cephs.Ceph) -> None:
         # For an upload, os-brick reads the key only from /etc/ceph. The mount is private to these processes.

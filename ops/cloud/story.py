@@ -1,4 +1,7 @@
-"""A server's life through outages to the loss of its zone. Each chapter raises CloudError unless all is as it says."""
+"""The story of `make cloud`: a server's life through outages to the loss of its zone.
+
+Each step raises CloudError if its result is not the expected one.
+"""
 
 from __future__ import annotations
 
@@ -12,14 +15,16 @@ from ops.cloud.opening import IMAGE
 from ops.cloud.user import FLAVOR, User, check, until
 from ops.dev.keystone import USER as ADMIN
 
-SERVER, NETWORK, GROUP = "web", "private", "https"
+SERVER = "web"
+NETWORK = "private"
+GROUP = "https"
 ON_VOLUME = "db"
-# Longer than Nova's three repetitions of an upload, a second apart.
-STORE_AWAY_S = 5
+# Longer than Nova's three retries of an upload, a second apart.
+STORE_MISSING_S = 5
 
 
-def _port_of(user: User, server: str) -> str:
-    """Neutron's record of the server's only port."""
+def _describe_port(user: User, server: str) -> str:
+    """Describe the server's only port: its addresses, its security group and the open ports."""
     (port,) = user.neutron(f"ports?device_id={user.server(server)['id']}")["ports"]
     (group,) = (user.neutron(f"security-groups/{key}")["security_group"] for key in port["security_groups"])
     allowed = [rule["port_range_min"] for rule in group["security_group_rules"] if rule["direction"] == "ingress"]
@@ -27,10 +32,11 @@ def _port_of(user: User, server: str) -> str:
 
 
 class Story:
-    """The chapters are told in the order of `tell`."""
+    """The steps of the story, which `tell` runs in order. `say` prints each line."""
 
     def __init__(self, cloud: Cloud, say: Callable[[str], None]) -> None:
-        self._cloud, self._say = cloud, say
+        self._cloud = cloud
+        self._say = say
         self._home, self._other = (User(cloud, zone, say=say) for zone in (HOME, OTHER))
         self._operators = {zone: User(cloud, zone, ADMIN, say) for zone in (HOME, OTHER)}
 
@@ -38,7 +44,7 @@ class Story:
         self.boot_and_back_up()
         self._back_up_without_store()
         self._shelve_without_store()
-        self._cut()
+        self._partition()
         if self._cloud.identity.is_central:
             self._fail_to_log_in()
             self._heal()
@@ -48,7 +54,7 @@ class Story:
             check(not self._other.image("wednesday"), f"{OTHER} knows a backup that was made during the cut")
             self._heal()
         self._wait_for_copy("wednesday")
-        self._burn(self._back_up_all())
+        self._lose_zone_and_restore(self._back_up_all())
 
     def boot_and_back_up(self) -> None:
         self._say(f"Alice has a network and a security group, only in {HOME}.")
@@ -64,7 +70,7 @@ class Story:
 
     def _back_up_without_store(self) -> None:
         self._say(f"The data store of {HOME} is unreachable when the next backup begins.")
-        with self._store_away("tuesday"):
+        with self._store_missing("tuesday"):
             self._home.begin_backup(SERVER, "tuesday")
         self._home.finish_backup(SERVER, "tuesday")
         self._check_upload("tuesday")
@@ -72,15 +78,16 @@ class Story:
 
     def _shelve_without_store(self) -> None:
         self._say("It is unreachable again when she shelves the server, whose disk Nova then deletes.")
-        before, image = self._home.report(SERVER), f"{SERVER}-shelved"
-        with self._store_away(image):
+        before = self._home.report(SERVER)
+        image = f"{SERVER}-shelved"
+        with self._store_missing(image):
             self._home.openstack(f"server shelve {SERVER}")
         self._home.settled(SERVER, "SHELVED_OFFLOADED")
         self._check_upload(image)
         self._home.openstack(f"server unshelve {SERVER}")
         self._check_data(self._home.report(SERVER), before)
 
-    def _cut(self) -> None:
+    def _partition(self) -> None:
         self._say(f"{HOME} is partitioned from the registry and from {OTHER}.")
         self._cloud.cut(HOME)
         self._cloud.wait_state(HOME, "degraded")
@@ -93,19 +100,19 @@ class Story:
         self._check_data(self._boot(self._home, "clone", "wednesday"), saved)
 
     def _back_up_all(self) -> dict[str, Report]:
-        """Returns what each guest has reported before its backup."""
+        """Back up all servers of HOME, and return each guest's console report from before its backup."""
         self._say("Alice boots a third server from a volume.")
         options = f"--volume {self._home.add_volume(IMAGE)} --network {NETWORK} --security-group {GROUP}"
         self._home.openstack(f"server create --flavor {FLAVOR} {options} {ON_VOLUME}")
         self._say(f"At night, a timer backs up all servers of {HOME}.")
         saved = {name: self._home.report(name) for name in (SERVER, "clone", ON_VOLUME)}
-        self._operate(HOME, "backup --volumes")
+        self._run_server_command(HOME, "backup --volumes")
         for name in saved:
             self._home.wait_reported(name, "safe", self._home.backups(name)[-1])
         self._show_report()
         return saved
 
-    def _operate(self, zone: str, line: str) -> None:
+    def _run_server_command(self, zone: str, line: str) -> None:
         for printed in self._operators[zone].zonegw_server(line).splitlines():
             self._say(f"  {printed}")
 
@@ -119,39 +126,42 @@ class Story:
         self._say("The links are healed.")
         self._cloud.heal()
 
-    def _burn(self, before: dict[str, Report]) -> None:
-        ports = {name: _port_of(self._home, name) for name in before}
+    def _lose_zone_and_restore(self, before: dict[str, Report]) -> None:
+        ports = {name: _describe_port(self._home, name) for name in before}
         self._say(f"{HOME} is lost: its guests, services and gateways are killed, and their disks are erased.")
-        self._cloud.burn(HOME)
+        self._cloud.destroy(HOME)
         self._say(f"The operator restores its servers and their networks and volumes in {OTHER}.")
-        self._operate(OTHER, f"restore --from {HOME} --create-networks")
+        self._run_server_command(OTHER, f"restore --from {HOME} --create-networks")
         for name, saved in before.items():
-            self._check_data(self._console(name, self._other.report(name)), saved)
-            check((port := _port_of(self._other, name)) == ports[name], f"its port had {ports[name]}, and has {port}")
+            self._check_data(self._show_console(name, self._other.report(name)), saved)
+            check(
+                (port := _describe_port(self._other, name)) == ports[name],
+                f"its port had {ports[name]}, and has {port}",
+            )
             self._say(f"  Its port is as before: {port}.")
         (volume,) = self._other.server(ON_VOLUME)["os-extended-volumes:volumes_attached"]
         self._say(f"  {ON_VOLUME} runs from the new volume {volume['id']}.")
 
     def _boot(self, user: User, server: str, image: str) -> Report:
-        return self._console(server, user.boot(server, image, f"--network {NETWORK} --security-group {GROUP}"))
+        return self._show_console(server, user.boot(server, image, f"--network {NETWORK} --security-group {GROUP}"))
 
-    def _console(self, server: str, report: Report) -> Report:
+    def _show_console(self, server: str, report: Report) -> Report:
         self._say(f"  The console of {server} says: {report}")
         return report
 
     @contextlib.contextmanager
-    def _store_away(self, image: str) -> Iterator[None]:
-        """The store is away during the block, and for STORE_AWAY_S after the upload of the image has arrived."""
+    def _store_missing(self, image: str) -> Iterator[None]:
+        """Hide the data store during the block, and until STORE_MISSING_S after the image's upload has arrived."""
 
         def has_arrived() -> bool:
             check(not self._home.nova.repeated_uploads(), f"the upload of {image} was refused")
             return self._home.image(image).get("status") == "saving"
 
-        with self._cloud.store_away(HOME):
+        with self._cloud.store_missing(HOME):
             yield
             until(f"the upload of {image} to arrive", has_arrived)
-            self._say(f"  Nova's upload waits. The store returns in {STORE_AWAY_S} s.")
-            time.sleep(STORE_AWAY_S)
+            self._say(f"  Nova's upload waits. The store returns in {STORE_MISSING_S} s.")
+            time.sleep(STORE_MISSING_S)
 
     def _check_upload(self, name: str) -> None:
         check(not self._home.nova.repeated_uploads(), f"Nova had to repeat the upload of {name}")

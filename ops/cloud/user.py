@@ -1,4 +1,4 @@
-"""A user of one zone. It acts with the unmodified `openstack` command, and looks with plain HTTP, which costs less."""
+"""A user of one zone. It acts with the unmodified `openstack` command, and polls with plain HTTP, which costs less."""
 
 from __future__ import annotations
 
@@ -34,26 +34,30 @@ def check(holds: object, otherwise: str) -> None:
         raise CloudError(otherwise)
 
 
-def until(what: str, look: Callable[[], T | None]) -> T:
-    """The first result of `look` that is true. Raises CloudError, which says that it has waited for `what`."""
+def until(what: str, poll: Callable[[], T | None]) -> T:
+    """Call `poll` until its result is true, and return that result. Raises CloudError, naming `what`, on a timeout."""
     found: list[T] = []
 
     def is_found() -> bool:
-        found.extend(filter(None, [look()]))
+        found.extend(filter(None, [poll()]))
         return bool(found)
 
-    if not wait_until(is_found, machine.WAIT_MAX_S, machine.LOOK_EVERY_S):
+    if not wait_until(is_found, machine.WAIT_MAX_S, machine.POLL_S):
         raise CloudError(f"waited {machine.WAIT_MAX_S:.0f} s for {what}")
     return found[0]
 
 
 class User:
-    """`say` gets each command. Servers and images are given by their names."""
+    """A tenant or administrator in one zone. Servers and images are given by their names. `say` gets each command."""
 
     def __init__(self, cloud: Cloud, zone: str, name: str = "alice", say: Callable[[str], None] = print) -> None:
-        self.cloud, self.zone, self.name, self._say = cloud, zone, name, say
+        self.cloud = cloud
+        self.zone = zone
+        self.name = name
+        self._say = say
         self.nova = cloud.novas[zone]
-        self._images, self._token = f"{cloud.cluster.zones[zone].url}/v2/images", ""
+        self._images = f"{cloud.cluster.zones[zone].url}/v2/images"
+        self._token = ""
 
     def openstack(self, line: str) -> str:
         """Run a command, which logs in anew, and return its output. Raises ProcessError."""
@@ -62,15 +66,15 @@ class User:
         return machine.run(setup.CLIENTS.command("openstack"), *words, env=self.variables())
 
     def variables(self) -> dict[str, str]:
-        """The environment in which a client finds the cloud."""
+        """Return the environment in which a client finds the cloud."""
         return {"OS_CLIENT_CONFIG_FILE": str(self.cloud.clouds_yaml), "XDG_CACHE_HOME": str(self.cloud.base / "cache")}
 
     def server_command(self, line: str) -> list[str]:
-        """The words of `zonegw server LINE` with this user's login."""
+        """Return the command line of `zonegw server LINE` with this user's login."""
         return python_command("zonegw.cli.main", "server", *shlex.split(line), "--os-cloud", f"{self.zone}-{self.name}")
 
     def zonegw_server(self, line: str, status: int | None = 0) -> str:
-        """Run `zonegw server LINE`, which must end with `status`, if any. Returns its output, or else its errors."""
+        """Run `zonegw server LINE`, which must end with `status`, if any. Return its output, or else its errors."""
         self._say(f"  $ zonegw server {line} --os-cloud {self.zone}-{self.name}")
         env = machine.variables() | self.variables()
         done = subprocess.run(self.server_command(line), env=env, cwd=ROOT, input="", capture_output=True, text=True)
@@ -89,13 +93,16 @@ class User:
         raise CloudError(f"`openstack {line}` has succeeded")
 
     def log_in(self) -> None:
-        """Get a new token for `ask`. A cut does not prevent that."""
+        """Get a new token for `ask`. This also works during a partition."""
         self._token, _ = self.cloud.identity.keystones[self.zone].log_in(
             self.name, PASSWORD, PROJECTS.get(self.name, self.name)
         )
 
     def ask(self, url: str, body: Document | None = None, method: str | None = None) -> Any:
-        """By default GET, or POST with a body. A token that has ended is renewed. Raises OSError."""
+        """Send a request, by default GET or with a body POST, and return the response's JSON. Raises OSError.
+
+        An expired token is renewed.
+        """
         if self._token:
             try:
                 return self._send(url, body, method)
@@ -110,8 +117,8 @@ class User:
         kind = "application/openstack-images-v2.1-json-patch" if method == "PATCH" else "application/json"
         headers = {"X-Auth-Token": self._token, "Content-Type": kind, "OpenStack-API-Version": versions}
         request = Request(url, None if body is None else json.dumps(body).encode(), headers, method=method)
-        with urlopen(request, timeout=machine.WAIT_MAX_S) as answer:
-            return json.loads(answer.read() or "null")
+        with urlopen(request, timeout=machine.WAIT_MAX_S) as response:
+            return json.loads(response.read() or "null")
 
     def neutron(self, path: str, body: Document | None = None, method: str | None = None) -> Any:
         return self.ask(f"{self.cloud.neutrons[self.zone].url}/v2.0/{path}", body, method)
@@ -138,12 +145,12 @@ class User:
         return str(volume)
 
     def image(self, name: str) -> Document:
-        """The newest image of this name; empty if there is none."""
+        """Return the newest image of this name; empty if there is none."""
         found = self.ask(f"{self._images}?name={name}")["images"]
         return found[0] if found else {}
 
     def finds(self, uuid: str) -> bool:
-        """Whether the zone shows the image by its UUID."""
+        """Return whether the zone shows the image by its UUID."""
         try:
             return bool(self.ask(f"{self._images}/{uuid}"))
         except HTTPError as error:
@@ -156,20 +163,21 @@ class User:
         until(f"a copy of {name} in {self.zone}", lambda: self.zone in self.image(name).get("stores", ""))
 
     def wait_reported(self, server: str, state: str, newest: str) -> Document:
-        """Wait until the registry reports the server in this state and with this newest backup; returns the report."""
+        """Wait until the registry reports the server in this state and with this newest backup. Return its row."""
         server_id = self.server(server)["id"]
 
-        def look() -> Document | None:
+        def poll() -> Document | None:
             found = self.cloud.reported(server_id)
             return found if found.get("state") == state and (found["newest"] or {}).get("name") == newest else None
 
-        return until(f"{server} to be {state} with {newest}", look)
+        return until(f"{server} to be {state} with {newest}", poll)
 
     def check_whole(self, name: str) -> int:
-        """Download a guest's qcow2 image, and return its size. Raises CloudError or ProcessError if it is damaged."""
-        file, url = self.cloud.base / "downloaded", f"{self._images}/{self.image(name)['id']}/file"
-        with urlopen(Request(url, headers={"X-Auth-Token": self._token}), timeout=machine.WAIT_MAX_S) as answer:
-            size = file.write_bytes(answer.read())
+        """Download and verify a guest's qcow2 image, and return its size. Raises CloudError or ProcessError."""
+        file = self.cloud.base / "downloaded"
+        url = f"{self._images}/{self.image(name)['id']}/file"
+        with urlopen(Request(url, headers={"X-Auth-Token": self._token}), timeout=machine.WAIT_MAX_S) as response:
+            size = file.write_bytes(response.read())
         machine.run("qemu-img", "check", "-f", "qcow2", file)
         check(guest.has_filling(file), f"the image {name} lacks data of the guest's disk")
         return size
@@ -179,20 +187,23 @@ class User:
         return servers[0]
 
     def settled(self, name: str, status: str = "ACTIVE") -> Document:
-        """Wait until Nova has no task for the server; it rotates after a backup is active. Raises CloudError."""
+        """Wait until Nova has no task for the server, and return the server. Raises CloudError unless it has `status`.
 
-        def look() -> Document | None:
+        Nova's task for a backup lasts beyond the upload, because it then rotates the older backups.
+        """
+
+        def poll() -> Document | None:
             server = self.server(name)
             # Between its steps, a build or a shelve has no task.
             return None if server[TASK] or server["status"] in ("BUILD", "SHELVED") else server
 
-        server = until(f"Nova to finish with {name}", look)
+        server = until(f"Nova to finish with {name}", poll)
         fault = server.get("fault", {}).get("message", "")
         check(server["status"] == status, f"{name} is {server['status']}, not {status}. {fault}")
         return server
 
     def report(self, name: str, status: str = "ACTIVE") -> guest.Report:
-        """The last line on the guest's console, once Nova has finished with the server."""
+        """Wait until Nova has finished with the server, and return the last line on the guest's console."""
         url = f"{self.nova.url}/servers/{self.settled(name, status)['id']}/action"
         request = {"os-getConsoleOutput": {"length": 3}}
         return until(f"a line on the console of {name}", lambda: guest.last_report(self.ask(url, request)["output"]))
@@ -217,6 +228,6 @@ class User:
         return self.finish_backup(server, name)
 
     def backups(self, server: str) -> list[str]:
-        """The names of the server's backups, the oldest first."""
+        """Return the names of the server's backups, the oldest first."""
         query = f"image_type=backup&instance_uuid={self.server(server)['id']}&sort=created_at:asc"
-        return [one["name"] for one in self.ask(f"{self._images}?{query}")["images"]]
+        return [image["name"] for image in self.ask(f"{self._images}?{query}")["images"]]

@@ -13,7 +13,7 @@ from urllib.request import Request, urlopen
 from chaos.cluster.ports import Reservation
 from chaos.cluster.processes import Process
 from ops.dev import setup
-from ops.dev.keystone import ASK_S, PASSWORD, PROJECT, START_S, USER
+from ops.dev.keystone import PASSWORD, PROJECT, REQUEST_TIMEOUT_S, START_TIMEOUT_S, USER
 
 _CONFIGURATION = """[DEFAULT]
 use_stderr = true
@@ -76,7 +76,7 @@ class Barbican:
     def start(self) -> None:
         """Start the process, and wait until it listens. Raises ProcessError."""
         self.process.start()
-        self.process.wait_listening(self.address, START_S)
+        self.process.wait_listening(self.address, START_TIMEOUT_S)
 
     def request(self, token: str, method: str, path: str, body: object = None) -> Any:
         """Send a request below /v1, and return the JSON of its response. Raises HTTPError."""
@@ -87,7 +87,9 @@ class Barbican:
             "OpenStack-API-Version": "key-manager 1.1",
         }
         data = None if body is None else json.dumps(body).encode()
-        with urlopen(Request(f"{self.url}/v1/{path}", data, headers, method=method), timeout=ASK_S) as response:
+        with urlopen(
+            Request(f"{self.url}/v1/{path}", data, headers, method=method), timeout=REQUEST_TIMEOUT_S
+        ) as response:
             return json.loads(response.read() or "null")
 
     def store(self, token: str, secret_type: str, payload: bytes) -> str:

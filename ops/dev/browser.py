@@ -23,7 +23,7 @@ def program() -> str | None:
 
 @contextlib.asynccontextmanager
 async def chromium() -> AsyncIterator[Browser]:
-    """A browser without a window. Raises FileNotFoundError."""
+    """Run a headless browser during the block. Raises FileNotFoundError if Chromium is not installed."""
     if program() is None:
         raise FileNotFoundError(MISSING)
     async with async_playwright() as playwright:
@@ -33,11 +33,11 @@ async def chromium() -> AsyncIterator[Browser]:
 
 
 def badge(page: Page, group: str, name: str) -> Locator:
-    """The state on the card of a peer, zone or gateway. `group` is the heading above the cards."""
+    """Locate the state badge on the card of a peer, zone or gateway. `group` is the heading above the cards."""
     cards = page.get_by_role("region", name=group, exact=True).get_by_role("listitem")
     return cards.filter(has=page.get_by_role("heading", name=name, exact=True)).locator(".badge")
 
 
 def tile(page: Page, label: str) -> Locator:
-    """The large value with this label."""
+    """Locate the value of the tile with this label."""
     return page.locator(f'.tile[data-key="{label}"] .value')

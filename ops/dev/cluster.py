@@ -46,7 +46,7 @@ def up(proxied: bool) -> int:
 
 
 def down() -> int:
-    """Stop the cluster, and what a killed `make run` or `make cloud` has left."""
+    """Stop the cluster, and any processes that a killed `make run` or `make cloud` has left."""
     stopped = stop_remaining(STATE_FILE) if STATE_FILE.exists() else []
     for name in ("story", "cloud"):
         with contextlib.suppress(ClusterError), cluster_lock(RUN_DIR / f"{name}.lock"):
@@ -57,7 +57,7 @@ def down() -> int:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """The command line; returns the exit status."""
+    """Run the command line, and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m ops.dev.cluster", description="The development cluster.")
     commands = parser.add_subparsers(dest="command", required=True)
     starting = commands.add_parser("up", help="start the cluster, or show its URLs")

@@ -22,7 +22,7 @@ def _prose(page: Path) -> str:
 
 
 def anchors(page: Path) -> set[str]:
-    """The explicit anchors, and those of the headings as GitHub makes them: a repeated one gets a number."""
+    """Return a page's explicit anchors, and those of its headings as on GitHub: a repeated heading gets a number."""
     headings = re.findall(r"(?m)^#+ (.+)", _prose(page))
     names = [re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings]
     names += re.findall(r'<a (?:id|name)="(.+?)"', _prose(page))
@@ -30,7 +30,7 @@ def anchors(page: Path) -> set[str]:
 
 
 def broken_links(page: Path) -> Iterator[str]:
-    """The links to files or headings that don't exist. Links to other hosts are not followed."""
+    """Yield the links to files or headings that don't exist. Links to other hosts are not followed."""
     for link in re.findall(r"\]\((?!\w+:)([^)\s]+)", _prose(page)):
         file, _, anchor = link.partition("#")
         target = page.parent / file if file else page
@@ -39,8 +39,10 @@ def broken_links(page: Path) -> Iterator[str]:
 
 
 def problems(root: Path) -> Iterator[str]:
-    """Releases go by their versions. Only the upgrade page has their commits, in a table; and the page of the figures
-    has the commit that was measured."""
+    """Yield a message for each broken link, and for each page that names a commit instead of a version.
+
+    The upgrade page may list the releases' commits in a table, and the performance page may name the measured commit.
+    """
     for page in pages(root):
         name = page.relative_to(root)
         yield from (f"{name}: the link to {link} leads nowhere" for link in broken_links(page))

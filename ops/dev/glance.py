@@ -3,7 +3,7 @@
     with glance(directory) as server:
         server.ask("GET", "images")
 
-Without Keystone it believes every token of the form USER:PROJECT:ROLE,ROLE.
+Without Keystone it accepts every token of the form USER:PROJECT:ROLE,ROLE.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ Stores = Mapping[str, tuple[str, Options]]
 
 ADMIN_TOKEN = "admin:admin:admin,member,reader"
 # Long enough for a busy machine.
-START_S, ASK_S = 120.0, 60.0
+START_TIMEOUT_S = 120.0
+REQUEST_TIMEOUT_S = 60.0
 # Ceph's bindings come with the system only.
 _SYSTEM_PACKAGES = Path("/usr/lib/python3/dist-packages")
 _PIPELINE = """[pipeline:glance-api]
@@ -91,8 +92,11 @@ def is_installed() -> bool:
 
 
 class Glance:
-    """By default it has the store `local`, with its files in `files`. With `stores={}` it has these files as its one,
-    unnamed store, like an older site. `settings` are further options by section."""
+    """A Glance server with its files in `directory`. The caller starts `process`, and then calls `wait`.
+
+    By default it has the store `local`, with its data in `files`. With `stores={}`, that directory is its only, unnamed
+    store, as at an older site. `settings` are further options by section.
+    """
 
     def __init__(
         self, directory: Path, *, stores: Stores | None = None, keystone: Keystone | None = None,
@@ -100,9 +104,12 @@ class Glance:
     ) -> None:  # fmt: skip
         if not is_installed():
             raise RuntimeError("Glance is not installed: run `make test-all`")
-        self.directory, self._keystone, self._port = directory, keystone, Reservation()
+        self.directory = directory
+        self._keystone = keystone
+        self._port = Reservation()
         self.url = f"http://{self._port.address}"
-        self.files, self.conf = directory / "images", directory / "glance-api.conf"
+        self.files = directory / "images"
+        self.conf = directory / "glance-api.conf"
         self.policy = directory / "policy.yaml"
         self.files.mkdir(parents=True)
         self.policy.write_text("{}\n")
@@ -118,7 +125,8 @@ class Glance:
         self.process = processes.Process("glance", command, log=directory / "log", cwd=directory)
 
     def _configure(self, stores: Stores, settings: Mapping[str, Options]) -> None:
-        base, in_files = self.directory, {"filesystem_store_datadir": self.files}
+        base = self.directory
+        in_files = {"filesystem_store_datadir": self.files}
         conf = configparser.ConfigParser(interpolation=None)
         conf.read_dict({
             "DEFAULT": {"default_log_levels": "glance=WARN"},
@@ -144,15 +152,15 @@ class Glance:
             conf.write(file)
 
     def wait(self) -> None:
-        """Wait until it answers, after `process.start`."""
+        """Wait until Glance responds. Call this after `process.start`."""
 
-        def answers() -> bool:
+        def responds() -> bool:
             assert self.process.running, self.process.ending()
-            with contextlib.suppress(OSError), urlopen(f"{self.url}/versions", timeout=ASK_S):
+            with contextlib.suppress(OSError), urlopen(f"{self.url}/versions", timeout=REQUEST_TIMEOUT_S):
                 return True
             return False
 
-        assert processes.wait_until(answers, START_S, 0.1), self.process.ending()
+        assert processes.wait_until(responds, START_TIMEOUT_S, 0.1), self.process.ending()
 
     def close(self) -> None:
         self.process.stop()
@@ -160,22 +168,25 @@ class Glance:
 
     @property
     def token(self) -> str:
-        """That of an administrator."""
+        """An administrator's token."""
         return self._keystone.token if self._keystone else ADMIN_TOKEN
 
     def cloud(self, region: str = REGION) -> dict[str, Any]:
-        """An administrator's entry of clouds.yaml. With Keystone, its catalogue must name this Glance."""
+        """Return an administrator's entry of clouds.yaml. With Keystone, its catalogue must name this Glance."""
         if self._keystone is None:
             return {"auth_type": "admin_token", "auth": {"endpoint": self.url, "token": ADMIN_TOKEN}}
         auth = {"auth_url": self._keystone.auth_url, "username": USER, "password": PASSWORD, "project_name": PROJECT}
         return {"region_name": region, "auth": auth | {"user_domain_name": "Default", "project_domain_name": "Default"}}
 
     def ask(self, method: str, path: str, body: Any = None, *, token: str | None = None, **headers: str) -> Any:
-        """A request below /v2, by default of the administrator. Raises HTTPError."""
+        """Send a request below /v2, by default as the administrator, and return the response's body.
+
+        Raises HTTPError.
+        """
         return ask(self.url, token or self.token, method, path, body, **headers)
 
     def add(self, data: bytes | None, *, store: str | None = None, **attributes: Any) -> str:
-        """Create an image, by default a raw one, and upload its data if it has any; returns its UUID."""
+        """Create an image, by default a raw one, upload `data` unless it is None, and return the image's UUID."""
         uuid: str = self.ask("POST", "images", {"disk_format": "raw", "container_format": "bare"} | attributes)["id"]
         if data is not None:
             self.ask("PUT", f"images/{uuid}/file", data, **({"X_Image_Meta_Store": store} if store else {}))
@@ -183,26 +194,34 @@ class Glance:
 
     @contextlib.contextmanager
     def database(self) -> Iterator[sqlite3.Connection]:
-        """A transaction, for rows as older releases wrote them, and for many rows."""
-        with contextlib.closing(sqlite3.connect(self.directory / "glance.db", timeout=ASK_S)) as connection, connection:
+        """Yield a transaction on Glance's database, to insert many rows, or rows as older releases wrote them."""
+        with (
+            contextlib.closing(sqlite3.connect(self.directory / "glance.db", timeout=REQUEST_TIMEOUT_S)) as connection,
+            connection,
+        ):
             yield connection
 
 
 def ask(url: str, token: str, method: str, path: str, body: Any = None, **headers: str) -> Any:
-    """A request to any Images API, below /v2. Body and answer are bytes or a JSON document. Raises HTTPError."""
+    """Send a request below /v2 to any Images API, and return the response's body. Raises HTTPError.
+
+    Both bodies are bytes or a JSON document. Underscores in the names of `headers` become dashes.
+    """
     kind = "application/octet-stream"
     if body is not None and not isinstance(body, bytes):
         kind = "application/openstack-images-v2.1-json-patch" if method == "PATCH" else "application/json"
         body = json.dumps(body).encode()
-    sent = {"X-Auth-Token": token, "Content-Type": kind} | {name.replace("_", "-"): to for name, to in headers.items()}
-    with urlopen(Request(f"{url}/v2/{path}", body, sent, method=method), timeout=ASK_S) as answer:
-        content = answer.read()
-        return json.loads(content) if content and answer.headers.get_content_type() == "application/json" else content
+    sent = {"X-Auth-Token": token, "Content-Type": kind} | {
+        name.replace("_", "-"): value for name, value in headers.items()
+    }
+    with urlopen(Request(f"{url}/v2/{path}", body, sent, method=method), timeout=REQUEST_TIMEOUT_S) as response:
+        content = response.read()
+        return json.loads(content) if content and response.headers.get_content_type() == "application/json" else content
 
 
 @contextlib.contextmanager
 def glance(directory: Path, **options: Any) -> Iterator[Glance]:
-    """A running Glance in `directory`/glance; `options` are those of the class."""
+    """Run a Glance in `directory`/glance during the block. `options` are those of `Glance`."""
     with contextlib.closing(Glance(directory / "glance", **options)) as server:
         server.process.start()
         server.wait()

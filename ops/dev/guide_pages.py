@@ -23,12 +23,12 @@ class Block:
 
     @property
     def machines(self) -> list[str]:
-        """Those that a first line such as `# on 10.0.0.1 and 10.0.0.2` names."""
+        """The addresses in a first line such as `# on 10.0.0.1 and 10.0.0.2`."""
         return re.findall(ADDRESS, self.text.partition("\n")[0]) if self.text.startswith("# on ") else []
 
 
 def blocks_of(page: str) -> list[Block]:
-    """All fenced blocks of a page, which is named relative to docs/guide."""
+    """Return all fenced blocks of a page, which is named relative to docs/guide."""
     found: list[Block] = []
     above: dict[int, str] = {}
     pattern = r"^(?P<level>#+) (?P<title>[^\n]+)|^(?P<indent> *)```(?P<language>\w*)\n(?P<text>.*?)^ *```$"
@@ -43,15 +43,17 @@ def blocks_of(page: str) -> list[Block]:
 
 
 def chart_example(name: str, pages: Path = PAGES) -> str:
-    """The file of Helm values that begins with `# NAME` in kubernetes.md."""
+    """Return the file of Helm values that begins with `# NAME` in kubernetes.md."""
     blocks = blocks_of(str(pages / "kubernetes.md"))
     (text,) = (block.text for block in blocks if block.text.startswith(f"# {name}\n"))
     return text
 
 
 def commands_of(text: str) -> Iterator[str]:
-    """The commands of a block. One goes on after a backslash, `|` or `&&`, and to the end of its here-document or
-    loop."""
+    """Yield the shell commands of a block.
+
+    A command continues after a backslash, `|` or `&&`, and to the end of its here-document or loop.
+    """
     lines = iter(text.splitlines())
     for line in lines:
         if not line.strip() or line.startswith("#"):

@@ -24,10 +24,15 @@ from chaos.cluster.processes import Process, ProcessError
 from ops.dev import setup
 from raftreg.service.settings import literal
 
-USER, PROJECT, PASSWORD, REGION = "admin", "admin", "s3cr3t", "fra"
+USER = "admin"
+PROJECT = "admin"
+PASSWORD = "s3cr3t"
+REGION = "fra"
 TOKEN_LIFE_S = 3600
 # Long enough for a busy machine.
-START_S, ASK_S, STOP_S = 180.0, 60.0, 10.0
+START_TIMEOUT_S = 180.0
+REQUEST_TIMEOUT_S = 60.0
+STOP_GRACE_S = 10.0
 _CONFIGURATION = """[DEFAULT]
 use_stderr = true
 [database]
@@ -83,10 +88,12 @@ httpserver.serve(in_turn, host=host, port=int(port), use_threadpool=True)
 
 
 class Keystone:
-    """Start a process."""
+    """A Keystone server with its files in `directory`, on a reserved port. `start` starts it."""
 
     def __init__(self, directory: Path, token_life_s: int, host: str = HOST) -> None:
-        self.directory, self._host, self._region = directory, host, REGION
+        self.directory = directory
+        self._host = host
+        self._region = REGION
         self._port = Reservation()
         self.address = f"{host}:{self._port.port}"
         self.auth_url = f"http://{self.address}/v3"
@@ -102,7 +109,7 @@ class Keystone:
         ]
         command += [self._port.port, self.auth_url, USER, PASSWORD, PROJECT]
         self.process = Process(f"keystone-{self._port.port}", list(map(str, command)), log=directory / "log")
-        # Of the user in the project, once it runs.
+        # The administrator's token and project, which `start` sets.
         self.token = self.project_id = ""
         for name in ("fernet", "receipts"):
             (directory / name).mkdir(0o700, parents=True)
@@ -114,7 +121,10 @@ class Keystone:
         self._conf.write_text(_CONFIGURATION.format(directory=self.directory, token_life_s=token_life_s))
 
     def start(self, object_store_url: str | None = None, region: str = REGION) -> None:
-        """Create an administrator and a project, and the object store in the service catalogue."""
+        """Start Keystone, which creates its administrator and project, and log in as that administrator.
+
+        `object_store_url` is added to the service catalogue as Swift's public endpoint.
+        """
         self._region = region
         self.serve()
         self.token, described = self.log_in(USER, PASSWORD, PROJECT)
@@ -127,19 +137,19 @@ class Keystone:
         return self.directory / "keystone.conf"
 
     def serve(self) -> None:
-        """Start the process, also again after `stop`, and wait until it answers."""
+        """Start the process, and wait until it responds. This also works after `stop`."""
         self.process.start({"REGION": self._region})
-        self.process.wait_for(self._answers, START_S)
+        self.process.wait_for(self._responds, START_TIMEOUT_S)
 
     def restart(self, token_life_s: int = TOKEN_LIFE_S) -> None:
-        """Restart the process; the tokens that it issues from now on are valid for so long."""
+        """Restart the process. The tokens that it issues from now on are valid for `token_life_s`."""
         self.stop()
         self._configure(token_life_s)
         self.serve()
 
-    def _answers(self) -> bool:
+    def _responds(self) -> bool:
         try:
-            with urlopen(self.auth_url, timeout=ASK_S):
+            with urlopen(self.auth_url, timeout=REQUEST_TIMEOUT_S):
                 return True
         except OSError:
             return False
@@ -148,39 +158,39 @@ class Keystone:
         """Run `keystone-manage`. Raises ProcessError."""
         command = [str(setup.OPENSTACK.command("keystone-manage")), "--config-file", str(self._conf), *arguments]
         env = environment.clean(os.environ)
-        done = subprocess.run(command, env=env, input="", capture_output=True, text=True, timeout=START_S)
+        done = subprocess.run(command, env=env, input="", capture_output=True, text=True, timeout=START_TIMEOUT_S)
         if done.returncode != 0:
             raise ProcessError(f"{' '.join(command)} failed: {done.stderr[-2000:]}")
 
     def offer(self, kind: str, name: str, *, public: str, internal: str, region: str = REGION) -> None:
         """Add the endpoints of a service in a region to the catalogue."""
-        if region not in [one["id"] for one in self.ask("GET", "regions")["regions"]]:
+        if region not in [known["id"] for known in self.ask("GET", "regions")["regions"]]:
             self.ask("POST", "regions", {"region": {"id": region}})
         # Clients look at the first service of a type only.
         found = self.ask("GET", f"services?type={kind}")["services"]
         if not found:
             found = [self.ask("POST", "services", {"service": {"type": kind, "name": name}})["service"]]
-        for interface, place in (("internal", internal), ("public", public)):
-            row = {"service_id": found[0]["id"], "interface": interface, "region_id": region, "url": place}
+        for interface, url in (("internal", internal), ("public", public)):
+            row = {"service_id": found[0]["id"], "interface": interface, "region_id": region, "url": url}
             self.ask("POST", "endpoints", {"endpoint": row})
 
     # -- the service as its clients see it ------------------------------------------------------------------------
 
     def log_in(self, user: str, password: str, project: str | None) -> tuple[str, dict[str, Any]]:
-        """A new token and its description; without a project it is not scoped."""
-        who = {"name": user, "domain": {"name": "Default"}, "password": password}
-        body: dict[str, Any] = {"identity": {"methods": ["password"], "password": {"user": who}}}
+        """Log in with a password, and return the token and its description. Without `project`, it is unscoped."""
+        credentials = {"name": user, "domain": {"name": "Default"}, "password": password}
+        body: dict[str, Any] = {"identity": {"methods": ["password"], "password": {"user": credentials}}}
         if project is not None:
             body["scope"] = {"project": {"name": project, "domain": {"name": "Default"}}}
         return self.issue(body)
 
     def issue(self, auth: dict[str, Any]) -> tuple[str, dict[str, Any]]:
-        """The token for a login of any kind, and its description."""
+        """Log in with any `auth` object of Keystone's API, and return the token and its description."""
         headers, document = self._send("POST", "auth/tokens", {"auth": auth}, {})
         return headers["X-Subject-Token"], document["token"]
 
     def ask(self, method: str, path: str, body: dict[str, Any] | None = None, **headers: str) -> Any:
-        """A request of the administrator, whose token is renewed when it has ended."""
+        """Send a request as the administrator, and return the response's JSON. An expired token is renewed."""
         more = {name.replace("_", "-"): value for name, value in headers.items()}
         try:
             return self._send(method, path, body, {"X-Auth-Token": self.token} | more)[1]
@@ -191,7 +201,7 @@ class Keystone:
         return self._send(method, path, body, {"X-Auth-Token": self.token} | more)[1]
 
     def add_user(self, name: str, project: str, *roles: str) -> str:
-        """Create a user with these roles in a project, which is created if necessary; returns the project's ID."""
+        """Create a user with these roles in a project, which is created if necessary, and return the project's ID."""
         found = self.ask("GET", f"projects?name={project}")["projects"]
         made = found or [self.ask("POST", "projects", {"project": {"name": project}})["project"]]
         user = self.ask("POST", "users", {"user": {"name": name, "password": PASSWORD}})["user"]["id"]
@@ -203,13 +213,15 @@ class Keystone:
         return project_id
 
     def accepted_by(self, config: Path, *more: str, url: str | None = None) -> None:
-        """Change a zonegw.toml so that the gateway accepts this Keystone's tokens as well as static ones.
+        """Change a zonegw.toml so that the gateway accepts this Keystone's tokens as well as static tokens.
 
-        The user `zonegw` must exist; `more` are further lines of [auth.keystone]. `url` is another way to it."""
+        The user `zonegw` must exist. `more` are further lines of [auth.keystone]. `url` replaces `auth_url`, as for a
+        proxy.
+        """
         text = config.read_text().replace('methods = ["tokens"]', 'methods = ["tokens", "keystone"]')
         lines = [
             "[auth.keystone]", f"url = {literal(url or self.auth_url)}", 'user = "zonegw"', 'project = "service"',
-            f"password_file = {literal(str(self.password_file))}", f"wait_max_s = {ASK_S}", *more, "",
+            f"password_file = {literal(str(self.password_file))}", f"wait_max_s = {REQUEST_TIMEOUT_S}", *more, "",
         ]  # fmt: skip
         config.write_text("\n".join([text, *lines]))
 
@@ -221,18 +233,21 @@ class Keystone:
     ) -> tuple[Message, Any]:
         data = None if body is None else json.dumps(body).encode()
         sent = {"Content-Type": "application/json"} | headers
-        with urlopen(Request(f"{self.auth_url}/{path}", data, sent, method=method), timeout=ASK_S) as answer:
-            content = answer.read()
-            return answer.headers, json.loads(content) if content else None
+        with urlopen(
+            Request(f"{self.auth_url}/{path}", data, sent, method=method), timeout=REQUEST_TIMEOUT_S
+        ) as response:
+            content = response.read()
+            return response.headers, json.loads(content) if content else None
 
     def log(self) -> str:
+        """Return the end of Keystone's log."""
         return (self.directory / "log").read_text()[-4000:]
 
     def stop(self) -> None:
-        self.process.stop(grace_s=STOP_S)
+        self.process.stop(grace_s=STOP_GRACE_S)
 
     def release(self) -> None:
-        """Give up the port, after which it can't be started again."""
+        """Release the port. Keystone can't be started again afterwards."""
         self._port.release()
 
 
@@ -244,6 +259,7 @@ def keystone(
     region: str = REGION,
     host: str = HOST,
 ) -> Iterator[Keystone]:
+    """Run a Keystone in `directory`/keystone during the block."""
     server = Keystone(directory / "keystone", TOKEN_LIFE_S, host)
     try:
         server.start(object_store_url, region)

@@ -23,7 +23,7 @@ PACKAGES = ("raftreg.", "zonegw.", "chaos.", "ops.")
 
 
 def plugin(_version: str) -> type[Plugin]:
-    """mypy calls this to load the plugin."""
+    """Return the plugin's class. mypy calls this function to load it."""
     return LateAssignments
 
 
@@ -32,17 +32,17 @@ class LateAssignments(Plugin):
     another object's list."""
 
     def get_attribute_hook(self, fullname: str) -> Callable[[AttributeContext], Type] | None:
-        return _check if fullname.startswith(PACKAGES) else None
+        return _check_assignment if fullname.startswith(PACKAGES) else None
 
     def get_method_hook(self, fullname: str) -> Callable[[MethodContext], Type] | None:
         return _check_append if fullname == "builtins.list.append" else None
 
 
-def _check(access: AttributeContext) -> Type:
+def _check_assignment(access: AttributeContext) -> Type:
     target = access.context
     checked = access.is_lvalue and not access.api.path.startswith("tests/")
     if checked and isinstance(target, MemberExpr) and not _is_own(target, access):
-        found = _not_data(access.default_attr_type, frozenset())
+        found = _find_non_data(access.default_attr_type, frozenset())
         if found is not None:
             message = f'"{target.name}" is assigned {found} after its object was made: pass it to the constructor'
             access.api.fail(message, target, code=LATE_ASSIGNMENT)
@@ -76,8 +76,11 @@ def _is_dataclass(declared: Type) -> TypeGuard[Instance]:
     return isinstance(declared, Instance) and "dataclass" in declared.type.metadata
 
 
-def _not_data(declared: Type, seen: frozenset[str]) -> str | None:
-    """What the declared type allows beside data. `seen` are the classes that contain it."""
+def _find_non_data(declared: Type, seen: frozenset[str]) -> str | None:
+    """Describe the callback or collaborator that a type allows, or return None if it allows only data.
+
+    `seen` names the enclosing classes, which ends the recursion.
+    """
     declared = get_proper_type(declared)
     if isinstance(declared, CallableType | Overloaded):
         return "a callback"
@@ -87,7 +90,7 @@ def _not_data(declared: Type, seen: frozenset[str]) -> str | None:
         parts = list(declared.args)
     else:
         parts = declared.items if isinstance(declared, UnionType | TupleType) else []
-    return next((found for part in parts if (found := _not_data(part, seen)) is not None), None)
+    return next((found for part in parts if (found := _find_non_data(part, seen)) is not None), None)
 
 
 def _is_record(info: TypeInfo, seen: frozenset[str]) -> bool:
@@ -99,4 +102,4 @@ def _is_record(info: TypeInfo, seen: frozenset[str]) -> bool:
         return False
     fields = [symbol.node for base in info.mro for symbol in base.names.values()]
     types = [field.type for field in fields if isinstance(field, Var) and field.type is not None]
-    return all(_not_data(declared, seen | {info.fullname}) is None for declared in types)
+    return all(_find_non_data(declared, seen | {info.fullname}) is None for declared in types)

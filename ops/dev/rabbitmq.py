@@ -52,7 +52,7 @@ class RabbitMq:
         stack.callback(self.server.kill)
 
     def start(self) -> None:
-        """Start the server, also again, and wait until it listens. Raises ProcessError."""
+        """Start the broker, or restart it after it has ended, and wait until it listens. Raises ProcessError."""
         for process, port in ((self.epmd, self._epmd), (self.server, self._amqp)):
             if not process.running:
                 process.start()

@@ -36,7 +36,7 @@ def environment_of(name: str) -> setup.Environment:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Returns the exit status."""
+    """Test both environments, and return the exit status."""
     with ThreadPoolExecutor() as pool:
         passed = list(pool.map(lambda name: _passes(name, arguments or TESTS), PYTHONS))
     return 0 if all(passed) else 1

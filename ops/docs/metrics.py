@@ -21,7 +21,10 @@ from zonegw.metrics import GatewayMetrics
 
 
 class _Blank(int):
-    """Zero, and an empty collection. Every attribute, key and call returns it again."""
+    """A stand-in for any component that a metrics collector reads, so that the collector can list its metrics.
+
+    It acts as the number 0 and as an empty collection. Every attribute, key and call returns the stand-in itself.
+    """
 
     def __call__(self, *_arguments: object, **_options: object) -> Self:
         return self

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 
 from ops.dev import setup
-from ops.dev.keystone import ASK_S, PASSWORD, PROJECT, USER, keystone
+from ops.dev.keystone import PASSWORD, PROJECT, REQUEST_TIMEOUT_S, USER, keystone
 from tests.harness.guide import Guide
 
 GATEWAYS = {"ams": "10.0.1.1", "fra": "10.0.2.1"}
@@ -38,7 +38,7 @@ def guided_cluster(directory):
         for machine in GATEWAYS.values():
             # The Keystones share their machine with all the rest, and with other tests.
             file = guide.path("/etc/zonegw/zonegw.toml", machine)
-            file.write_text(file.read_text().replace("# wait_max_s = 5\n", f"wait_max_s = {ASK_S}\n"))
+            file.write_text(file.read_text().replace("# wait_max_s = 5\n", f"wait_max_s = {REQUEST_TIMEOUT_S}\n"))
         guide.run("first-cluster.md", "5. Start the gateways and HAProxy")
         guide.run("first-cluster.md", "6. Upload in one zone, download in the other")
         yield guide, {"ams": of_ams, "fra": of_fra}

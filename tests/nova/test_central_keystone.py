@@ -6,7 +6,7 @@ from urllib.error import HTTPError
 import pytest
 
 from ops.cloud.cloud import HOME, Plan
-from ops.cloud.identity import Way
+from ops.cloud.identity import KeystoneLayout
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import FLAVOR, User, until
 from tests.harness.nova.marks import MARKS
@@ -19,7 +19,7 @@ TOKEN_CACHE_S = 45
 
 @pytest.fixture(scope="module")
 def plan():
-    return Plan(Way.CENTRAL, nova={"keystone_authtoken": {"token_cache_time": TOKEN_CACHE_S}})
+    return Plan(KeystoneLayout.CENTRAL, nova={"keystone_authtoken": {"token_cache_time": TOKEN_CACHE_S}})
 
 
 def assert_lacks_keystone(request, *arguments):

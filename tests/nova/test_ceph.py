@@ -45,5 +45,5 @@ def test_guests_are_clones_and_their_backups_boot_in_both_zones(cloud, alice):
 
     far = User(cloud, OTHER)
     far.wait_for_copy("monday")
-    cloud.burn(HOME)
+    cloud.destroy(HOME)
     assert far.boot("web", "monday").continues(before)

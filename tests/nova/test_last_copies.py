@@ -53,7 +53,7 @@ def test_a_guest_comes_back_when_its_zone_burns_between_rotation_and_copy(cloud,
     assert (line["copy"]["uuid"], line["copy"]["deleted"]) == (monday, True)
     base = alice.image("private")["id"]
 
-    cloud.burn(HOME)
+    cloud.destroy(HOME)
 
     def boots_with_the_first_backup(name, image):
         now = abroad.boot(name, image)

@@ -29,7 +29,7 @@ def test_last_nights_backup_boots_after_the_registry_is_restored_from_the_day_be
     until("the rotation", lambda: [image["id"] for image in other.all_backups()] == [last_night])
     other.wait_safe(1)
 
-    cloud.burn(HOME)
+    cloud.destroy(HOME)
     cluster.kill("a")
     shutil.rmtree(peer / "store")
     cluster.raftreg("restore", file, peer, "--yes", "--offline")

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from ops.cloud.cloud import HOME, ZONES, Plan
-from ops.cloud.identity import Way
+from ops.cloud.identity import KeystoneLayout
 from ops.cloud.opening import IMAGE
 from tests.harness.nova.marks import NEEDS, TIMEOUT_S
 from tests.nova import volumes
@@ -14,7 +14,7 @@ from tests.nova.projects import Tenant, assert_equal
 pytestmark = [NEEDS, pytest.mark.timeout(2 * TIMEOUT_S), pytest.mark.release]
 
 
-@pytest.fixture(scope="module", params=[Way.COMMON, Way.SEPARATE])
+@pytest.fixture(scope="module", params=[KeystoneLayout.COMMON, KeystoneLayout.SEPARATE])
 def plan(request):
     return Plan(request.param, volumes=True)
 
@@ -72,12 +72,12 @@ def test_they_are_equal_in_an_empty_project_and_in_a_prepared_one(cloud, plan):
         volumes.wait_safe(home)
     assert "18 servers: 18 safe" in cloud.raftreg("server list --max-age 36h")
     alice, bob = before
-    if plan.keystones is Way.COMMON:
+    if plan.keystones is KeystoneLayout.COMMON:
         add_networks(bob)
     else:
         bob.run(f"restore --from {HOME} --networks-only")
     assert not bob.servers()
-    cloud.burn(HOME)
+    cloud.destroy(HOME)
 
     for user, option in ((alice, "--create-networks"), (bob, "")):
         records, counts, consoles = before[user]

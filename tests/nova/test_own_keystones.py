@@ -5,7 +5,7 @@ from urllib.error import HTTPError
 import pytest
 
 from ops.cloud.cloud import HOME, OTHER, Plan
-from ops.cloud.identity import Way
+from ops.cloud.identity import KeystoneLayout
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import User, until
 from ops.dev.keystone import PASSWORD
@@ -16,7 +16,7 @@ pytestmark = [*MARKS, pytest.mark.release]
 TOKEN_LIFE_S = 30
 
 
-@pytest.fixture(scope="module", params=[Way.COMMON, Way.SEPARATE])
+@pytest.fixture(scope="module", params=[KeystoneLayout.COMMON, KeystoneLayout.SEPARATE])
 def plan(request):
     return Plan(request.param, TOKEN_LIFE_S)
 
@@ -45,7 +45,7 @@ def test_a_login_a_server_and_a_backup_follow_a_long_cut_and_the_backup_boots_in
     cloud.heal()
     far = User(cloud, OTHER)
     far.wait_for_copy("monday")
-    assert (far.image("monday")["owner"] == backup["owner"]) == (plan.keystones is Way.COMMON)
-    cloud.burn(HOME)
+    assert (far.image("monday")["owner"] == backup["owner"]) == (plan.keystones is KeystoneLayout.COMMON)
+    cloud.destroy(HOME)
     assert far.boot("web", "monday").continues(before)
     assert "owners" not in cloud.status(OTHER)["errors"]

@@ -7,7 +7,7 @@ import pytest
 
 from ops.cloud import guest
 from ops.cloud.cloud import HOME, OTHER, SPARE, Plan
-from ops.cloud.identity import Way
+from ops.cloud.identity import KeystoneLayout
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import User, until
 from tests.harness.guide import blocks_of
@@ -25,7 +25,7 @@ TAGS = ["prod", "tag with\nline break"]
 BOOTED = "--expect 'wrote record'"
 
 
-@pytest.fixture(scope="module", params=[Way.COMMON, Way.SEPARATE])
+@pytest.fixture(scope="module", params=[KeystoneLayout.COMMON, KeystoneLayout.SEPARATE])
 def plan(request):
     return Plan(request.param, spare=True, volumes=True)
 
@@ -100,7 +100,7 @@ def test_a_burnt_zones_servers_come_back_with_one_command_and_are_protected_agai
     assert (cloud.reported(ids["web"])["name"], cloud.reported(ids["web"])["drill"]["passed"]) == ("web", True)
     assert cloud.reported(ids[ODD_NAME])["name"] == ODD_NAME
 
-    cloud.burn(HOME)
+    cloud.destroy(HOME)
     cloud.cluster.kill(*cloud.cluster.peers)
 
     # The plan names all that is missing.

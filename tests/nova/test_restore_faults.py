@@ -303,7 +303,7 @@ def test_a_drill_fails_for_an_unreadable_backup_but_not_for_a_lack_of_backends_o
     assert re.search(rf"{small}\): it could not be tried: .*No valid host.*{REQUEST_ID}.*compute capacity", output)
     assert [cloud.reported(server_id)["drill"] for server_id in (server, small)] == [None, None]
 
-    with cloud.store_away(HOME), cloud.store_away(OTHER):
+    with cloud.store_missing(HOME), cloud.store_missing(OTHER):
         assert "can't be read" in run(other, f"{DRILL} db", 1).stdout
     assert cloud.reported(server)["drill"]["passed"] is False
     assert volumes.listed(other) == []

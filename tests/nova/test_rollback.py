@@ -238,7 +238,7 @@ def test_unreadable_data_change_nothing_and_an_unfinished_rollback_is_guarded_an
     volumes.write(user, volume)
     console = user.report("app")
     records = user.records()
-    with user.cloud.store_away(OTHER):
+    with user.cloud.store_missing(OTHER):
         assert "nothing was changed: its backup can't be read" in user.run(rollback, 1)["app"]["reason"]
     assert_equal(records, user.records())
 

@@ -163,7 +163,7 @@ def test_a_zone_lost_with_half_a_night_copied_is_restored_from_the_night_before(
     )
     assert volumes.backups(other)[0]["id"] == tuesday
     assert cloud.reported(server)["state"] != "safe"
-    cloud.burn(HOME)
+    cloud.destroy(HOME)
 
     assert other.run(f"restore --from {HOME}")["db"]["backup"] == monday
     assert_equal(records, other.records())

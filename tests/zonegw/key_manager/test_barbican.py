@@ -14,7 +14,7 @@ import pytest
 
 from ops.dev.barbican import Barbican
 from ops.dev.glance import glance
-from ops.dev.keystone import ASK_S, PASSWORD, keystone
+from ops.dev.keystone import PASSWORD, REQUEST_TIMEOUT_S, keystone
 from raftreg.service import logs
 from raftreg.service.settings import to_toml
 from tests.harness import ceph as cephs
@@ -78,8 +78,8 @@ class Site:
     def options(self, more="", **key_manager):
         """Return the arguments for a gateway that uses this site."""
         account = {"user": "zonegw", "project": "service", "password_file": str(self.keystone.password_file)}
-        auth = {"keystone": account | {"url": self.keystone.auth_url, "wait_max_s": ASK_S}}
-        tables = to_toml({"auth": auth, "key_manager": {"wait_max_s": ASK_S} | key_manager})
+        auth = {"keystone": account | {"url": self.keystone.auth_url, "wait_max_s": REQUEST_TIMEOUT_S}}
+        tables = to_toml({"auth": auth, "key_manager": {"wait_max_s": REQUEST_TIMEOUT_S} | key_manager})
         return {"methods": ("tokens", "keystone"), "more": f"{tables}\n{more}\n"}
 
     def log_in(self, zone):

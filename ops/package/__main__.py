@@ -22,7 +22,8 @@ def main() -> int:
     parser.add_argument("--base", metavar="IMAGE", help="base image; default: that of this machine's distribution")
     parser.add_argument("--into", type=Path, default=ROOT / "dist", metavar="DIR", help="default: dist")
     options = parser.parse_args()
-    into, steps = options.into.resolve(), STEPS[: STEPS.index(options.last) + 1]
+    into = options.into.resolve()
+    steps = STEPS[: STEPS.index(options.last) + 1]
     # The guide installs raftreg_*.deb, so there must be only one.
     for old in [
         file for pattern in ("raftreg-*.whl", "raftreg_*.deb", "raftreg_*.tar*") for file in into.glob(pattern)

@@ -41,7 +41,8 @@ def build(wheel: Path, into: Path) -> Path:
     if run(python, "-I", "-c", "import sys; print(sys.version_info >= (3, 11))").strip() != "True":
         raise Skipped(f"{PYTHON} is older than 3.11: build it on Debian 12 or later")
     revision, date = last_commit()
-    found, product = platform.freedesktop_os_release(), importlib.metadata.version("raftreg")
+    found = platform.freedesktop_os_release()
+    product = importlib.metadata.version("raftreg")
     # As inspect.sh of the Ansible collection names a host's system. Debian's testing has no number.
     system = re.sub("[^a-z0-9.]", "", found["ID"] + found.get("VERSION_ID", found.get("VERSION_CODENAME", "")))
     fields = {
@@ -66,7 +67,7 @@ def build(wheel: Path, into: Path) -> Path:
 
 
 def last_commit() -> tuple[str, str]:
-    """The number of commits, so that apt takes a later build for an upgrade, and the date of the last."""
+    """Return the number of commits and the date of the last. With that number, apt sees a later build as an upgrade."""
     try:
         return run("git", "rev-list", "--count", "HEAD").strip(), run("git", "log", "-1", "--format=%cs").strip()
     except BuildError:
@@ -75,7 +76,8 @@ def last_commit() -> tuple[str, str]:
 
 def add_files(root: Path, date: str, environment: str = ENVIRONMENT) -> None:
     """Add all but the Python `environment`: commands, units, manual and deployment files."""
-    share, documents = root / "usr/share", root / "usr/share/doc/raftreg"
+    share = root / "usr/share"
+    documents = root / "usr/share/doc/raftreg"
     for program in manuals.PARSERS:
         _write(root / "usr/bin" / program, _LAUNCHER.format(environment=environment, program=program).encode(), 0o755)
     for name, text in manuals.files(date):

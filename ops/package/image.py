@@ -24,8 +24,9 @@ def build(package: Path, base: str | None = None) -> Path:
         raise Skipped(f"none of {', '.join(_BUILDERS)} is installed and works")
     system = platform.freedesktop_os_release()
     base = base or f"{system['ID']}:{system.get('VERSION_CODENAME', 'latest')}"
-    _must_have(builder, base)
-    names, archive = names_of(package), package.with_suffix(".image.tar")
+    _ensure_base_image(builder, base)
+    names = names_of(package)
+    archive = package.with_suffix(".image.tar")
     with tempfile.TemporaryDirectory(prefix="raftreg-image-") as context:
         shutil.copy(package, Path(context, "raftreg.deb"))
         tags = [f"--tag={name}" for name in names]
@@ -39,13 +40,13 @@ def build(package: Path, base: str | None = None) -> Path:
 
 
 def names_of(package: Path) -> tuple[str, str]:
-    """The names of a package's image: raftreg:VERSION, which the Helm chart asks for, and raftreg:VERSION-BUILD."""
+    """Return the names of a package's image: raftreg:VERSION, which the Helm chart uses, and raftreg:VERSION-BUILD."""
     version = run("dpkg-deb", "--field", package, "Version").strip().partition("+")[0]
     return f"raftreg:{version.rpartition('-')[0]}", f"raftreg:{version}"
 
 
 def _works(builder: str) -> bool:
-    """The command `docker` may be there without an engine."""
+    """Return whether a builder can be used. The command `docker` may be installed without an engine."""
     try:
         run(builder, "info")
     except BuildError:
@@ -53,7 +54,8 @@ def _works(builder: str) -> bool:
     return True
 
 
-def _must_have(builder: str, base: str) -> None:
+def _ensure_base_image(builder: str, base: str) -> None:
+    """Pull the base image unless the builder has it. Raises Skipped."""
     try:
         run(builder, "inspect", "--type", "image", base)
     except BuildError:

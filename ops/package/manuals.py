@@ -19,7 +19,7 @@ _COMPLETION_FILES = {"bash": "bash-completion/completions/{}", "zsh": "zsh/vendo
 
 
 def files(date: str) -> Iterator[tuple[str, str]]:
-    """Each file with its path below /usr/share. There is a page for each program and for each of its commands."""
+    """Yield the path below /usr/share and the text of each file. Each program and each of its commands has a page."""
     for program, parser in PARSERS.items():
         commands = commands_of(parser())
         pages = [f"{program}-{name}" for name in commands]
@@ -31,16 +31,19 @@ def files(date: str) -> Iterator[tuple[str, str]]:
 
 
 def commands_of(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
-    """The parsers of the next word, by that word."""
+    """Return the parsers of the subcommands, by name."""
     nested = (action for action in parser._actions if isinstance(action, argparse._SubParsersAction))
     return {name: command for action in nested for name, command in action.choices.items()}
 
 
 def _page(name: str, parser: argparse.ArgumentParser, date: str, related: list[str]) -> str:
     # The library would fill the lines of the examples like a paragraph.
-    examples, parser.epilog = (parser.epilog or "").removeprefix("examples:\n"), None
+    examples = (parser.epilog or "").removeprefix("examples:\n")
+    parser.epilog = None
     page = Manpage(parser, format="single-commands-section")
-    page.prog, page.date, page.manual = name, date, "User Commands"
+    page.prog = name
+    page.date = date
+    page.manual = "User Commands"
     page.source = f"raftreg {importlib.metadata.version('raftreg')}"
     page.description = " ".join((parser.description or parser.prog).split()).partition(". ")[0].rstrip(".")
     if examples:

@@ -22,7 +22,7 @@ class BuildError(Exception):
 
 
 class Skipped(Exception):
-    """This machine can't build that. The message has the reason."""
+    """This machine lacks something that a build or a run needs. The message is the reason."""
 
 
 def run(*command: object, cwd: Path = ROOT) -> str:
@@ -49,7 +49,7 @@ def build_wheel(source: Path, into: Path) -> Path:
 
 
 def run_time_lock(lock: str) -> str:
-    """The part of the development lock that the product needs to run: so it is shipped with the tested versions."""
+    """Return the part of the development lock that the product needs, so that it ships with the tested versions."""
     blocks = re.split(r"\n(?=[A-Za-z0-9])", lock.strip())
     needed = {_OWN_REQUIREMENT, "aiormq", "cursive"}  # optional, but a package has no pip to add them
     while more := {_name(block) for block in blocks if _required_by(block) & needed} - needed:
@@ -71,10 +71,11 @@ def install(wheel: Path, locks: Path, path: Path, python: str = sys.executable) 
     It has no pip and no scripts, so it works at any other path too. `locks` is the directory of the lock files.
     """
     with tempfile.TemporaryDirectory(prefix="raftreg-build-") as directory:
-        tools, requirements = Path(directory, "tools"), Path(directory, "requirements.txt")
+        tools = Path(directory, "tools")
+        requirements = Path(directory, "requirements.txt")
         requirements.write_text(run_time_lock((locks / "dev.txt").read_text(encoding="utf-8")), encoding="utf-8")
-        for each in (tools, path):
-            run(python, "-I", "-m", "venv", "--without-pip", each)
+        for venv in (tools, path):
+            run(python, "-I", "-m", "venv", "--without-pip", venv)
         pip = (sys.executable, "-I", "-m", "pip", "--python", tools / "bin" / "python", "install", "--quiet")
         exact = ("--no-deps", "--no-build-isolation", "--no-compile")
         (packages,) = path.glob("lib/python*/site-packages")

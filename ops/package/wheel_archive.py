@@ -17,7 +17,8 @@ _HERE = Path(__file__).parent
 
 def build(wheel: Path) -> Path:
     """Build the archive beside the wheel, and return its path. Raises BuildError."""
-    product, (revision, date) = importlib.metadata.version("raftreg"), deb.last_commit()
+    product = importlib.metadata.version("raftreg")
+    revision, date = deb.last_commit()
     archive = wheel.with_name(f"raftreg_{product}_wheel.tar.gz")
     with tempfile.TemporaryDirectory(prefix="raftreg-wheel-") as directory:
         root = Path(directory)
@@ -30,11 +31,14 @@ def build(wheel: Path) -> Path:
         (root / "requirements.txt").write_text(lock, encoding="utf-8")
         (root / "version").write_text(f"{product}-{revision}+wheel\n", encoding="utf-8")
         with tarfile.open(archive, "w:gz") as members:
-            members.add(root, "raftreg", filter=_of_root)
+            members.add(root, "raftreg", filter=_owned_by_root)
     return archive
 
 
-def _of_root(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    member.uid, member.gid, member.uname, member.gname = 0, 0, "root", "root"
+def _owned_by_root(member: tarfile.TarInfo) -> tarfile.TarInfo:
+    member.uid = 0
+    member.gid = 0
+    member.uname = "root"
+    member.gname = "root"
     member.mode = 0o755 if member.mode & 0o100 else 0o644
     return member

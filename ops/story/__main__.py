@@ -54,10 +54,11 @@ DOWNLOADS = 10
 STEP_TIMEOUT_S = 45.0
 GLANCE_TIMEOUT_S = 60.0
 # Pause between two status requests.
-LOOK_EVERY_S = 0.1
+POLL_S = 0.1
 # Pause between two attempts of the write that shows when a zone accepts writes again.
 PROBE_EVERY_S = 0.01
-HOME, AWAY = "ams", "fra"
+HOME = "ams"
+AWAY = "fra"
 AWAY_GATEWAYS = 3
 RULE = f"rule set backups --property image_type=backup --from {HOME} --to {AWAY} --store {week.STORE}"
 
@@ -85,11 +86,13 @@ class Story:
     """One run: its cluster, its history and its steps."""
 
     def __init__(self, cluster: Cluster, console: Console) -> None:
-        self.cluster, self.console = cluster, console
+        self.cluster = cluster
+        self.console = console
         self.seed = int.from_bytes(os.urandom(4))
         self.history = History(cluster.base / "history.jsonl")
         self.numbers = Numbers()
-        self.home, self.away = ImagesApi(cluster.zones[HOME]), ImagesApi(cluster.zones[AWAY])
+        self.home = ImagesApi(cluster.zones[HOME])
+        self.away = ImagesApi(cluster.zones[AWAY])
         self.group = cluster.groups[AWAY]
         self.base_uuid = str(uuid.uuid4())
         self._base_file = cluster.base / "base.img"
@@ -109,18 +112,18 @@ class Story:
     async def tell(self) -> Result:
         """Run all steps. Raises StoryError at the first that fails."""
         async with self.home, self.away:
-            await self._base_image()
+            await self._upload_base_image()
             with self._progress:
-                await self._backups()
-            await self._see_all_at_home()
+                await self._back_up_under_faults()
+            await self._check_other_zone()
             result = await self._check_acknowledged()
-            await self._fire(await self._week_of_backups())
+            await self._destroy_zone(await self._back_up_week())
             return result
 
     def _say(self, text: str) -> None:
         self.console.print(f"[bold cyan]•[/] {text}", highlight=False)
 
-    async def _base_image(self) -> None:
+    async def _upload_base_image(self) -> None:
         self._say(f"[bold]A public base image[/] is uploaded in {HOME} with the unmodified glance command.")
         data = random.Random(self.seed).randbytes(BASE_IMAGE_BYTES)
         self._base_file.write_bytes(data)
@@ -139,7 +142,7 @@ class Story:
     async def _away_holds_base(self) -> bool:
         return AWAY in (await self.away.document(f"/v2/images/{self.base_uuid}"))["stores"].split(",")
 
-    async def _first_use_of_base(self) -> None:
+    async def _download_base_image(self) -> None:
         copy = self.cluster.base / "base.copy"
         await self._glance(AWAY, "image-download", self.base_uuid, "--file", str(copy))
         self._check(
@@ -148,22 +151,22 @@ class Story:
         )
         self._say(f"[bold green]The base image is downloaded in {AWAY}[/] for the first time, during the partition.")
 
-    async def _backups(self) -> None:
+    async def _back_up_under_faults(self) -> None:
         self._say(f"[bold]A backup job[/] in {AWAY}: {self.job.count} instance snapshots with data, several at once.")
         self._progress.start_task(self._bar)
         async with asyncio.TaskGroup() as tasks:
             watching = tasks.create_task(self._watch_degraded())
             async with asyncio.TaskGroup() as job:
                 job.create_task(self.job.run())
-                await self._gateway_dies()
-                await self._leader_dies()
-                await self._gateway_returns()
-                await self._registry_goes_away()
-                await self._zone_is_cut_off()
+                await self._kill_gateway()
+                await self._kill_leader()
+                await self._restart_gateway()
+                await self._stop_registry()
+                await self._partition_zone()
             await self._heal_and_drain()
             watching.cancel()
 
-    async def _gateway_dies(self) -> None:
+    async def _kill_gateway(self) -> None:
         """Kill the zone's leading gateway at one sixth of the job. The other two go on."""
         leader = await asyncio.to_thread(self.group.wait_leader, STEP_TIMEOUT_S)
         await self.job.allow(self.job.count // 4)
@@ -185,13 +188,13 @@ class Story:
         except aiohttp.ClientError:
             return False
 
-    async def _gateway_returns(self) -> None:
+    async def _restart_gateway(self) -> None:
         dead = [peer for peer in self.group.peers if not self.cluster.processes[peer].running]
         await asyncio.to_thread(self.cluster.start_processes, dead)
         await asyncio.to_thread(self.group.wait_healthy, STEP_TIMEOUT_S)
         self._say(f"Gateway {', '.join(dead)} is started again and has caught up.")
 
-    async def _leader_dies(self) -> None:
+    async def _kill_leader(self) -> None:
         """Kill the leader at one third of the job, and start it again at half."""
         await self.job.allow(self.job.count // 2)
         # One client that takes image numbers from the registry without pause shows when writes continue.
@@ -209,7 +212,7 @@ class Story:
             await self.job.reached(self.job.count // 2, STEP_TIMEOUT_S)
         await asyncio.to_thread(self.cluster.start_and_wait, leader, timeout_s=STEP_TIMEOUT_S)
 
-    async def _registry_goes_away(self) -> None:
+    async def _stop_registry(self) -> None:
         """Run without a registry from half to two thirds of the job."""
         self._say("[bold red]The whole registry is stopped[/]. The backups continue.")
         began = time.monotonic()
@@ -221,7 +224,7 @@ class Story:
         await asyncio.to_thread(self.cluster.start_and_wait, *self.cluster.peers, timeout_s=STEP_TIMEOUT_S)
         self.numbers.registry_away_s = time.monotonic() - began
 
-    async def _zone_is_cut_off(self) -> None:
+    async def _partition_zone(self) -> None:
         """Isolate the zone from two thirds to the end of the job."""
         await self._until(f"{AWAY} to copy the base image", self._away_holds_base)
         self._say(f"Meanwhile {AWAY} has copied the base image: a new zone holds all public images.")
@@ -236,17 +239,17 @@ class Story:
             f"All {self.job.count} backups are complete. {AWAY} numbered the last ones from its own ID block, "
             f"{block.get('first')} to {block.get('last')}."
         )
-        await self._first_use_of_base()
-        await self._works_while_cut_off()
+        await self._download_base_image()
+        await self._check_partitioned_zone()
 
-    async def _works_while_cut_off(self) -> None:
-        """All images are listed, and a sample can be downloaded."""
+    async def _check_partitioned_zone(self) -> None:
+        """Check that the partitioned zone lists all images, and serves a sample of them."""
         listed = {image["id"] for image in await self.away.images()}
-        missing = [one for one in (self.base_uuid, *self.job.uuids) if one not in listed]
+        missing = [image_id for image_id in (self.base_uuid, *self.job.uuids) if image_id not in listed]
         self._check(not missing, f"{AWAY} does not list {len(missing)} images while it is partitioned: {missing[:3]}")
         sample = random.Random(self.seed).sample(self.job.uuids, min(DOWNLOADS, len(self.job.uuids)))
-        for one in (self.base_uuid, *sample):
-            await self._download(self.away, one)
+        for image_id in (self.base_uuid, *sample):
+            await self._download(self.away, image_id)
         self._say(
             f"Still partitioned, {AWAY} lists the base image and all backups, and serves {len(sample) + 1} downloads."
         )
@@ -266,8 +269,8 @@ class Story:
         await self._until(f"{AWAY}'s queue to drain", drained)
         self.numbers.drain_s = time.monotonic() - began
 
-    async def _see_all_at_home(self) -> None:
-        """The other zone lists every backup and downloads one."""
+    async def _check_other_zone(self) -> None:
+        """Check that the other zone lists every backup, and can download one."""
         began = time.monotonic()
 
         async def all_listed() -> bool:
@@ -275,8 +278,8 @@ class Story:
 
         await self._until(f"{HOME} to list every backup", all_listed)
         self.numbers.feed_lag_s = time.monotonic() - began
-        one = random.Random(self.seed).choice(self.job.uuids)
-        await self._until(f"{HOME} to know where {AWAY}'s data are", lambda: self._downloads(self.home, one))
+        image_id = random.Random(self.seed).choice(self.job.uuids)
+        await self._until(f"{HOME} to know where {AWAY}'s data are", lambda: self._try_download(self.home, image_id))
         self._say(f"{HOME} lists every backup; it downloaded one from {AWAY}, and its sha512 matches.")
 
     async def _check_acknowledged(self) -> Result:
@@ -290,8 +293,8 @@ class Story:
         self.history.close()
         return check_acknowledged(history.read(self.history.path), images, zones)
 
-    async def _week_of_backups(self) -> dict[str, str]:
-        """Returns the sha512 of each backup, when the registry reports all as replicated."""
+    async def _back_up_week(self) -> dict[str, str]:
+        """Upload a week of backups, wait until all are replicated, and return the sha512 of each by UUID."""
         self._say(f"[bold]A week of backups[/] of a server in {HOME}, with one replication rule:\n  raftreg {RULE}")
         await asyncio.to_thread(self.cluster.raftreg, *RULE.split(), "--config", self.cluster.wiring.registry)
         sent_before = (await self.away.status())["copied_link_bytes"]
@@ -303,8 +306,10 @@ class Story:
                 return sums["images"] - sums["missing"] == len(backups)
 
             await self._until(f"the backups to reach {AWAY}", replicated)
-        home, numbers = await self.home.status(), self.numbers
-        numbers.uploaded_bytes, numbers.stored_bytes = home["dedup_uploaded_bytes"], home["dedup_stored_bytes"]
+        home = await self.home.status()
+        numbers = self.numbers
+        numbers.uploaded_bytes = home["dedup_uploaded_bytes"]
+        numbers.stored_bytes = home["dedup_stored_bytes"]
         numbers.sent_bytes = (await self.away.status())["copied_link_bytes"] - sent_before
         self._say(
             f"{len(backups)} backups of {decimal(week.DISK_BYTES)} take [bold]{decimal(numbers.stored_bytes)}[/] on "
@@ -312,12 +317,15 @@ class Story:
         )
         return backups
 
-    async def _fire(self, backups: dict[str, str]) -> None:
+    async def _destroy_zone(self, backups: dict[str, str]) -> None:
         self._say(f"[bold red]Zone {HOME} is destroyed[/]: its gateway is killed, its disk erased.")
         await asyncio.to_thread(self.cluster.kill, f"{HOME}-1")
         await asyncio.to_thread(shutil.rmtree, self.cluster.wiring.gateway_dir(f"{HOME}-1") / "data")
-        for one, sha512 in backups.items():
-            self._check((await self.away.download(one))[0] == sha512, f"Backup {one} in {AWAY} differs from the upload")
+        for image_id, sha512 in backups.items():
+            self._check(
+                (await self.away.download(image_id))[0] == sha512,
+                f"Backup {image_id} in {AWAY} differs from the upload",
+            )
         self._say(f"[bold green]All {len(backups)} backups are downloaded in {AWAY}[/], each with the right sha512.")
 
     # Parts of steps.
@@ -343,15 +351,15 @@ class Story:
         output = done.stdout.decode("utf-8", "replace").strip()
         self._check(done.returncode == 0, f"`glance {arguments[0]}` in {zone} failed ({done.returncode}):\n{output}")
 
-    async def _download(self, api: ImagesApi, one: str) -> None:
+    async def _download(self, api: ImagesApi, image_id: str) -> None:
         """Download an image and record its checksum, which the checker compares."""
-        operation = self.history.invoke("reader", "download", uuid=one)
-        sha512, size = await api.download(one)
+        operation = self.history.invoke("reader", "download", uuid=image_id)
+        sha512, size = await api.download(image_id)
         self.history.ok(operation, sha512=sha512, size=size)
 
-    async def _downloads(self, api: ImagesApi, one: str) -> bool:
+    async def _try_download(self, api: ImagesApi, image_id: str) -> bool:
         try:
-            await self._download(api, one)
+            await self._download(api, image_id)
         except ImagesApiError:
             return False
         return True
@@ -365,7 +373,7 @@ class Story:
         except (aiohttp.ClientError, ImagesApiError):  # the gateway that was asked has just been killed
             return False
 
-    async def _until(self, what: str, condition: Callable[[], Awaitable[bool]], every_s: float = LOOK_EVERY_S) -> None:
+    async def _until(self, what: str, condition: Callable[[], Awaitable[bool]], every_s: float = POLL_S) -> None:
         """Wait for a condition. Raises StoryError after STEP_TIMEOUT_S."""
         try:
             await until(condition, STEP_TIMEOUT_S, every_s)
@@ -385,11 +393,11 @@ class Story:
             now = time.monotonic()
             self.numbers.degraded_s += degraded * (now - last)
             last = now
-            await asyncio.sleep(LOOK_EVERY_S)
+            await asyncio.sleep(POLL_S)
 
 
 def table_of(result: Result, numbers: Numbers, longest_pause_s: float) -> Table:
-    """The closing table."""
+    """Return the closing table."""
     table = Table(title="Acknowledged writes and final state", title_justify="left", show_header=False)
     table.add_column()
     table.add_column(justify="right")
@@ -459,16 +467,16 @@ async def _serve(cluster: Cluster, console: Console) -> None:
     await stop.wait()
 
 
-def _explained(error: BaseException) -> list[str]:
-    """The messages of an error, without the exception groups."""
+def _error_messages(error: BaseException) -> list[str]:
+    """Return the messages of an error, without the exception groups."""
     if isinstance(error, BaseExceptionGroup):
-        return [line for inner in error.exceptions for line in _explained(inner)]
+        return [line for inner in error.exceptions for line in _error_messages(inner)]
     known = (StoryError, ImagesApiError, ClusterError, ProcessError, LinkError)
     return [str(error) if isinstance(error, known) else f"{type(error).__name__}: {error}"]
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run the story in .run/story; 0 if nothing was lost or duplicated."""
+    """Run the story in .run/story, and return the exit status: 0 if nothing was lost or duplicated."""
     if arguments:
         print("usage: [ONCE=1] python -m ops.story.__main__", file=sys.stderr)
         return 2
@@ -486,7 +494,7 @@ def main(arguments: Sequence[str]) -> int:
     except asyncio.CancelledError:
         return 128 + signal.SIGTERM
     except Exception as error:
-        for line in _explained(error):
+        for line in _error_messages(error):
             console.print(f"[bold red]The demonstration failed:[/] {line}", highlight=False)
         console.print(f"Logs of all processes: {base / 'logs'}", highlight=False, soft_wrap=True)
         return 1

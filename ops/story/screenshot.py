@@ -23,7 +23,8 @@ from raftreg.client.arguments import CreateOperation
 from raftreg.state.schema import Rule
 
 FILE = ROOT / "docs" / "guide" / "console.png"
-WIDTH, HEIGHT = 1280, 1146
+WIDTH = 1280
+HEIGHT = 1146
 WAIT_MS = 60_000
 GATEWAYS = {"ams-1": "ams", "fra-1": "fra", "lon-1": "lon"}
 FORMATS = {"disk_format": "raw", "container_format": "bare"}
@@ -63,7 +64,10 @@ async def is_known(api: ImagesApi, image: str) -> bool:
 
 
 async def take(base: Path, file: Path) -> None:
-    """Three peers and three zones, of which one is a group. The rule leaves one server out."""
+    """Run three peers and three zones, of which one is a group, and save a picture of the console in `file`.
+
+    The rule leaves one server out, so that the picture shows a warning.
+    """
     cluster = Cluster(base, gateways=GATEWAYS, groups={"fra": 3})
     async with started(cluster), browser.chromium() as chromium:
         await asyncio.to_thread(cluster.start_console)

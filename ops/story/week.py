@@ -18,11 +18,12 @@ STORES = (
 DAYS = 7
 DISK_BYTES = 8 << 20
 # What the server writes in a day.
-WRITES, WRITE_BYTES = 4, 8 << 10
+WRITES = 4
+WRITE_BYTES = 8 << 10
 
 
 def disks(seed: int) -> Iterator[bytes]:
-    """The server's disk on each day. It can't be compressed, so all that is saved is due to deduplication."""
+    """Yield the server's disk on each day. It can't be compressed, so all savings are due to deduplication."""
     chance = random.Random(seed)
     disk = bytearray(chance.randbytes(DISK_BYTES))
     for _ in range(DAYS):
@@ -33,10 +34,11 @@ def disks(seed: int) -> Iterator[bytes]:
 
 
 async def back_up(api: ImagesApi, zone: str, seed: int) -> dict[str, str]:
-    """Upload the week with Nova's properties. Returns the sha512 of each backup by UUID, in the order of days."""
+    """Upload the week with Nova's properties. Return the sha512 of each backup by UUID, in the order of days."""
     fields = {"disk_format": "raw", "container_format": "bare", "image_type": "backup"}
     headers = {**OCTETS, "X-Image-Meta-Store": f"{zone}.{STORE}"}
-    server, made = str(uuid.uuid4()), {}
+    server = str(uuid.uuid4())
+    made = {}
     for day, disk in enumerate(disks(seed), 1):
         named = fields | {"name": f"db-1 backup, day {day}", "instance_uuid": server}
         image = (await api.expect(201, "POST", "/v2/images", json=named)).document()

@@ -1,4 +1,4 @@
-"""Results of a load: latencies by phase, and samples of queues, feed, disks and processors.
+"""Results of a load: latencies by phase, and samples of queues, feed, disks and CPUs.
 
 The size is limited for any duration: latencies are counted in buckets, and a full series drops every second sample and
 continues at half the rate.
@@ -15,7 +15,9 @@ from rich.table import Table
 
 from ops.measure.latencies import Latencies
 
-QUIET, OUTAGE, AFTER = "quiet", "outage", "after"
+QUIET = "quiet"
+OUTAGE = "outage"
+AFTER = "after"
 PHASES = (QUIET, OUTAGE, AFTER)
 KINDS = ("create", "upload", "delete")
 SAMPLES_MAX = 500
@@ -23,13 +25,14 @@ REFUSALS_SHOWN_MAX = 20
 
 
 class Series:
-    """Samples (seconds, value), at most SAMPLES_MAX. The extremes include the dropped ones."""
+    """A time series of at most SAMPLES_MAX samples (seconds, value). The extremes include dropped samples."""
 
     def __init__(self) -> None:
         self.samples: list[tuple[float, float]] = []
         self.least: float | None = None
         self.most: float | None = None
-        self._every, self._seen = 1, 0
+        self._every = 1
+        self._seen = 0
 
     def add(self, at_s: float, value: float | None) -> None:
         """Add a sample. None is ignored."""
@@ -60,19 +63,22 @@ class ZoneFigures:
     store_bytes: Series = field(default_factory=Series)
     drains: list[dict[str, Any]] = field(default_factory=list)
 
-    def failed(self, phase: str, kind: str, why: str) -> None:
+    def count_failure(self, phase: str, kind: str, reason: str) -> None:
         """Count a failure. After REFUSALS_SHOWN_MAX different reasons, others are counted together."""
-        known = (phase, kind, why) in self.failures or len(self.failures) < REFUSALS_SHOWN_MAX
-        self.failures[phase, kind, why if known else "other"] += 1
+        known = (phase, kind, reason) in self.failures or len(self.failures) < REFUSALS_SHOWN_MAX
+        self.failures[phase, kind, reason if known else "other"] += 1
 
     def document(self) -> dict[str, Any]:
         series = {name: getattr(self, name) for name in _SERIES}
         return {
-            "requests": {f"{p}_{k}": took.figures_ms() for (p, k), took in self.took.items() if len(took)},
+            "requests": {
+                f"{phase}_{kind}": took.figures_ms() for (phase, kind), took in self.took.items() if len(took)
+            },
             "failures": [[*what, count] for what, count in self.failures.items()],
             "drains": self.drains,
             **{
-                name: {"least": one.least, "most": one.most, "samples": one.samples} for name, one in series.items()
+                name: {"least": values.least, "most": values.most, "samples": values.samples}
+                for name, values in series.items()
             },
         }  # fmt: skip
 
@@ -96,7 +102,7 @@ class LoadFigures:
             "asked": self.asked, "created": self.created, "seconds": round(self.seconds, 1),
             "asked_per_s": _rate(self.asked, self.seconds), "created_per_s": _rate(self.created, self.seconds),
             "late_most_s": round(self.late_most_s, 3), "failures": self.failures, "registry": self.registry,
-            "store_bytes_per_image": {name: self._per_image(zone) for name, zone in self.zones.items()},
+            "store_bytes_per_image": {name: self._bytes_per_image(zone) for name, zone in self.zones.items()},
             "zones": {name: zone.document() for name, zone in self.zones.items()},
         }  # fmt: skip
 
@@ -104,19 +110,20 @@ class LoadFigures:
     def failures(self) -> int:
         return sum(sum(zone.failures.values()) for zone in self.zones.values())
 
-    def _per_image(self, zone: ZoneFigures) -> int | None:
-        """Growth of the gateway's store per image of all zones, since each catalogue contains all."""
+    def _bytes_per_image(self, zone: ZoneFigures) -> int | None:
+        """Return the growth of a gateway's database per image created in any zone, since each catalogue has all."""
         samples = zone.store_bytes.samples
         return round((samples[-1][1] - samples[0][1]) / self.created) if self.created and samples else None
 
     def tables(self) -> list[Table]:
-        return [self._latencies(), self._zones(), self._facts()]
+        return [self._latency_table(), self._gateway_table(), self._summary_table()]
 
-    def _latencies(self) -> Table:
+    def _latency_table(self) -> Table:
         table = Table("phase", "request", "count", "p50 ms", "p99 ms", "failed", title="Requests of all zones")
         for phase in PHASES:
             for kind in KINDS:
-                took, failed = Latencies(), 0
+                took = Latencies()
+                failed = 0
                 for zone in self.zones.values():
                     took.merge(zone.took[phase, kind].counts)
                     failed += sum(n for (p, k, _), n in zone.failures.items() if (p, k) == (phase, kind))
@@ -125,7 +132,7 @@ class LoadFigures:
                     table.add_row(phase, kind, *(_text(shown[n]) for n in ("count", "p50_ms", "p99_ms")), str(failed))
         return table
 
-    def _zones(self) -> Table:
+    def _gateway_table(self) -> Table:
         table = Table(
             "zone", "queue, most", "runway, least", "stale, most", "behind, most", "store/image", "drained per s",
             title="Gateways",
@@ -134,17 +141,17 @@ class LoadFigures:
             drained = ", ".join(_text(drain["per_s"]) for drain in zone.drains)
             table.add_row(
                 name, _text(zone.queue_depth.most), _seconds(zone.runway_s.least), _seconds(zone.staleness_s.most),
-                _text(zone.behind_revisions.most), _text(self._per_image(zone)), drained or "-",
+                _text(zone.behind_revisions.most), _text(self._bytes_per_image(zone)), drained or "-",
             )  # fmt: skip
         return table
 
-    def _facts(self) -> Table:
+    def _summary_table(self) -> Table:
         table = Table("", "", title="Load and registry", show_header=False)
         rows = {
             "creates requested per second": _rate(self.asked, self.seconds),
             "creates acknowledged per second": _rate(self.created, self.seconds),
             "longest delay of a create": _seconds(self.late_most_s),
-            **{name.replace("_", " "): _value(value) for name, value in self.registry.items()},
+            **{name.replace("_", " "): _format_mapping(value) for name, value in self.registry.items()},
         }
         for name, value in rows.items():
             table.add_row(name, _text(value))
@@ -155,8 +162,8 @@ def _rate(count: int, seconds: float) -> float:
     return round(count / seconds, 2) if seconds else 0.0
 
 
-def _value(value: Any) -> Any:
-    return ", ".join(f"{name} {one}" for name, one in value.items()) if isinstance(value, Mapping) else value
+def _format_mapping(value: Any) -> Any:
+    return ", ".join(f"{name} {item}" for name, item in value.items()) if isinstance(value, Mapping) else value
 
 
 def _seconds(value: float | None) -> str:

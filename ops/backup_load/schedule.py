@@ -29,9 +29,9 @@ class Backup:
 
 @dataclass(frozen=True)
 class Schedule:
-    """Daily backups of `servers`, of which `keep` are stored, in `zones`.
+    """The daily backups of `servers` servers, which are spread over `zones`. Each server keeps `keep` backups.
 
-    `speed` simulated seconds pass in a real one. `salt` makes the UUIDs of two runs on one cluster different.
+    `speed` is the simulated seconds per real second. `salt` makes the UUIDs of two runs on one cluster different.
     """
 
     servers: int
@@ -47,9 +47,10 @@ class Schedule:
         return self.servers / DAY_S * self.speed
 
     def backups(self) -> Iterator[Backup]:
-        """All backups in the order in which they are due, without an end."""
+        """Yield the backups of all days, without an end, in the order in which they are due."""
         chance = random.Random(self.seed)
-        step, first = self._step(chance), chance.randrange(self.servers)
+        step = self._step(chance)
+        first = chance.randrange(self.servers)
         day = 0
         while True:
             for slot in range(self.servers):
@@ -58,7 +59,7 @@ class Schedule:
             day += 1
 
     def _step(self, chance: random.Random) -> int:
-        """A step that visits every server once a day."""
+        """Return a random stride that is coprime to the number of servers, and so visits each server once a day."""
         while math.gcd(step := chance.randrange(self.servers) + 1, self.servers) != 1:
             pass
         return step

@@ -21,10 +21,9 @@ from raftreg.client.client import Client, client_ssl_context
 
 @dataclass(frozen=True)
 class Target:
-    """The zones with their demo users, the registry, the PIDs of the peers, and the links if they have a proxy.
+    """The cluster under load: its zones, a registry client, the peers' PIDs, and the links if they have a proxy.
 
-    `gateways` maps gateways to zones. `salt` makes the UUIDs of this run different from those of other runs on the
-    cluster.
+    `gateways` maps gateways to zones. `salt` makes the UUIDs of this run differ from those of other runs.
     """
 
     zones: Mapping[str, Zone]
@@ -35,7 +34,7 @@ class Target:
     salt: str
 
     async def isolate(self, zone: str) -> None:
-        """Cut the zone off from the registry and other zones. Connections stay open, and nothing passes."""
+        """Partition the zone from the registry and other zones. Connections stay open, and nothing passes."""
         await asyncio.to_thread(self._proxied().cut, self._links_of(zone), mode="blackhole")
 
     async def reconnect(self, zone: str) -> None:
@@ -52,17 +51,17 @@ class Target:
 
 
 def links_of(zone: str, gateways: Mapping[str, str], links: Sequence[str]) -> list[str]:
-    """The links between the zone and the registry, and those for image data of all zones."""
-    own = tuple(f"registry-{gateway}-" for gateway, of in gateways.items() if of == zone)
+    """Return the links between the zone and the registry, and those for image data of all zones."""
+    own = tuple(f"registry-{gateway}-" for gateway, gateway_zone in gateways.items() if gateway_zone == zone)
     return [name for name in links if name.startswith((*own, "interzone-"))]
 
 
 @contextlib.asynccontextmanager
 async def target(zones: int | None) -> AsyncIterator[Target]:
-    """The running development cluster; with `zones`, or if none runs, a proxied cluster for this block."""
+    """Yield the running development cluster. With `zones`, or if none runs, run a proxied cluster for the block."""
     state = read_state()
     if zones is None and state is not None and state["zones"] and running_processes(state):
-        async with _running(state) as found:
+        async with _connect_to_running(state) as found:
             yield found
         return
     base = RUN_DIR / "backup-load"
@@ -74,7 +73,7 @@ async def target(zones: int | None) -> AsyncIterator[Target]:
 
 
 @contextlib.asynccontextmanager
-async def _running(state: Mapping[str, Any]) -> AsyncIterator[Target]:
+async def _connect_to_running(state: Mapping[str, Any]) -> AsyncIterator[Target]:
     if "gateways" not in state:
         raise ClusterError(f"{STATE_FILE} is of an earlier checkout: `make down`, then `make up`")
     zones = {name: Zone(zone["url"], zone["token"]) for name, zone in state["zones"].items()}
@@ -85,11 +84,11 @@ async def _running(state: Mapping[str, Any]) -> AsyncIterator[Target]:
         if Path(entry["data_dir"]).parent.name == "registry"
     }
     async with Client(state["registry"], ssl=client_ssl_context(**state["operator"])) as registry:
-        links = await asyncio.to_thread(_adopted, state)
+        links = await asyncio.to_thread(_adopt_links, state)
         yield Target(zones, state["gateways"], registry, peers, links, uuid.uuid4().hex)
 
 
-def _adopted(state: Mapping[str, Any]) -> Links | None:
+def _adopt_links(state: Mapping[str, Any]) -> Links | None:
     proxy = state.get("proxy")
     if proxy is None:
         return None
@@ -100,7 +99,7 @@ def _adopted(state: Mapping[str, Any]) -> Links | None:
 
 
 async def status_of(api: ImagesApi) -> dict[str, Any] | None:
-    """The status of a gateway; None without an answer in time."""
+    """Return the status of a gateway, or None if it does not respond in time."""
     with contextlib.suppress(ImagesApiError, OSError, TimeoutError):
         return await api.status()
     return None

@@ -1,5 +1,8 @@
 """Benchmarks: `make bench` measures against an earlier release, etcd and Glance. See docs/performance.md.
 
+A *work* is an operation that clients repeat, such as a create. A *turn* is one measurement of one work on one system.
+The systems take turns, and the median counts.
+
 parts        what a run consists of: comparisons in turns, drain, backups, failover
 targets      figures, targets and the verdict
 report       tables and plots

@@ -1,4 +1,4 @@
-"""`make bench`: measure against an earlier release, etcd and Glance, and hold the figures against targets.
+"""`make bench`: measure against an earlier release, etcd and Glance, and compare the figures with targets.
 
     make bench                     everything, in 65 minutes; QUICK=1: in 15 minutes, with one short turn each
     make bench ARGS="registry --no-rivals --work create"
@@ -20,7 +20,7 @@
     make bench ARGS="overload --only-ours --work id"
 
 The earlier release runs with its own dependencies on the same Python. The last line ends with PASS, MISSED (a target;
-expect that on two cores), INCOMPLETE (a target was not measured) or FAIL (an error or a wrong answer). Only FAIL
+expect that on two cores), INCOMPLETE (a target was not measured) or FAIL (an error or a wrong response). Only FAIL
 changes the exit status. The method is described in docs/performance.md.
 """
 
@@ -145,6 +145,7 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _install(release: str) -> int:
+    """Install the systems to compare with, and return the exit status."""
     status = 0
     for name, install in (
         (targets.BASELINE, partial(baseline.install, release)),
@@ -162,7 +163,7 @@ def _install(release: str) -> int:
 
 
 def _measure(names: Sequence[str], plan: Plan) -> Figures:
-    """The error of one part is recorded, and the others still run."""
+    """Run the named parts. A part's error is recorded, and the other parts still run."""
     figures = Figures()
     for name in names:
         print(f"{name} ...", flush=True)

@@ -23,18 +23,27 @@ from raftreg.state import queries
 from raftreg.state.encoding.tables import FEATURE_LEVEL, NUMBER_MAX, View
 from raftreg.state.history import archived, archiving
 
-_ROUND_IMAGES, _PROJECTS, _LOOKUPS = 10_000, 5000, 200
+_ROUND_IMAGES = 10_000
+_PROJECTS = 5000
+_LOOKUPS = 200
 
 
-def _backup(chance: Random, number: int) -> Iterator[Document]:
-    """The commands of one image. IDs and hashes are random, and so do not compress."""
+def _backup_commands(chance: Random, number: int) -> Iterator[Document]:
+    """Yield the commands that create, upload and delete one image.
+
+    IDs and hashes are random, so they don't compress.
+    """
 
     def uuid() -> str:
         return str(UUID(bytes=chance.randbytes(16), version=4))
 
     tenant = Random(chance.randrange(_PROJECTS))
-    user, project, size = tenant.randbytes(16).hex(), tenant.randbytes(16).hex(), chance.randrange(1 << 33)
-    md5, sha512, image = chance.randbytes(16).hex(), chance.randbytes(64).hex(), {"number": number}
+    user = tenant.randbytes(16).hex()
+    project = tenant.randbytes(16).hex()
+    size = chance.randrange(1 << 33)
+    md5 = chance.randbytes(16).hex()
+    sha512 = chance.randbytes(64).hex()
+    image = {"number": number}
     location = {"zone": "fra", "store": "default", "key": uuid(), "size": size, "md5": md5, "sha512": sha512}
     attributes = {"name": f"backup of server {chance.randrange(10**6)}", "owner": project, "disk_format": "qcow2"}
     data = {"status": "active", "size": size, "checksum": md5, "os_hash_algo": "sha512", "os_hash_value": sha512}
@@ -50,12 +59,15 @@ def _backup(chance: Random, number: int) -> Iterator[Document]:
 
 def archive_all(life: Life, directory: Directory) -> None:
     """Move all settled tombstones of a state without a peer into one file."""
-    writer, steps = Writer(), []
+    writer = Writer()
+    steps = []
     after: int | None = 0
     while after is not None:
         due, after = archiving.find_due(life.view, after, life.now_us)
         writer.add(due)
-        steps.append({"numbers": [one.number for one in due], "checksums": [one.checksum for one in due]})
+        steps.append(
+            {"numbers": [tombstone.number for tombstone in due], "checksums": [tombstone.checksum for tombstone in due]}
+        )
     data = writer.finish()
     serial = life.ok({"op": "add_archive_file", "digest": digest_of(data), "size": len(data)})["serial"]
     directory.write(archived.files(life.view)[-1].name, data)
@@ -68,18 +80,23 @@ def _used_bytes(view: View) -> int:
     return int(stat["psize"] * (stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]))
 
 
-def _round(life: Life, directory: Directory, numbers: range) -> dict[str, float]:
-    chance, view, before = Random(numbers[0]), life.view, _used_bytes(life.view)
+def _measure_round(life: Life, directory: Directory, numbers: range) -> dict[str, float]:
+    """Create, delete and archive the images with these numbers, and return their costs per image."""
+    chance = Random(numbers[0])
+    view = life.view
+    before = _used_bytes(life.view)
     for number in numbers:
-        for command in _backup(chance, number):
+        for command in _backup_commands(chance, number):
             life.now_us += chance.randrange(50_000)
             life.ok(command)
     began = time.process_time()
     while life.ok({"op": "compact_changes", "floor": NUMBER_MAX})["more"]:
         pass
-    compacted, waiting = time.process_time(), _used_bytes(view) - before
+    compacted = time.process_time()
+    waiting = _used_bytes(view) - before
     archive_all(life, directory)
-    moved, file = time.process_time(), archived.files(view)[-1]
+    moved = time.process_time()
+    file = archived.files(view)[-1]
     assert not queries.counts(view)["tombstones"]
     for number in chance.choices(numbers, k=_LOOKUPS):
         assert directory.record(file.name, number)
@@ -93,7 +110,7 @@ def _round(life: Life, directory: Directory, numbers: range) -> dict[str, float]
 
 
 def measure(images: int) -> Iterator[dict[str, float]]:
-    """Yield bytes and processor times per image, after each 10,000."""
+    """Yield the bytes and CPU times per image, after every 10,000 images."""
     with tempfile.TemporaryDirectory() as base, lmdb.open(f"{base}/store", map_size=1 << 36, max_dbs=1) as env:
         db = env.open_db(b"state")
         for first in range(1, images + 1, _ROUND_IMAGES):
@@ -103,7 +120,7 @@ def measure(images: int) -> Iterator[dict[str, float]]:
                 while (level := queries.level(life.view)) < FEATURE_LEVEL:
                     life.ok({"op": "raise_level", "level": level + 1})
                 life.ok({"op": "register_zone", "zone": "fra"})
-                yield _round(life, Directory(Path(base)), range(first, min(first + _ROUND_IMAGES, images + 1)))
+                yield _measure_round(life, Directory(Path(base)), range(first, min(first + _ROUND_IMAGES, images + 1)))
 
 
 if __name__ == "__main__":

@@ -21,11 +21,11 @@ from ops.soak import images, releases
 
 
 def install(commit: str = BASELINE_COMMIT) -> releases.Release:
-    """Build and install it below .run, once for each interpreter. Raises Missing."""
+    """Build and install a commit below .run, once for each interpreter. Raises Missing."""
 
     def build(directory: Path) -> None:
         setup.say(f"installing the release {commit} into .run/soak")
-        releases.earlier(directory, commit)
+        releases.install_earlier(directory, commit)
 
     try:
         directory = images.made_once(f"release-{commit}-{zlib.crc32(sys.version.encode()):08x}", build)
@@ -36,7 +36,7 @@ def install(commit: str = BASELINE_COMMIT) -> releases.Release:
 
 @contextlib.asynccontextmanager
 async def cluster(commit: str, *, has_gateway: bool) -> AsyncIterator[Cluster]:
-    """Three peers of the release, and a single gateway. Raises Missing."""
+    """Run three peers of a commit, and with `has_gateway` a single gateway. Raises Missing."""
     release = await asyncio.to_thread(install, commit)
     with tempfile.TemporaryDirectory(prefix="bench-") as base:
         made = releases.InstalledCluster(Path(base), release, has_group=False)
@@ -48,6 +48,6 @@ async def cluster(commit: str, *, has_gateway: bool) -> AsyncIterator[Cluster]:
 async def running(
     commit: str, system: Callable[[Cluster], Awaitable[System[Http]]], *, has_gateway: bool
 ) -> AsyncIterator[System[Http]]:
-    """The system that `system` makes of such a cluster. Raises Missing."""
+    """Run a cluster of a commit, and yield the System that `system` builds from it. Raises Missing."""
     async with cluster(commit, has_gateway=has_gateway) as made:
         yield dataclasses.replace(await system(made), name=BASELINE, version=f"{commit} on the same Python")

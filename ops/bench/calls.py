@@ -15,14 +15,18 @@ from chaos.cluster.processes import wait_until
 from ops.bench import images_api, load, registry
 from ops.bench.load import System, Work
 
-LEADER, FOLLOWER, GATEWAY = "leader", "follower", "gateway"
+LEADER = "leader"
+FOLLOWER = "follower"
+GATEWAY = "gateway"
 Profile = dict[str, float]
 """Calls for one operation, by function."""
 Profiles = dict[tuple[Work, str], Profile]
 """By work and the role of the server."""
 
 # The round with the fewest calls counts: it has the least periodic work.
-_ROUNDS, _REQUESTS, _BATCHES = 3, 50, 3
+_ROUNDS = 3
+_REQUESTS = 50
+_BATCHES = 3
 # Long timers keep most heartbeats out of the count.
 _TIMING = """
 tick_s = 0.5
@@ -34,25 +38,25 @@ link_silence_s = 10
 link_ping_s = 2
 scrub_step_s = 60
 """
-# Counting is slow, and would split a list into several turns.
+# Counting is slow, and would spread a list over several loop iterations.
 _GATEWAY_LIMITS = "list_turn_max_s = 1\n"
 
 
 async def count(cluster: Cluster) -> Profiles:
-    """Start a new cluster with one gateway, and send the requests one after the other."""
+    """Start a cluster with one gateway, send requests one at a time, and return the calls that they cause."""
     async with started(cluster, gateways_run=False):
         await asyncio.to_thread(_restart_counted, cluster)
         leader = await asyncio.to_thread(cluster.wait_leader)
         peers = {LEADER: leader, FOLLOWER: min(set(cluster.peers) - {leader})}
         works = load.ID, load.READ, load.CREATE, load.CREATE_BATCH
-        profiles = await _of_works(cluster, await registry.system(cluster), works, peers)
+        profiles = await _profile_works(cluster, await registry.system(cluster), works, peers)
         await asyncio.to_thread(cluster.start_gateways)
         gateway = await images_api.gateway(cluster)
         try:
             for peer in cluster.peers:  # the drain's batches and the changefeed would vary
                 cluster.processes[peer].send(signal.SIGSTOP)
             roles = {GATEWAY: images_api.GATEWAY}
-            return profiles | await _of_works(cluster, gateway, [*gateway.reads, load.POST], roles)
+            return profiles | await _profile_works(cluster, gateway, [*gateway.reads, load.POST], roles)
         finally:
             await asyncio.to_thread(cluster.kill, *cluster.peers)
 
@@ -74,7 +78,9 @@ def _configure(file: Path, table: str, settings: str) -> None:
     file.write_text(before + table + settings + after, encoding="utf-8")
 
 
-async def _of_works(cluster: Cluster, system: System[Any], works: Iterable[Work], roles: Mapping[str, str]) -> Profiles:
+async def _profile_works(
+    cluster: Cluster, system: System[Any], works: Iterable[Work], roles: Mapping[str, str]
+) -> Profiles:
     rounds: dict[tuple[Work, str], list[Profile]] = {}
     for work in works:
         requests = _REQUESTS if work.operations == 1 else _BATCHES
@@ -83,18 +89,18 @@ async def _of_works(cluster: Cluster, system: System[Any], works: Iterable[Work]
                 await client()
             for _ in range(_ROUNDS):
                 for name in roles.values():
-                    await asyncio.to_thread(_switch, cluster, name)
+                    await asyncio.to_thread(_toggle_counting, cluster, name)
                 for _ in range(requests):
                     await client()
                 for role, name in roles.items():
-                    calls = await asyncio.to_thread(_switch, cluster, name)
+                    calls = await asyncio.to_thread(_toggle_counting, cluster, name)
                     profile = {function: count / requests / work.operations for function, count in calls.most_common()}
                     rounds.setdefault((work, role), []).append(profile)
     return {key: min(profiles, key=lambda profile: sum(profile.values())) for key, profiles in rounds.items()}
 
 
-def _switch(cluster: Cluster, name: str) -> Counter[str]:
-    """Start or end the count of a process; returns what it has counted."""
+def _toggle_counting(cluster: Cluster, name: str) -> Counter[str]:
+    """Start or stop counting in a process, and return the calls that it has counted."""
     file = cluster.base / f"{name}.calls"
     file.unlink(missing_ok=True)
     cluster.processes[name].send(signal.SIGWINCH)

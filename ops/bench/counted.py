@@ -19,7 +19,7 @@ def _count(frame: FrameType, event: str, _argument: object) -> None:
         _calls[frame.f_code.co_filename, frame.f_code.co_qualname] += 1
 
 
-def _switch(file: Path) -> None:
+def _toggle_counting(file: Path) -> None:
     was_counting = sys.getprofile() is not None
     sys.setprofile(None)
     partial = file.with_suffix(".partial")
@@ -30,6 +30,7 @@ def _switch(file: Path) -> None:
 
 
 if __name__ == "__main__":
-    result, module = Path(sys.argv.pop(1)), sys.argv.pop(1)
-    signal.signal(signal.SIGWINCH, lambda *_: _switch(result))
+    result = Path(sys.argv.pop(1))
+    module = sys.argv.pop(1)
+    signal.signal(signal.SIGWINCH, lambda *_: _toggle_counting(result))
     runpy.run_module(module, run_name="__main__")

@@ -28,7 +28,9 @@ from ops.measure.stream_client import KnownBytes, Server
 from ops.soak import peers
 from zonegw.stores.file_writer import SYNC_BYTES, sync_and_uncache
 
-SHA512, BARE, NGINX = "sha512 alone", "digests and file alone", "nginx"
+SHA512 = "sha512 alone"
+BARE = "digests and file alone"
+NGINX = "nginx"
 _NGINX_CONFIGURATION = """daemon off; master_process off; pid nginx.pid; error_log stderr; events {}
 http {
     sendfile on; access_log off; client_body_temp_path t; proxy_temp_path t; fastcgi_temp_path t; uwsgi_temp_path t;
@@ -47,22 +49,23 @@ async def measure(figures: Figures, *, mib: int, turns: int, compares: bool) -> 
         known = KnownBytes(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-"))), mib)
         running = peers.running(peers=("a",), gateways={images_api.GATEWAY: images_api.ZONE})
         systems = [await images_api.gateway(await stack.enter_async_context(running))]
-        bounds: dict[str, Side] = {SHA512: partial(_hashed, known, mib)}
+        bounds: dict[str, Side] = {SHA512: partial(_measure_hash, known, mib)}
         if compares:
-            bounds[BARE] = partial(_hashed_and_written, known, mib)
+            bounds[BARE] = partial(_measure_hashes_and_write, known, mib)
             with figures.unless_missing(glance.NAME):
                 systems.append(await stack.enter_async_context(glance.running()))
             with figures.unless_missing(NGINX):
                 bounds[NGINX], figures.versions[NGINX] = await stack.enter_async_context(_nginx(known, mib))
         figures.versions |= {system.name: system.version for system in systems}
-        sides = {system.name: partial(stored, system, known, mib) for system in systems} | bounds
-        found = await in_turns(sides, turns)
+        sides = {system.name: partial(measure_transfers, system, known, mib) for system in systems} | bounds
+        found = await measure_in_turns(sides, turns)
     ratios_min = {glance.NAME: targets.UPLOAD_TO_GLANCE_MIN, SHA512: targets.UPLOAD_TO_SHA512_MIN}
     figures.add(Comparison(UPLOAD, 1, found[UPLOAD], {**ratios_min, BARE: None}))
     figures.add(Comparison(DOWNLOAD, 1, found[DOWNLOAD], {glance.NAME: None, NGINX: None}))
 
 
-async def in_turns(sides: dict[str, Side], turns: int) -> dict[Work, dict[str, list[Turn]]]:
+async def measure_in_turns(sides: dict[str, Side], turns: int) -> dict[Work, dict[str, list[Turn]]]:
+    """Measure the sides in alternating order, and return their turns by work and side."""
     found: dict[Work, dict[str, list[Turn]]] = {UPLOAD: {}, DOWNLOAD: {}}
     for number in range(turns + 1):  # the first is the warm-up
         for name in sides if number % 2 else reversed(sides):
@@ -72,21 +75,24 @@ async def in_turns(sides: dict[str, Side], turns: int) -> dict[Work, dict[str, l
     return found
 
 
-def _turn(processes: Sequence[Process], mib: int, transfer: Callable[[], object]) -> Turn:
-    """An operation is a MiB."""
-    servers_s, own_s, began = load.cpu_s(processes), time.process_time(), time.monotonic()
+def _measure_transfer(processes: Sequence[Process], mib: int, transfer: Callable[[], object]) -> Turn:
+    """Measure one transfer of `mib` MiB. Each MiB counts as an operation."""
+    servers_s = load.cpu_s(processes)
+    own_s = time.process_time()
+    began = time.monotonic()
     transfer()
-    took_s, own_s = time.monotonic() - began, time.process_time() - own_s
+    took_s = time.monotonic() - began
+    own_s = time.process_time() - own_s
     cpu_us = 1e6 * (load.cpu_s(processes) - servers_s) / mib
     return Turn(mib / took_s, 1000 * took_s, 0, cpu_us, load.memory_bytes(processes) / 2**20, own_s / took_s)
 
 
-def _hashed(known: KnownBytes, mib: int) -> Iterator[tuple[Work, Turn]]:
-    yield UPLOAD, _turn((), mib, partial(known.sha512, mib))
+def _measure_hash(known: KnownBytes, mib: int) -> Iterator[tuple[Work, Turn]]:
+    yield UPLOAD, _measure_transfer((), mib, partial(known.sha512, mib))
 
 
-def _hashed_and_written(known: KnownBytes, mib: int) -> Iterator[tuple[Work, Turn]]:
-    """What no upload can do without, from memory and side by side: md5, sha512 and a synced file."""
+def _measure_hashes_and_write(known: KnownBytes, mib: int) -> Iterator[tuple[Work, Turn]]:
+    """Measure the least work of any upload: md5, sha512 and a synced file, in parallel and from memory."""
 
     def md5() -> None:
         digest = hashlib.md5(usedforsecurity=False)
@@ -105,42 +111,44 @@ def _hashed_and_written(known: KnownBytes, mib: int) -> Iterator[tuple[Work, Tur
                 digest.result()
 
     with tempfile.TemporaryFile(buffering=0, dir=known.path.parent) as file:
-        yield UPLOAD, _turn((), mib, all_three)
+        yield UPLOAD, _measure_transfer((), mib, all_three)
 
 
-def stored(system: System[Http], known: KnownBytes, mib: int) -> Iterator[tuple[Work, Turn]]:
+def measure_transfers(system: System[Http], known: KnownBytes, mib: int) -> Iterator[tuple[Work, Turn]]:
+    """Measure an upload to a system and a download from it, and delete the image."""
     server = system.images
     assert server is not None
     image = server.create()
-    yield UPLOAD, _turn(system.processes, mib, partial(server.upload, f"{image}/file", known, mib))
+    yield UPLOAD, _measure_transfer(system.processes, mib, partial(server.upload, f"{image}/file", known, mib))
     server.check(image, known, mib)
     server.download(f"{image}/file", known, mib)  # into the page cache
-    yield DOWNLOAD, _turn(system.processes, mib, partial(server.download, f"{image}/file", known, mib))
-    server.ask("DELETE", image)
+    yield DOWNLOAD, _measure_transfer(system.processes, mib, partial(server.download, f"{image}/file", known, mib))
+    server.request("DELETE", image)
 
 
 @contextlib.asynccontextmanager
 async def _nginx(known: KnownBytes, mib: int) -> AsyncIterator[tuple[Side, str]]:
-    """One process that serves the file of `known`, and its version. Raises Missing."""
+    """Serve the file of `known` with one nginx process, and yield its measurement and version. Raises Missing."""
     program = await asyncio.to_thread(install_nginx)
-    base, port = known.path.parent, Reservation()
+    base = known.path.parent
+    port = Reservation()
     (base / "nginx.conf").write_text(_NGINX_CONFIGURATION.replace("ADDRESS", port.address), encoding="utf-8")
     process = Process(NGINX, [str(program), "-p", str(base), "-c", "nginx.conf", "-e", "stderr"], log=base / "log")
     download = partial(Server(f"http://{port.address}").download, f"/{known.path.name}", known, mib)
 
-    def sent() -> Iterator[tuple[Work, Turn]]:
-        yield DOWNLOAD, _turn([process], mib, download)
+    def measure_download() -> Iterator[tuple[Work, Turn]]:
+        yield DOWNLOAD, _measure_transfer([process], mib, download)
 
-    async def answers() -> bool:
+    async def responds() -> bool:
         return await asyncio.to_thread(get, port.address, "/nginx.conf", None) is not None
 
     try:
-        async with programs.serving([process], answers):
-            yield sent, programs.run([program, "-v"]).partition("/")[2].strip()
+        async with programs.serving([process], responds):
+            yield measure_download, programs.run([program, "-v"]).partition("/")[2].strip()
     finally:
         port.release()
 
 
 def install_nginx() -> Path:
-    """Raises Missing."""
+    """Return the path of nginx, which is installed if necessary. Raises Missing."""
     return programs.find("nginx", "nginx", [RUN_DIR / "bin", Path("/usr/sbin")])

@@ -11,7 +11,7 @@ from typing import Any
 
 from chaos.cluster.cluster import Cluster
 from ops.bench.targets import rounded
-from ops.measure.driver import Answers, drive, lasting
+from ops.measure.driver import Responses, drive, lasting
 from ops.soak import peers
 from ops.soak.images import BATCH, BATCHES_AT_ONCE, ZONES, image, load
 from raftreg.client.client import Client
@@ -29,7 +29,10 @@ _PATIENT_CLIENT: dict[str, Any] = {"connect_s": 20, "attempt_s": 20, "deadline_s
 
 @dataclass(frozen=True)
 class Distance:
-    """Peers with this round trip between them. Seconds are the median latency of one client, beside its peer."""
+    """The figures for one round-trip time between the peers.
+
+    Latencies are the medians of a single, undelayed client.
+    """
 
     round_trip_ms: int
     write_s: float
@@ -50,7 +53,7 @@ class Distance:
 
 
 async def measure(round_trips_ms: Sequence[int], seconds: float) -> tuple[list[Distance], float]:
-    """The figures at these round trips, and the bytes that a create adds to the log.
+    """Return the figures for each round-trip time, and the bytes that a create adds to the log.
 
     The proxy delays by whole milliseconds in each direction, so a round trip of 1 ms is the proxy alone. Each
     throughput is measured for `seconds`, each latency for half of that.
@@ -63,7 +66,7 @@ async def measure(round_trips_ms: Sequence[int], seconds: float) -> tuple[list[D
             await registry.register_zone(zone)
         async with asyncio.timeout(_ALL_MAX_S):
             create_bytes = await _create_bytes(cluster, registry)
-            return [await _at(cluster, registry, ms, seconds) for ms in round_trips_ms], create_bytes
+            return [await _measure_distance(cluster, registry, ms, seconds) for ms in round_trips_ms], create_bytes
 
 
 async def _create_bytes(cluster: Cluster, registry: Client) -> float:
@@ -74,7 +77,7 @@ async def _create_bytes(cluster: Cluster, registry: Client) -> float:
     return (after - before) / BATCH
 
 
-async def _at(cluster: Cluster, registry: Client, round_trip_ms: int, seconds: float) -> Distance:
+async def _measure_distance(cluster: Cluster, registry: Client, round_trip_ms: int, seconds: float) -> Distance:
     await asyncio.to_thread(cluster.links.latency, list(cluster.links.addresses()), round_trip_ms // 2)
     leader = await asyncio.to_thread(cluster.wait_leader)
 
@@ -90,19 +93,19 @@ async def _at(cluster: Cluster, registry: Client, round_trip_ms: int, seconds: f
         follower_read_s = await _latency_s(lambda: at_follower.get_image(1), seconds / 2)
     return Distance(
         round_trip_ms, write_s, leader_read_s, follower_read_s,
-        reads_per_s=await _per_s(lambda: registry.get_image(1), CLIENTS, seconds),
-        writes_per_s=await _per_s(write, CLIENTS, seconds),
-        batched_per_s=BATCH * await _per_s(batch, BATCHES_AT_ONCE, seconds),
+        reads_per_s=await _throughput(lambda: registry.get_image(1), CLIENTS, seconds),
+        writes_per_s=await _throughput(write, CLIENTS, seconds),
+        batched_per_s=BATCH * await _throughput(batch, BATCHES_AT_ONCE, seconds),
     )  # fmt: skip
 
 
-async def _latency_s(ask: Callable[[], Awaitable[object]], seconds: float) -> float:
-    answers = Answers(counted=())
-    await drive([lambda _: answers.record(ask())], lasting(seconds))
-    return statistics.median(answers.took)
+async def _latency_s(request: Callable[[], Awaitable[object]], seconds: float) -> float:
+    responses = Responses(counted=())
+    await drive([lambda _: responses.record(request())], lasting(seconds))
+    return statistics.median(responses.took)
 
 
-async def _per_s(ask: Callable[[], Awaitable[object]], clients: int, seconds: float) -> float:
-    await asyncio.gather(*(ask() for _ in range(clients)))  # opens the connections
+async def _throughput(request: Callable[[], Awaitable[object]], clients: int, seconds: float) -> float:
+    await asyncio.gather(*(request() for _ in range(clients)))  # opens the connections
     began = time.monotonic()
-    return await drive([lambda _: ask()] * clients, lasting(seconds)) / (time.monotonic() - began)
+    return await drive([lambda _: request()] * clients, lasting(seconds)) / (time.monotonic() - began)

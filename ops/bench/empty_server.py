@@ -1,4 +1,4 @@
-"""The bare server under load. None on aiohttp can be faster, so its row tells which targets can be reached at all."""
+"""The bare server under load. No server on aiohttp can be faster, so it shows which targets can be reached at all."""
 
 from __future__ import annotations
 
@@ -22,9 +22,10 @@ _REQUEST = http_request("GET", f"/images/{load.BLANK_UUID}", {})
 
 @contextlib.asynccontextmanager
 async def running(work: Work, *, has_tls: bool) -> AsyncIterator[System[Http]]:
-    """A server that stands beside the others in the turns of this work. TLS is mutual. Raises Missing."""
+    """Run the bare server as a system to compare with in one work. TLS is mutual. Raises Missing."""
     with tempfile.TemporaryDirectory(prefix="bench-") as name, contextlib.ExitStack() as stack:
-        base, port = Path(name), Reservation()
+        base = Path(name)
+        port = Reservation()
         stack.callback(port.release)
         context = None
         if has_tls:
@@ -33,20 +34,22 @@ async def running(work: Work, *, has_tls: bool) -> AsyncIterator[System[Http]]:
             context = certificates.client_context(tls)
         server = Process(NAME, python_command(bare_server.__name__, port.port, base), log=base / "log")
 
-        async def connected(count: int) -> list[Http]:
+        async def open_connections(count: int) -> list[Http]:
             return await connect(Http, port.address, context, count)
 
         async def is_ready() -> bool:
             with contextlib.suppress(OSError):
-                (await connected(1))[0].close()
+                (await open_connections(1))[0].close()
                 return True
             return False
 
-        reads = {} if has_tls else {work: Reads(port.address, [_REQUEST], bare_server.ANSWER)}
+        reads = {} if has_tls else {work: Reads(port.address, [_REQUEST], bare_server.RESPONSE)}
         async with programs.serving([server], is_ready):
-            yield System(NAME, importlib.metadata.version("aiohttp"), [server], connected, {work: _ask}, reads=reads)
+            yield System(
+                NAME, importlib.metadata.version("aiohttp"), [server], open_connections, {work: _request}, reads=reads
+            )
 
 
-async def _ask(connection: Http) -> None:
-    answer = await connection.ask(_REQUEST)
-    expect(answer == bare_server.ANSWER, "the fixed bytes", answer)
+async def _request(connection: Http) -> None:
+    response = await connection.request(_REQUEST)
+    expect(response == bare_server.RESPONSE, "the fixed bytes", response)

@@ -19,7 +19,7 @@ from chaos.cluster.processes import Process, until
 from chaos.cluster.programs import search_path
 from ops.bench import load, programs
 from ops.bench.load import BATCH, BLANK_UUID, STORED, Numbers, System, new_uuid
-from ops.measure.connections import Grpc, WrongAnswer, connect, expect
+from ops.measure.connections import Grpc, WrongResponse, connect, expect
 from raftreg.config import TlsFiles
 from raftreg.credentials import certificates
 
@@ -42,43 +42,49 @@ _SEPARATE_HTTP = "--listen-client-http-urls"
 
 
 def field(number: int, value: bytes) -> bytes:
-    """A Protocol Buffers field that holds bytes or a message."""
-    length, encoded = len(value), bytearray([number << 3 | 2])
+    """Encode a Protocol Buffers field that holds bytes or a message."""
+    length = len(value)
+    encoded = bytearray([number << 3 | 2])
     while length > 0x7F:
         encoded.append(length & 0x7F | 0x80)
         length >>= 7
     return b"%s%c%s" % (encoded, length, value)
 
 
-def _varint(data: bytes, at: int) -> tuple[int, int]:
+def _varint(data: bytes, offset: int) -> tuple[int, int]:
+    """Decode the varint at an offset, and return its value and the offset after it."""
     value = shift = 0
-    while data[at] & 0x80:
-        value, shift, at = value | (data[at] & 0x7F) << shift, shift + 7, at + 1
-    return value | data[at] << shift, at + 1
+    while data[offset] & 0x80:
+        value = value | (data[offset] & 0x7F) << shift
+        shift = shift + 7
+        offset = offset + 1
+    return value | data[offset] << shift, offset + 1
 
 
 def integer_at(message: bytes, *path: int) -> int:
-    """The integer in nested messages at these numbers of fields; 0 if it is absent, as Protocol Buffers define."""
-    at = 0
-    while at < len(message):
-        tag, at = _varint(message, at)
-        value, at = _varint(message, at)
-        end = at + value if tag & 7 == 2 else at
+    """Return the integer at a path of field numbers in nested messages, or 0 if it is absent."""
+    offset = 0
+    while offset < len(message):
+        tag, offset = _varint(message, offset)
+        value, offset = _varint(message, offset)
+        end = offset + value if tag & 7 == 2 else offset
         if tag >> 3 == path[0]:
-            return integer_at(message[at:end], *path[1:]) if path[1:] else value
-        at = end
+            return integer_at(message[offset:end], *path[1:]) if path[1:] else value
+        offset = end
     return 0
 
 
-async def leads(connection: Grpc) -> bool:
-    """Whether the member at the other end is the leader."""
+async def is_leader(connection: Grpc) -> bool:
+    """Return whether the member at the other end is the leader."""
     status = await connection.call(_STATUS, b"")
     return integer_at(status, 4) == integer_at(status, 1, 2)  # leader, header.member_id
 
 
 class _Requests:
     def __init__(self, addresses: Sequence[str], context: ssl.SSLContext) -> None:
-        self._addresses, self._context, self._numbers = addresses, context, Numbers()
+        self._addresses = addresses
+        self._context = context
+        self._numbers = Numbers()
         self._leader = addresses[0]
         self.stored = [new_uuid() for _ in range(STORED)]
         self._to_read = itertools.cycle(self.stored)
@@ -95,10 +101,10 @@ class _Requests:
 
     async def find_leader(self) -> bool:
         for address in self._addresses:
-            with contextlib.suppress(OSError, WrongAnswer):
+            with contextlib.suppress(OSError, WrongResponse):
                 (connection,) = await connect(Grpc, address, self._context, 1)
                 with contextlib.closing(connection):
-                    if await leads(connection):
+                    if await is_leader(connection):
                         self._leader = address
                         return True
         return False
@@ -109,25 +115,25 @@ class _Requests:
         return await connect(Grpc, self._leader, self._context, count)
 
     async def put(self, connection: Grpc, key: bytes | None = None) -> None:
-        answer = await connection.call(PUT, self._put(key or new_uuid()))
-        self._numbers.add(integer_at(answer, 1, 3))  # header.revision
+        response = await connection.call(PUT, self._put(key or new_uuid()))
+        self._numbers.add(integer_at(response, 1, 3))  # header.revision
 
     async def put_batch(self, connection: Grpc) -> None:
         puts = b"".join([self._before_key + new_uuid() + self._after_key for _ in range(BATCH)])
-        answer = await connection.call(_TXN, puts)
-        expect(integer_at(answer, 2) == 1, "a transaction that succeeded", answer)
-        self._numbers.add(integer_at(answer, 1, 3))
+        response = await connection.call(_TXN, puts)
+        expect(integer_at(response, 2) == 1, "a transaction that succeeded", response)
+        self._numbers.add(integer_at(response, 1, 3))
 
     async def put_large(self, connection: Grpc) -> None:
-        answer = await connection.call(PUT, field(1, new_uuid()) + field(2, os.urandom(LARGE_VALUE_BYTES)))
-        self._numbers.add(integer_at(answer, 1, 3))
+        response = await connection.call(PUT, field(1, new_uuid()) + field(2, os.urandom(LARGE_VALUE_BYTES)))
+        self._numbers.add(integer_at(response, 1, 3))
 
     async def put_indexed(self, connection: Grpc) -> None:
         """Store an image as the registry does, if its UUID is unused: the image, its UUID and its index keys."""
         request = self._indexed.replace(_BLANK, new_uuid()).replace(_BLANK_NUMBER, b"%016d" % next(self._images))
-        answer = await connection.call(_TXN, request)
-        expect(integer_at(answer, 2) == 1, "a transaction that succeeded", answer)
-        self._numbers.add(integer_at(answer, 1, 3))
+        response = await connection.call(_TXN, request)
+        expect(integer_at(response, 2) == 1, "a transaction that succeeded", response)
+        self._numbers.add(integer_at(response, 1, 3))
 
     def _indexed_transaction(self) -> bytes:
         uuid_key = b"uuid/" + _BLANK
@@ -141,12 +147,12 @@ class _Requests:
 
     async def read(self, connection: Grpc) -> None:
         key = next(self._to_read)
-        answer = await connection.call(_RANGE, field(1, key))
-        expect(key in answer and self._value in answer, "the key and its value", answer)
+        response = await connection.call(_RANGE, field(1, key))
+        expect(key in response and self._value in response, "the key and its value", response)
 
 
 def install() -> Path:
-    """The program in PATH or of `make deps`, or else that of conda-forge. Raises Missing."""
+    """Return the path of etcd: from PATH or `make deps`, or else installed from conda-forge. Raises Missing."""
     return programs.find(NAME, NAME, map(Path, search_path().split(os.pathsep)))
 
 
@@ -163,7 +169,7 @@ def issue_certificate(base: Path, hosts: list[str]) -> TlsFiles:
 
 @contextlib.asynccontextmanager
 async def running() -> AsyncIterator[System[Grpc]]:
-    """A new cluster with the keys that are read. Raises Missing."""
+    """Run a new etcd cluster, and store the keys that reads use. Raises Missing."""
     program = await asyncio.to_thread(install)
     async with contextlib.AsyncExitStack() as stack:
         base = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-")))
@@ -195,7 +201,10 @@ async def running() -> AsyncIterator[System[Grpc]]:
 
 
 def commands(program: Path, base: Path, urls: dict[tuple[str, str], str], tls: TlsFiles) -> dict[str, list[str]]:
-    """The command of each member. `urls` are by member and use: peer, client, http, and optionally advertised."""
+    """Return the command of each member.
+
+    `urls` are by member and use: peer, client, http, and optionally advertised.
+    """
     advertised = {name: urls.get((name, "advertised"), urls[name, "peer"]) for name in MEMBERS}
     has_separate_http = _SEPARATE_HTTP in programs.run([program, "--help"])
     shared = [

@@ -56,7 +56,7 @@ paste.app_factory = glance.api.v2.router:API.factory
 
 @dataclass(frozen=True)
 class Store:
-    """The type of Glance's one store, lines of its section, and a directory with further Python modules."""
+    """Glance's only store: its type, further lines of its section, and a directory with further Python modules."""
 
     kind: str = "file"
     options: str = ""
@@ -64,7 +64,7 @@ class Store:
 
 
 def install() -> Path:
-    """Install Glance and find PostgreSQL; returns the directory of the latter's programs. Raises Missing."""
+    """Install Glance, and return the directory of PostgreSQL's programs. Raises Missing."""
     # Debian keeps the server's programs out of PATH.
     initdb = programs.find("initdb", "postgresql", sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True))
     try:
@@ -76,22 +76,23 @@ def install() -> Path:
 
 @contextlib.asynccontextmanager
 async def running(store: Store | None = None) -> AsyncIterator[System[Http]]:
-    """A new Glance with the images that are read. Raises Missing."""
+    """Run a new Glance, and create the images that reads use. Raises Missing."""
     postgresql = await asyncio.to_thread(install)
     async with contextlib.AsyncExitStack() as stack:
         base = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-")))
-        database_port, port = Reservation(), Reservation()
+        database_port = Reservation()
+        port = Reservation()
         stack.callback(database_port.release)
         stack.callback(port.release)
-        database = await stack.enter_async_context(_database(postgresql, database_port))
-        server = await asyncio.to_thread(_server, base, database_port.address, port.address, store or Store())
+        database = await stack.enter_async_context(_running_database(postgresql, database_port))
+        server = await asyncio.to_thread(_prepare_server, base, database_port.address, port.address, store or Store())
 
-        async def answers() -> bool:
+        async def responds() -> bool:
             return await asyncio.to_thread(get, port.address, "/v2/images", None, _IDENTITY) is not None
 
-        await stack.enter_async_context(programs.serving([server], answers))
+        await stack.enter_async_context(programs.serving([server], responds))
         requests = Requests(port.address, _IDENTITY)
-        await requests.store()
+        await requests.create_images()
         release = programs.run([postgresql / "postgres", "--version"]).split()[2]
         version = f"{setup.locked('glance.txt')['glance']} on PostgreSQL {release}"
         yield System(
@@ -106,9 +107,10 @@ async def running(store: Store | None = None) -> AsyncIterator[System[Http]]:
 
 
 @contextlib.asynccontextmanager
-async def _database(directory: Path, port: Reservation) -> AsyncIterator[Process]:
+async def _running_database(directory: Path, port: Reservation) -> AsyncIterator[Process]:
     with tempfile.TemporaryDirectory(prefix="bench-") as name:
-        base, as_user = Path(name), []
+        base = Path(name)
+        as_user = []
         if os.geteuid() == 0:  # PostgreSQL refuses to run as root
             user = pwd.getpwnam("nobody")
             os.chown(base, user.pw_uid, user.pw_gid)
@@ -120,16 +122,16 @@ async def _database(directory: Path, port: Reservation) -> AsyncIterator[Process
 
         async def accepts() -> bool:
             with contextlib.suppress(Missing):
-                asking = [f"{directory}/pg_isready", "-h", HOST, "-p", str(port.port)]
-                return bool(await asyncio.to_thread(programs.run, asking))
+                probe = [f"{directory}/pg_isready", "-h", HOST, "-p", str(port.port)]
+                return bool(await asyncio.to_thread(programs.run, probe))
             return False
 
         async with programs.serving([process], accepts):
             yield process
 
 
-def _server(base: Path, database: str, address: str, store: Store) -> Process:
-    """Write the configuration and create the tables."""
+def _prepare_server(base: Path, database: str, address: str, store: Store) -> Process:
+    """Write Glance's configuration, create its tables, and return its process, which is not started yet."""
     configuration = base / "glance-api.conf"
     configuration.write_text(_CONFIGURATION.format(base=base, database=database, store=store), encoding="utf-8")
     (base / "paste.ini").write_text(_PIPELINE, encoding="utf-8")

@@ -17,11 +17,13 @@ from ops.measure.connections import Http, connect, expect, http_request
 from ops.measure.stream_client import Server
 from ops.soak import peers
 
-NAME, ZONE, GATEWAY = "zonegw", "fra", "fra-1"
+NAME = "zonegw"
+ZONE = "fra"
+GATEWAY = "fra-1"
 DRAINED_MAX_S = 180.0
-# Each look costs the gateway a request.
-LOOK_S = 0.05
-# Several times as many as a gateway keeps answers or routes for.
+# Each poll costs the gateway a request.
+POLL_S = 0.05
+# Several times as many as a gateway keeps responses or routes for.
 _UNCACHED_URLS = 20_000
 _BLANK = BLANK_UUID.encode()
 _NAME = b'"nightly"'
@@ -35,7 +37,8 @@ class Requests:
     """Requests to the server at HOST:PORT, with the headers that identify the tenant."""
 
     def __init__(self, address: str, headers: Mapping[str, str]) -> None:
-        self._address, self.server = address, Server(f"http://{address}", headers)
+        self._address = address
+        self.server = Server(f"http://{address}", headers)
         self._stored = [new_uuid() for _ in range(STORED)]
         self._to_read = itertools.cycle(self._stored)
         self._get = http_request("GET", f"/v2/images/{BLANK_UUID}", headers)
@@ -45,7 +48,7 @@ class Requests:
 
     @property
     def works(self) -> dict[Work, Callable[[Http], Awaitable[None]]]:
-        return {load.GET: self.get, load.LIST: self.page, load.POST: self.post}
+        return {load.GET: self.get, load.LIST: self.list_page, load.POST: self.post}
 
     @property
     def reads(self) -> dict[Work, Reads]:
@@ -57,7 +60,7 @@ class Requests:
     async def connect(self, count: int) -> list[Http]:
         return await connect(Http, self._address, None, count)
 
-    async def store(self) -> None:
+    async def create_images(self) -> None:
         """Create the images that are read."""
         (connection,) = await self.connect(1)
         for uuid in self._stored:
@@ -66,39 +69,42 @@ class Requests:
 
     async def get(self, connection: Http) -> None:
         uuid = next(self._to_read)
-        answer = await connection.ask(self._get.replace(_BLANK, uuid))
-        expect(uuid in answer, "the image", answer)
+        response = await connection.request(self._get.replace(_BLANK, uuid))
+        expect(uuid in response, "the image", response)
 
-    async def page(self, connection: Http) -> None:
-        answer = await connection.ask(self._list)
-        expect(answer.count(_NAME) == LISTED, "a full page", answer)
+    async def list_page(self, connection: Http) -> None:
+        response = await connection.request(self._list)
+        expect(response.count(_NAME) == LISTED, "a full page", response)
 
     async def post(self, connection: Http, uuid: bytes | None = None) -> None:
         uuid = uuid or new_uuid()
-        answer = await connection.ask(self._post.replace(_BLANK, uuid))
-        expect(uuid in answer, "the new image", answer)
+        response = await connection.request(self._post.replace(_BLANK, uuid))
+        expect(uuid in response, "the new image", response)
 
 
 def _uncached(reads: Reads) -> Reads:
-    """The same reads with URLs that differ in a parameter which gateways ignore. In a busy zone, commits have that
-    effect."""
+    """Return the same reads with an ignored parameter that makes each URL different, so that no cache serves them.
+
+    In a busy zone, commits have that effect.
+    """
     end = (b"&" if b"?" in reads.requests[0] else b"?") + b"deleted=%d HTTP/"
     numbered = zip(range(_UNCACHED_URLS), itertools.cycle(reads.requests))
     return replace(reads, requests=[request.replace(b" HTTP/", end % number) for number, request in numbered])
 
 
-def _asking(reads: Reads) -> Callable[[Http], Awaitable[None]]:
+def _sender_of(reads: Reads) -> Callable[[Http], Awaitable[None]]:
+    """Return a function that sends the next of these reads, and checks its response."""
     requests = itertools.cycle(reversed(reads.requests))  # a warm-up must not cache those with which wrk begins
 
-    async def ask(connection: Http) -> None:
-        answer = await connection.ask(next(requests))
-        expect(answer.count(reads.mark) == reads.marks, "the images", answer)
+    async def send(connection: Http) -> None:
+        response = await connection.request(next(requests))
+        expect(response.count(reads.mark) == reads.marks, "the images", response)
 
-    return ask
+    return send
 
 
 async def gateway(cluster: Cluster) -> System[Http]:
-    """The gateway of a running cluster, with the images that are read. The registry's peers count as its servers."""
+    """Create the images that reads use, and return the cluster's gateway as a System that includes the peers."""
     zone = cluster.zones[ZONE]
     requests = Requests(cluster.wiring.listen(f"images-{GATEWAY}"), {"X-Auth-Token": zone.token})
 
@@ -108,12 +114,12 @@ async def gateway(cluster: Cluster) -> System[Http]:
             async def is_drained() -> bool:
                 return not (await peers.status_of(api))["queue_depth"]
 
-            await until(is_drained, DRAINED_MAX_S, LOOK_S)
+            await until(is_drained, DRAINED_MAX_S, POLL_S)
 
-    await requests.store()
+    await requests.create_images()
     await settle()
     processes = list(cluster.processes.values())
     reads = requests.reads
     uncached = {load.GET_UNCACHED: _uncached(reads[load.GET]), load.LIST_UNCACHED: _uncached(reads[load.LIST])}
-    works = requests.works | {work: _asking(one) for work, one in uncached.items()}
+    works = requests.works | {work: _sender_of(work_reads) for work, work_reads in uncached.items()}
     return System(NAME, commit(), processes, requests.connect, works, settle, requests.server, reads | uncached)

@@ -1,4 +1,4 @@
-"""Bytes of the replicated state for a live image, by table, and the processor time of its writes at one peer.
+"""Bytes of the replicated state for a live image, by table, and the CPU time of its writes at one peer.
 
 Gateways create and upload the daily backups of their servers, as Nova makes them. The changefeed, whose length is a
 setting, is compacted into histories. A table's bytes are those of the LMDB pages that deleting it frees.
@@ -22,7 +22,10 @@ from raftreg.state.encoding import tables
 from raftreg.state.encoding.tables import View, hash16, pack
 
 TARGET_BYTES = 1.3 * 1024
-DAYS, ZONES, SERVERS_PER_PROJECT, UPLOADS = 7, 5, 20, 50
+DAYS = 7
+ZONES = 5
+SERVERS_PER_PROJECT = 20
+UPLOADS = 50
 _TABLES = {
     "images": (b"I", b"J"), "separate histories": (b"H", b"I"), "UUIDs": (b"U", b"V"),
     "plain indexes": (b"L", b"M"), "compact indexes": (b"a", b"z"), "servers": (b"Y", b"Z"),
@@ -37,7 +40,7 @@ Command = dict[str, Any]
 
 @dataclass(frozen=True)
 class Figures:
-    """For one image: bytes by table, and processor microseconds of `apply` by kind of write."""
+    """The costs of one image: bytes by table, and CPU microseconds of `apply` by kind of write."""
 
     table_bytes: dict[str, float]
     apply_us: dict[str, float]
@@ -48,7 +51,7 @@ class Figures:
 
     @property
     def image_bytes(self) -> float:
-        """Without its share of the server, which is planned by itself: see `ops.bench.servers`."""
+        """The bytes of an image without its share of the server's rows, which `ops.bench.servers` measures."""
         return self.total_bytes - self.table_bytes["servers"]
 
 
@@ -61,9 +64,12 @@ def _uuid(name: str) -> str:
 
 
 def backup(server: int, day: int, zone: str, number: int) -> tuple[Command, Command]:
-    """The create and the upload of a backup with 20 properties, as a gateway sends them."""
-    tenant, name = server // SERVERS_PER_PROJECT, f"server-{server:06}-daily-202701{day + 1:02}"
-    project, user, image = _digits(f"project {tenant}"), _digits(f"user {tenant}"), _uuid(name)
+    """Return the create and the upload of a backup with 20 properties, as a gateway sends them."""
+    tenant = server // SERVERS_PER_PROJECT
+    name = f"server-{server:06}-daily-202701{day + 1:02}"
+    project = _digits(f"project {tenant}")
+    user = _digits(f"user {tenant}")
+    image = _uuid(name)
     actor = {"user": user, "project": project, "zone": zone, "roles": ["member", "reader"], "admin": False}
     properties = {
         **_INHERITED, "image_type": "backup", "backup_type": "daily", "instance_uuid": _uuid(f"server {server}"),
@@ -77,7 +83,8 @@ def backup(server: int, day: int, zone: str, number: int) -> tuple[Command, Comm
         "attributes": {"name": name, "owner": project, "visibility": "private", "min_disk": 20, **formats},
         "properties": properties, "tags": [], "home_zone": zone, "number": number,
     }  # fmt: skip
-    md5, sha512 = _digits("md5" + name), "".join(_digits(part + name) for part in "abcd")
+    md5 = _digits("md5" + name)
+    sha512 = "".join(_digits(part + name) for part in "abcd")
     size = (1 << 30) + int(md5[:8], 16)
     location = {"zone": zone, "store": "default", "key": _digits("key" + name), "size": size, "md5": md5}
     upload = {
@@ -93,14 +100,16 @@ def backup(server: int, day: int, zone: str, number: int) -> tuple[Command, Comm
 
 
 class Registry:
-    """A state without a peer. Each entry is a transaction."""
+    """The state machine on an LMDB environment, without a peer. Each entry is one transaction."""
 
     def __init__(self, env: lmdb.Environment) -> None:
-        self.env, self.database, self._index = env, env.open_db(), 0
+        self.env = env
+        self.database = env.open_db()
+        self._index = 0
         self.spent_ns: Counter[str] = Counter()
 
-    def do(self, kind: str, *commands: Command) -> Any:
-        """Apply an entry, and return the value of its last result."""
+    def apply(self, kind: str, *commands: Command) -> Any:
+        """Apply the commands as one entry, add its CPU time to `kind`, and return the value of the last result."""
         self._index += 1
         entry = pack([machine.ENTRY_VERSION, 1_800_000_000_000_000 + self._index * 1_000_000, commands])
         with self.env.begin(write=True) as txn:
@@ -112,8 +121,9 @@ class Registry:
                 raise RuntimeError(f"a command was refused: {result}")
         return results[-1]["ok"]
 
-    def repeat(self, kind: str, command: Command) -> None:
-        while self.do(kind, command)["more"]:
+    def apply_until_done(self, kind: str, command: Command) -> None:
+        """Apply a command until it reports that no work is left."""
+        while self.apply(kind, command)["more"]:
             pass
 
     def bytes_by_table(self) -> dict[str, int]:
@@ -133,38 +143,49 @@ class Registry:
 
 class _Gateway:
     def __init__(self, registry: Registry, zone: str) -> None:
-        self.zone, self._own = zone, {"gateway": f"{zone}-1", "session": _uuid(zone)}
-        self._sequence, self._hash = 0, bytes(16)
+        self.zone = zone
+        self._own = {"gateway": f"{zone}-1", "session": _uuid(zone)}
+        self._sequence = 0
+        self._hash = bytes(16)
         account = {"highest_sequence": 0, "acked_sequence": 0, "acked_hash": self._hash}
-        opened = registry.do("", {"op": "open_session", "zone": zone, **self._own, **account})
+        opened = registry.apply("", {"op": "open_session", "zone": zone, **self._own, **account})
         self.grant = {"op": "grant_block", **self._own, "token": opened["token"]}
 
-    def carry(self, inner: Command) -> Command:
-        previous, payload = self._hash, pack(inner)
-        self._sequence, self._hash = self._sequence + 1, hash16(previous + payload)
+    def wrap(self, inner: Command) -> Command:
+        """Wrap a command as the next operation of the gateway's session."""
+        previous = self._hash
+        payload = pack(inner)
+        self._sequence = self._sequence + 1
+        self._hash = hash16(previous + payload)
         chain = {"sequence": self._sequence, "previous_hash": previous, "payload": payload}
         return {"op": "session_operation", **self._own, **chain}
 
 
 def _load(registry: Registry, servers: int, uploads: int) -> None:
-    registry.do("", {"op": "allocate_ids", "count": 65_536})  # lower numbers would take fewer bytes
+    registry.apply("", {"op": "allocate_ids", "count": 65_536})  # lower numbers would take fewer bytes
     gateways = [_Gateway(registry, f"zone{number}") for number in range(ZONES)]
-    order, each = random.Random(1).sample(range(servers), servers), servers // ZONES
+    order = random.Random(1).sample(range(servers), servers)
+    per_zone = servers // ZONES
     for day in range(DAYS):
-        firsts = [registry.do("", gateway.grant | {"size": each})["first"] for gateway in gateways]
-        for start in range(0, each, uploads):
+        firsts = [registry.apply("", gateway.grant | {"size": per_zone})["first"] for gateway in gateways]
+        for start in range(0, per_zone, uploads):
             for zone, gateway in enumerate(gateways):
-                turn = range(start, min(start + uploads, each))
-                made = [backup(order[zone * each + at], day, gateway.zone, firsts[zone] + at) for at in turn]
-                registry.do("create", *(gateway.carry(create) for create, _ in made))
-                registry.do("upload", *(gateway.carry(upload) for _, upload in made))
-        registry.repeat("compaction", {"op": "compact_changes", "floor": tables.NUMBER_MAX})
+                turn = range(start, min(start + uploads, per_zone))
+                made = [
+                    backup(order[zone * per_zone + index], day, gateway.zone, firsts[zone] + index) for index in turn
+                ]
+                registry.apply("create", *(gateway.wrap(create) for create, _ in made))
+                registry.apply("upload", *(gateway.wrap(upload) for _, upload in made))
+        registry.apply_until_done("compaction", {"op": "compact_changes", "floor": tables.NUMBER_MAX})
 
 
 def measure(
     images: int = 21_000, *, level: int = tables.FEATURE_LEVEL, uploads: int = UPLOADS, migrated: bool = False
 ) -> Figures:
-    """Load about so many images at a feature level, `uploads` at a time in each zone. `migrated`: raise it after."""
+    """Load about `images` images at a feature level, `uploads` at a time in each zone, and return their costs.
+
+    With `migrated`, the level is raised to the newest afterwards.
+    """
     servers = max(1, images // (DAYS * ZONES)) * ZONES
     with (
         tempfile.TemporaryDirectory(prefix="bench-") as directory,
@@ -172,10 +193,10 @@ def measure(
     ):
         registry = Registry(env)
         for step in range(2, level + 1):
-            registry.repeat("", {"op": "raise_level", "level": step})
+            registry.apply_until_done("", {"op": "raise_level", "level": step})
         _load(registry, servers, uploads)
         for step in range(level + 1, tables.FEATURE_LEVEL + 1) if migrated else ():
-            registry.repeat("migration", {"op": "raise_level", "level": step})
+            registry.apply_until_done("migration", {"op": "raise_level", "level": step})
         return Figures(
             {name: size / (servers * DAYS) for name, size in registry.bytes_by_table().items()},
             {kind: spent / (1000 * servers * DAYS) for kind, spent in registry.spent_ns.items() if kind},

@@ -1,4 +1,4 @@
-"""A turn of load, the same for every system: clients that send the next request when they have an answer."""
+"""One turn of load, the same for every system: each client sends its next request when it has a response."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from typing import Generic
 
 from chaos.cluster import process_trees
 from chaos.cluster.processes import Process
-from ops.measure.connections import C, WrongAnswer
-from ops.measure.driver import Answers, drive, lasting
+from ops.measure.connections import C, WrongResponse
+from ops.measure.driver import Responses, drive, lasting
 from ops.measure.latencies import quantiles_ms
 from ops.measure.stream_client import Server
 
@@ -24,7 +24,7 @@ LISTED = 20
 STORED = 200
 # Each connection has been used before the measurement begins.
 WARM_UP_S = 0.15
-# A server that needs longer for the last answers of a turn hangs.
+# A server that needs longer for the last responses of a turn hangs.
 ANSWER_MAX_S = 30.0
 # As long as a UUID. Requests are encoded once, and this is replaced in each.
 BLANK_UUID = "00000000-0000-4000-8000-000000000000"
@@ -38,29 +38,38 @@ class Missing(Exception):
 
 @dataclass(frozen=True)
 class Work:
-    """What clients repeat. `key` names it on the command line. One request is `operations` operations."""
+    """An operation that clients repeat. `key` names it on the command line. One request is `operations` operations."""
 
     key: str
     name: str
     operations: int = 1
 
 
-CREATE, CREATE_BATCH = Work("create", "create"), Work("batch", f"create in batches of {BATCH}", BATCH)
-ID, READ = Work("id", "ID"), Work("read", "linearizable read")
+CREATE = Work("create", "create")
+CREATE_BATCH = Work("batch", f"create in batches of {BATCH}", BATCH)
+ID = Work("id", "ID")
+READ = Work("read", "linearizable read")
 INDEXED_CREATE = Work("indexed-create", "create, with equal work for etcd")
 SLOW_CREATE = Work("slow-create", "create, with 2 ms for each sync")
 LARGE_PUT = Work("large-put", "put of a whole backup's metadata")
 KEYED_ID = Work("keyed-id", "ID with an idempotency key")
 SHARED_IDS = Work("shared-id", "ID, tasks that share one client")
-GET, LIST, POST = Work("get", "GET"), Work("list", f"list of {LISTED}"), Work("post", "POST")
-GET_UNCACHED, LIST_UNCACHED = Work("get-uncached", "uncached GET"), Work("list-uncached", f"uncached list of {LISTED}")
+GET = Work("get", "GET")
+LIST = Work("list", f"list of {LISTED}")
+POST = Work("post", "POST")
+GET_UNCACHED = Work("get-uncached", "uncached GET")
+LIST_UNCACHED = Work("list-uncached", f"uncached list of {LISTED}")
 DRAIN = Work("drain", "drain after an outage")
-UPLOAD, DOWNLOAD = Work("upload", "uploaded MiB"), Work("download", "downloaded MiB")
+UPLOAD = Work("upload", "uploaded MiB")
+DOWNLOAD = Work("download", "downloaded MiB")
 
 
 @dataclass(frozen=True)
 class Reads:
-    """Requests in plain HTTP that can be repeated in any order. A right answer contains `mark`, `marks` times."""
+    """Plain HTTP requests that can be repeated in any order.
+
+    A correct response contains `mark` exactly `marks` times.
+    """
 
     address: str
     requests: Sequence[bytes]
@@ -74,9 +83,9 @@ async def _nothing() -> None:
 
 @dataclass(frozen=True)
 class System(Generic[C]):
-    """Running servers. Each of `requests` sends one request and checks the answer.
+    """The running servers of one system under test. Each of `requests` sends one request and checks the response.
 
-    `settle` waits for work that the servers do after they have answered. Its processor time counts.
+    `settle` waits for work that the servers do after they have responded. Its CPU time counts.
     """
 
     name: str
@@ -92,7 +101,7 @@ class System(Generic[C]):
 
     @contextlib.asynccontextmanager
     async def clients(self, work: Work, count: int) -> AsyncIterator[list[Client]]:
-        """Clients with a connection each, unless the work is `shared`."""
+        """Yield `count` clients for a work. Each has its own connection, unless the work is `shared`."""
         if work in self.shared:
             async with self.shared[work]() as client:
                 yield [client] * count
@@ -107,7 +116,10 @@ class System(Generic[C]):
 
 @dataclass(frozen=True)
 class Turn:
-    """One measurement. Latencies are those of requests; `cpu_us` is per operation; `load_cores` is the generator's."""
+    """The result of one measurement. Latencies are per request, and `cpu_us` is per operation.
+
+    `load_cores` is the CPU use of the load generator.
+    """
 
     per_s: float
     p50_ms: float
@@ -119,46 +131,50 @@ class Turn:
     first_error: str = ""
 
 
-async def answers_of(clients: Sequence[Client], work: Iterable[int], timeout_s: float) -> Answers:
+async def send_all(clients: Sequence[Client], work: Iterable[int], timeout_s: float) -> Responses:
     """Send a request for each item of `work`. A lost connection is an error that ends the load."""
-    answers = Answers(counted=(WrongAnswer,))
+    responses = Responses(counted=(WrongResponse,))
 
-    def ask(client: Client, _number: int) -> Awaitable[bool]:
-        return answers.record(client())
+    def send(client: Client, _number: int) -> Awaitable[bool]:
+        return responses.record(client())
 
     try:
-        await asyncio.wait_for(drive([partial(ask, client) for client in clients], work), timeout_s)
+        await asyncio.wait_for(drive([partial(send, client) for client in clients], work), timeout_s)
     except TimeoutError:
-        answers.failed(TimeoutError(f"requests were not answered after {timeout_s:.0f} s"))
+        responses.record_failure(TimeoutError(f"requests were not answered after {timeout_s:.0f} s"))
     except ConnectionError as error:
-        answers.failed(error)
-    return answers
+        responses.record_failure(error)
+    return responses
 
 
-async def answers_for(clients: Sequence[Client], seconds: float) -> Answers:
-    return await answers_of(clients, lasting(seconds), seconds + ANSWER_MAX_S)
+async def send_for(clients: Sequence[Client], seconds: float) -> Responses:
+    return await send_all(clients, lasting(seconds), seconds + ANSWER_MAX_S)
 
 
 async def turn(system: System[C], work: Work, count: int, seconds: float) -> Turn:
     """Measure `count` clients for `seconds`. Errors of the warm-up count too."""
     async with system.clients(work, count) as clients:
-        warm_up = await answers_for(clients, WARM_UP_S)
+        warm_up = await send_for(clients, WARM_UP_S)
         await system.settle()
-        servers_s, own_s, began = cpu_s(system.processes), time.process_time(), time.perf_counter()
-        answers = await answers_for(clients, seconds)
-        took_s, own_s = time.perf_counter() - began, time.process_time() - own_s
+        servers_s = cpu_s(system.processes)
+        own_s = time.process_time()
+        began = time.perf_counter()
+        responses = await send_for(clients, seconds)
+        took_s = time.perf_counter() - began
+        own_s = time.process_time() - own_s
         await system.settle()
-        servers_s, memory = cpu_s(system.processes) - servers_s, memory_bytes(system.processes)
-    operations = len(answers.took) * work.operations
+        servers_s = cpu_s(system.processes) - servers_s
+        memory = memory_bytes(system.processes)
+    operations = len(responses.took) * work.operations
     return Turn(
-        per_s=operations / took_s, **quantiles_ms(answers.took), cpu_us=1e6 * servers_s / max(1, operations),
+        per_s=operations / took_s, **quantiles_ms(responses.took), cpu_us=1e6 * servers_s / max(1, operations),
         memory_mib=memory / 2**20, load_cores=own_s / took_s,
-        errors=warm_up.errors + answers.errors, first_error=[*warm_up.failures, *answers.failures, ""][0],
+        errors=warm_up.errors + responses.errors, first_error=[*warm_up.failures, *responses.failures, ""][0],
     )  # fmt: skip
 
 
 def new_uuid() -> bytes:
-    """A random UUID as ASCII, in a third of the time that the module `uuid` needs."""
+    """Return a random UUID as ASCII, in a third of the time that the module `uuid` needs."""
     digits = os.urandom(15).hex()
     return f"{digits[:8]}-{digits[8:12]}-4{digits[12:15]}-8{digits[15:18]}-{digits[18:]}".encode()
 
@@ -170,9 +186,9 @@ class Numbers:
         self._seen: set[int] = set()
 
     def add(self, number: int) -> None:
-        """Raises WrongAnswer for a number that was issued before."""
+        """Record a number. Raises WrongResponse if it was issued before."""
         if number in self._seen:
-            raise WrongAnswer(f"number {number} was issued twice")
+            raise WrongResponse(f"number {number} was issued twice")
         self._seen.add(number)
 
     def clear(self) -> None:
@@ -183,12 +199,12 @@ class Numbers:
 
 
 def cpu_s(processes: Iterable[Process]) -> float:
-    """Processor seconds of these processes and of all their descendants, also of those that have ended."""
+    """Return the CPU seconds of these processes and of all their descendants, including those that have ended."""
     return process_trees.cpu_s(_pids(processes))
 
 
 def memory_bytes(processes: Iterable[Process]) -> int:
-    """Memory of these processes and their descendants. Shared pages count once, and mapped files don't count."""
+    """Return the memory of these processes and their descendants. Shared pages count once, and mapped files don't."""
     return process_trees.memory_bytes(_pids(processes))
 
 

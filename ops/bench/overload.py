@@ -24,7 +24,7 @@ from ops.bench import baseline, etcd, load, registry
 from ops.bench.load import System, Work
 from ops.bench.overload_figures import RELEASED_CLIENT, BusyFailover, Curve, Level
 from ops.bench.targets import Figures
-from ops.measure.connections import WrongAnswer
+from ops.measure.connections import WrongResponse
 from ops.measure.latencies import quantiles_ms
 from ops.soak import peers, releases
 
@@ -70,7 +70,7 @@ class _BareFlood(Flood):
                 try:
                     await self._system.requests[self._work](connection)
                     error = None if time.monotonic() - began <= _DEADLINE_S else "overloaded"
-                except WrongAnswer as refusal:
+                except WrongResponse as refusal:
                     self.refusal = str(refusal)
                     error = "overloaded"
                 self.calls.append(Call(began, time.monotonic(), error, 0, client))
@@ -98,7 +98,7 @@ async def measure(
 async def _measure_ours(figures: Figures, key: str, name: str, python: Path, period_s: float) -> None:
     async with _flooded(key, python) as (cluster, flood):
         term = await asyncio.to_thread(registry.term, cluster)
-        figures.overload.append(await _curve(flood, _LOADS[key], name, period_s))
+        figures.overload.append(await _measure_curve(flood, _LOADS[key], name, period_s))
         if elections := await asyncio.to_thread(registry.term, cluster) - term:
             figures.problems.append(f"{name}, {_LOADS[key].name}: the overload caused {elections} elections")
     _check_order(figures, name, flood.calls)
@@ -109,7 +109,7 @@ async def _measure_etcd(figures: Figures, work: Work, period_s: float) -> None:
         figures.versions[system.name] = system.version
         flood = _BareFlood(system, work)
         try:
-            figures.overload.append(await _curve(flood, work, system.name, period_s))
+            figures.overload.append(await _measure_curve(flood, work, system.name, period_s))
             print(f"  {work.name}, {system.name}: last refusal: {flood.refusal}", flush=True)
         finally:
             await flood.resize(0)
@@ -126,24 +126,24 @@ async def _flooded(key: str, python: Path, pause_s: float = 0.0) -> AsyncIterato
             yield cluster, flood
 
 
-async def _curve(flood: Flood, work: Work, system: str, period_s: float) -> Curve:
+async def _measure_curve(flood: Flood, work: Work, system: str, period_s: float) -> Curve:
     """Add clients step by step, and then let the load fall to the best step before the last."""
     await flood.grow(_CLIENTS[0])
     await asyncio.sleep(_WARM_UP_PERIODS * period_s)
     levels = []
     for clients in _CLIENTS:
-        levels.append(await _level(flood, work, clients, period_s))
+        levels.append(await _measure_level(flood, work, clients, period_s))
         print(f"  {work.name}, {system}: {levels[-1]}", flush=True)
     fell_at = time.monotonic()
     await flood.resize(max(levels[:-1], key=lambda level: level.per_s).clients)
     await asyncio.sleep(period_s)
-    after = await _level(flood, work, flood.clients, period_s)
+    after = await _measure_level(flood, work, flood.clients, period_s)
     print(f"  {work.name}, {system}: after the fall, {after}", flush=True)
     recovery_s = _recovery_s(flood.calls, fell_at, after.per_s / work.operations, window_s=1.0)
     return Curve(work.name, system, levels, after, recovery_s)
 
 
-async def _level(flood: Flood, work: Work, clients: int, period_s: float) -> Level:
+async def _measure_level(flood: Flood, work: Work, clients: int, period_s: float) -> Level:
     """Grow the flood to `clients`, and measure it once they have connected."""
     arrived_at = time.monotonic()
     await flood.grow(clients)

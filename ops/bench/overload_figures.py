@@ -11,8 +11,12 @@ RELEASED_CLIENT = "last release's client"
 """The name of the curves in which clients of the last release call this release's registry."""
 
 _COLOURS = ("#0b62a4", "#e8a33d", "#8a8a8a")
-_PANEL_WIDTH_PX, _PANEL_HEIGHT_PX = 380, 230
-_LEFT_PX, _RIGHT_PX, _TOP_PX, _BOTTOM_PX = 62, 24, 34, 42
+_PANEL_WIDTH_PX = 380
+_PANEL_HEIGHT_PX = 230
+_LEFT_PX = 62
+_RIGHT_PX = 24
+_TOP_PX = 34
+_BOTTOM_PX = 42
 _LEGEND_PX = 26
 _GRID_STEPS = 4
 

@@ -53,12 +53,12 @@ Running = Callable[[], AbstractAsyncContextManager[System[Any]]]
 
 _PROFILES = RUN_DIR / "bench" / "calls"
 _OVERLOAD_PLOT = RUN_DIR / "bench" / "overload.svg"
-# The part `overload` measures each load for so many turns: in a full run, for a client's whole cycle of wait and pause.
+# The part `overload` measures each load for this many turns: in a full run, a client's whole cycle of wait and pause.
 _OVERLOAD_TURNS = 8
 _WRITERS = 16
-# The part `slow-disk` lasts as long as so many turns: in a full run, for twenty commits.
+# The part `slow-disk` lasts as long as this many turns: in a full run, for twenty commits.
 _SLOW_DISK_TURNS = 6
-# The part `wear` loads each system for so many turns: in a full run, for six commits of a zone that only follows.
+# The part `wear` loads each system for this many turns: in a full run, for six commits of a zone that only follows.
 _WEAR_TURNS = 20
 # The part `shortcuts` looks for differences of 10 %, so it takes more turns than the others.
 _SHORTCUT_TURNS_FACTOR = 3
@@ -92,7 +92,7 @@ class Plan:
     baseline: str = targets.BASELINE_COMMIT
 
     def to_baseline(self, ratio_min: float | None) -> dict[str, float | None]:
-        """The target against the earlier release. `ratio_min` is that for the default one."""
+        """Return the least ratio to the earlier release: `ratio_min` for the default release, and 1 for any other."""
         return {BASELINE: ratio_min if self.baseline == targets.BASELINE_COMMIT else 1}
 
 
@@ -113,6 +113,7 @@ QUICK = Plan(
 
 
 async def registry_and_etcd(plan: Plan, figures: Figures) -> None:
+    """Compare the registry with the earlier release, etcd and the bare server."""
     async with peers.running() as cluster:
         ours = await registry.system(cluster)
         term = await asyncio.to_thread(registry.term, cluster)
@@ -122,7 +123,7 @@ async def registry_and_etcd(plan: Plan, figures: Figures) -> None:
             empty_server.NAME: partial(empty_server.running, load.READ, has_tls=True),
         }
         await _compare(plan, figures, ours, others, targets.REGISTRY)
-        await _steady(plan, figures, ours)
+        await _run_steady_load(plan, figures, ours)
         figures.elections += await asyncio.to_thread(registry.term, cluster) - term
 
 
@@ -152,6 +153,7 @@ async def disk_wear(plan: Plan, figures: Figures) -> None:
 
 
 async def gateway_and_glance(plan: Plan, figures: Figures) -> None:
+    """Compare a gateway with the earlier release, Glance and the bare server."""
     async with peers.running(gateways={GATEWAY: ZONE}) as cluster:
         ours = await images_api.gateway(cluster)
         term = await asyncio.to_thread(registry.term, cluster)
@@ -165,11 +167,16 @@ async def gateway_and_glance(plan: Plan, figures: Figures) -> None:
         await _compare(plan, figures, ours, others, targets.GATEWAY)
         figures.elections += await asyncio.to_thread(registry.term, cluster) - term
     what = f"CPU time of a GET ÷ {empty_server.NAME}"
-    ratios = [one.ratio(empty_server.NAME, "cpu_us") for one in figures.comparisons if one.work == load.GET]
+    ratios = [
+        comparison.ratio(empty_server.NAME, "cpu_us")
+        for comparison in figures.comparisons
+        if comparison.work == load.GET
+    ]
     figures.targets += [Target(what, ratio, targets.GET_CPU_TO_EMPTY_MAX, False) for ratio in ratios]
 
 
 async def python_calls(plan: Plan, figures: Figures) -> None:
+    """Count the Python calls for each kind of request, in this checkout and in the last release."""
     with tempfile.TemporaryDirectory(prefix="bench-") as base:
         clusters = {"ours": Cluster(Path(base, "ours"), gateways={GATEWAY: ZONE})}
         if plan.compares:
@@ -213,6 +220,7 @@ async def _compare(
     others: Mapping[str, Running],
     ratios: Mapping[tuple[Work, int], float | None],
 ) -> None:
+    """Start the other systems, and measure each work of `ratios` on all systems that support it."""
     async with contextlib.AsyncExitStack() as stack:
         systems = [ours]
         for name, running in others.items() if plan.compares else ():
@@ -223,19 +231,19 @@ async def _compare(
             if plan.works and work.key not in plan.works:
                 continue
             turn = wrk.turn if work in ours.reads and wrk.NAME not in figures.missing else load.turn
-            able = {
-                one.name: partial(turn, one, work, clients, plan.turn_s)
-                for one in systems
-                if work in {*one.requests, *one.shared}
+            turns = {
+                system.name: partial(turn, system, work, clients, plan.turn_s)
+                for system in systems
+                if work in {*system.requests, *system.shared}
             }
-            held = dict.fromkeys(name for name in others if name in able) | plan.to_baseline(ratio_min)
-            if etcd.NAME in able:
-                held[etcd.NAME] = targets.TO_ETCD[work, clients]
-            await _in_turns(plan, figures, Comparison(work, clients, {}, held), able)
+            ratios_min = dict.fromkeys(name for name in others if name in turns) | plan.to_baseline(ratio_min)
+            if etcd.NAME in turns:
+                ratios_min[etcd.NAME] = targets.TO_ETCD[work, clients]
+            await _measure_in_turns(plan, figures, Comparison(work, clients, {}, ratios_min), turns)
             figures.load_s += plan.turns * plan.turn_s
 
 
-async def _in_turns(
+async def _measure_in_turns(
     plan: Plan, figures: Figures, comparison: Comparison, turns: Mapping[str, Callable[[], Awaitable[Turn]]]
 ) -> None:
     """Measure the systems alternately, so that a slow moment of the machine hits all."""
@@ -247,8 +255,10 @@ async def _in_turns(
     print(f"  {comparison.title}: {rates}", flush=True)
 
 
-async def _steady(plan: Plan, figures: Figures, ours: System[Any]) -> None:
-    works, left_s = itertools.cycle(_STEADY), plan.steady_s
+async def _run_steady_load(plan: Plan, figures: Figures, ours: System[Any]) -> None:
+    """Keep the registry under load for `plan.steady_s`, so that elections can be counted."""
+    works = itertools.cycle(_STEADY)
+    left_s = plan.steady_s
     while left_s > 0:
         seconds = min(left_s, _STEADY_TURN_S)
         turn = await load.turn(ours, *next(works), seconds)
@@ -265,17 +275,20 @@ async def drain_after_outage(plan: Plan, figures: Figures) -> None:
             with figures.unless_missing(BASELINE):
                 clusters[BASELINE] = await stack.enter_async_context(baseline.cluster(plan.baseline, has_gateway=True))
         turns = {
-            name: partial(drain.turn, cluster, await images_api.gateway(cluster), plan.pending_writes)
+            name: partial(drain.measure_turn, cluster, await images_api.gateway(cluster), plan.pending_writes)
             for name, cluster in clusters.items()
         }
-        await _in_turns(plan, figures, Comparison(load.DRAIN, 1, {}, plan.to_baseline(targets.DRAIN_RATIO_MIN)), turns)
+        await _measure_in_turns(
+            plan, figures, Comparison(load.DRAIN, 1, {}, plan.to_baseline(targets.DRAIN_RATIO_MIN)), turns
+        )
         created = plan.turns * plan.pending_writes
         for name, cluster in clusters.items():
-            if (arrived := await drain.arrived(cluster)) != created:
+            if (arrived := await drain.count_arrived(cluster)) != created:
                 figures.problems.append(f"{name}: after the drain the registry has {arrived} images of {created}")
 
 
 async def state(plan: Plan, figures: Figures) -> None:
+    """Measure the bytes of the replicated state for a live and for a deleted image."""
     live = await asyncio.to_thread(live_image.measure, plan.state_images)
     deleted = await asyncio.to_thread(lambda: list(archive.measure(plan.state_images))[-1])
     note = f"of {plan.state_images:,} backups"
@@ -286,10 +299,10 @@ async def state(plan: Plan, figures: Figures) -> None:
 
 
 async def distant_peers(plan: Plan, _figures: Figures) -> None:
-    """These figures have no target and no other system, so they are only printed."""
+    """Print latency and throughput with delay between the peers. These figures have no target."""
     distances, create_bytes = await distance.measure(plan.round_trips_ms, plan.turn_s)
-    for one in distances:
-        print(f"  {one.describe()}")
+    for result in distances:
+        print(f"  {result.describe()}")
     print(f"  a create adds {rounded(create_bytes)} bytes to the log", flush=True)
 
 
@@ -314,10 +327,12 @@ async def _longest_get_ms(disk: Disturbances, plan: Plan, figures: Figures) -> t
         disk.set(GATEWAY, sync_delay_ms=targets.SLOW_SYNC_MS)
         async with gateway.clients(load.GET, 1) as readers, gateway.clients(load.POST, _WRITERS) as writers:
             reads, writes = await asyncio.gather(
-                *(load.answers_for(clients, _SLOW_DISK_TURNS * plan.turn_s) for clients in (readers, writers))
+                *(load.send_for(clients, _SLOW_DISK_TURNS * plan.turn_s) for clients in (readers, writers))
             )
         disk.set(GATEWAY)
-    figures.problems += [f"beside slow syncs: {answers.failures[0]}" for answers in (reads, writes) if answers.errors]
+    figures.problems += [
+        f"beside slow syncs: {responses.failures[0]}" for responses in (reads, writes) if responses.errors
+    ]
     if 1000 * min(writes.took) < targets.SLOW_SYNC_MS:
         figures.problems.append("a create was acknowledged in less time than a sync takes")
     note = f"{len(reads.took):,} GETs; a create took {1000 * statistics.median(writes.took):.0f} ms"
@@ -325,6 +340,7 @@ async def _longest_get_ms(disk: Disturbances, plan: Plan, figures: Figures) -> t
 
 
 async def backups(plan: Plan, figures: Figures) -> None:
+    """Measure the leader's CPU use while many simulated zones take backups."""
     outcome = await many_zones.run(plan.zones, plan.backups_s, plan.backups_s)
     # A leader that got less than the whole load would look too good.
     figures.problems += outcome.problems + [
@@ -340,6 +356,7 @@ async def backups(plan: Plan, figures: Figures) -> None:
 
 
 async def failover(plan: Plan, figures: Figures) -> None:
+    """Measure the pause of writes after the leader is killed."""
     outcome = await kills.run(plan.kills)
     figures.problems += outcome.problems
     pauses = outcome.figures["pauses"]

@@ -23,14 +23,14 @@ _SHOWN_CHARACTERS_MAX = 600
 
 
 def installed(name: str, package: str) -> str:
-    """The program of the system, or of `make deps`."""
+    """Return the path of a program from the system or from `make deps`. Raises Missing."""
     if (found := shutil.which(name, path=search_path())) is None:
         raise Missing(f"{name} is not installed: install the package {package}, or run `make deps`")
     return found
 
 
 def find(program: str, package: str, elsewhere: Iterable[Path] = ()) -> Path:
-    """The program from PATH, from `elsewhere`, or from conda-forge's package, which is installed into .run/PACKAGE."""
+    """Return the path of a program in PATH or `elsewhere`, or else install its conda-forge package in .run/PACKAGE."""
     prefix = RUN_DIR / package
     places = [os.environ.get("PATH", os.defpath), *map(str, elsewhere), str(prefix / "bin")]
     if found := shutil.which(program, path=os.pathsep.join(places)):
@@ -44,7 +44,8 @@ def find(program: str, package: str, elsewhere: Iterable[Path] = ()) -> Path:
 
 def run(command: Sequence[str | Path], cwd: str = "/", env: Mapping[str, str] | None = None) -> str:
     """Run a command to its end and return its output."""
-    shown, env = " ".join(map(str, command)), env or environment.for_pip(os.environ)
+    shown = " ".join(map(str, command))
+    env = env or environment.for_pip(os.environ)
     try:
         done = subprocess.run(
             command, cwd=cwd, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,

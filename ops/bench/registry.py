@@ -14,7 +14,7 @@ from chaos.checkout import commit
 from chaos.cluster.cluster import Cluster
 from ops.bench import load
 from ops.bench.load import BATCH, BLANK_UUID, STORED, Numbers, System, new_uuid
-from ops.measure.connections import Http, WrongAnswer, connect, expect, http_request
+from ops.measure.connections import Http, WrongResponse, connect, expect, http_request
 from raftreg.protocol import wire
 
 NAME = "raftreg"
@@ -48,11 +48,11 @@ def _request(method: str, path: str, body: Any = None, **headers: str) -> bytes:
     return http_request(method, wire.PREFIX + path, types | headers, b"" if body is None else wire.pack(body))
 
 
-def _decoded(answer: bytes, kind: type[T]) -> T:
+def _decode(response: bytes, kind: type[T]) -> T:
     try:
-        return msgspec.msgpack.decode(answer, type=kind)
+        return msgspec.msgpack.decode(response, type=kind)
     except msgspec.DecodeError as error:
-        raise WrongAnswer(f"{error}: {answer[:300]!r}") from None
+        raise WrongResponse(f"{error}: {response[:300]!r}") from None
 
 
 _CREATE = _request("POST", "/images", IMAGE)
@@ -64,7 +64,9 @@ _READ = _request("GET", f"/images/{BLANK_UUID}")
 
 class _Requests:
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._context, self._numbers = cluster, cluster.client_context(), Numbers()
+        self._cluster = cluster
+        self._context = cluster.client_context()
+        self._numbers = Numbers()
         self.stored = [new_uuid() for _ in range(STORED)]
         self._to_read = itertools.cycle(self.stored)
 
@@ -74,21 +76,21 @@ class _Requests:
         return await connect(Http, self._cluster.wiring.listen(f"api-{leader}"), self._context, count)
 
     async def create(self, connection: Http, uuid: bytes | None = None) -> None:
-        answer = await connection.ask(_CREATE.replace(_BLANK, uuid or new_uuid()))
-        self._numbers.add(_decoded(answer, _Created).number)
+        response = await connection.request(_CREATE.replace(_BLANK, uuid or new_uuid()))
+        self._numbers.add(_decode(response, _Created).number)
 
     async def create_batch(self, connection: Http) -> None:
-        answer = await connection.ask(b"".join([part + new_uuid() for part in _BATCH[:-1]]) + _BATCH[-1])
-        results = _decoded(answer, _Results).results
-        expect(len(results) == BATCH, "a result for each image", answer)
+        response = await connection.request(b"".join([part + new_uuid() for part in _BATCH[:-1]]) + _BATCH[-1])
+        results = _decode(response, _Results).results
+        expect(len(results) == BATCH, "a result for each image", response)
         for result in results:
             self._numbers.add(result.ok.number)
 
     async def allocate(self, connection: Http) -> None:
-        self._numbers.add(_decoded(await connection.ask(_ID), _Ids).first)
+        self._numbers.add(_decode(await connection.request(_ID), _Ids).first)
 
     async def allocate_with_key(self, connection: Http) -> None:
-        self._numbers.add(_decoded(await connection.ask(_KEYED_ID.replace(_BLANK, new_uuid())), _Ids).first)
+        self._numbers.add(_decode(await connection.request(_KEYED_ID.replace(_BLANK, new_uuid())), _Ids).first)
 
     @contextlib.asynccontextmanager
     async def sharing(self) -> AsyncIterator[load.Client]:
@@ -102,12 +104,12 @@ class _Requests:
 
     async def read(self, connection: Http) -> None:
         uuid = next(self._to_read)
-        answer = await connection.ask(_READ.replace(_BLANK, uuid))
-        expect(uuid in answer, "the image", answer)
+        response = await connection.request(_READ.replace(_BLANK, uuid))
+        expect(uuid in response, "the image", response)
 
 
 async def system(cluster: Cluster) -> System[Http]:
-    """The registry of a running cluster, with the images that are read."""
+    """Create the images that reads use, and return the cluster's registry as a System."""
     requests = _Requests(cluster)
     (connection,) = await requests.connect(1)
     for uuid in requests.stored:
@@ -123,6 +125,6 @@ async def system(cluster: Cluster) -> System[Http]:
 
 
 def term(cluster: Cluster) -> int:
-    """The highest term of the peers. Every election raises it."""
+    """Return the highest term of the peers. Every election raises it."""
     cluster.wait_leader()
     return max(int(status["term"]) for peer in cluster.peers if (status := cluster.query_peer(peer)))

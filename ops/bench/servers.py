@@ -1,4 +1,4 @@
-"""The report by server with many servers and with few, and the bytes that a server adds to the replicated state.
+"""The time of the report by server with many servers and with few, and the bytes that a server adds to the state.
 
 The servers are in five zones, and their backups from the hours of one week; one in 11 has no copy yet. Both states are
 read in turns, and the median counts. Bytes are those of the LMDB pages that deleting the servers' rows frees.
@@ -22,10 +22,16 @@ from raftreg.state.encoding import tables
 from raftreg.state.encoding.tables import View
 from raftreg.state.servers.report import Report, Selection
 
-FEW, RATIO_MAX, BYTES_MAX = 10_000, 1.5, 300
+FEW = 10_000
+RATIO_MAX = 1.5
+BYTES_MAX = 300
 # A drill that has passed has 31 bytes, and pages that have just been split are half empty.
 DRILL_BYTES_MAX = 100
-_NOW_US, _DAY_US, _ENTRY, _PAGE, _TURNS = 1_800_000_000_000_000, 86_400_000_000, 500, 100, 101
+_NOW_US = 1_800_000_000_000_000
+_DAY_US = 86_400_000_000
+_ENTRY = 500
+_PAGE = 100
+_TURNS = 101
 _FINDING = {"name": "web-frontend-01", "result": "backed_up", "reason": "", "lacks": [], "time": _NOW_US}
 _SELECTIONS = {
     "all servers": Selection(), "one zone": Selection(zones=["zone1"]), "one state": Selection(states=["safe"]),
@@ -56,7 +62,7 @@ def _report_all(registry: Registry, servers: int) -> None:
                 {"server": create["properties"]["instance_uuid"], "project": create["attributes"]["owner"], **_FINDING}
                 for create in creates
             ]
-            registry.do("", {"op": "report_servers", "zone": f"zone{zone}", "findings": findings})
+            registry.apply("", {"op": "report_servers", "zone": f"zone{zone}", "findings": findings})
 
 
 def _bytes_after_rotation(servers: int, days: int) -> float:
@@ -64,32 +70,33 @@ def _bytes_after_rotation(servers: int, days: int) -> float:
         _report_all(registry, servers)
         for day in range(days - DAYS):
             old = (backup(server, day, "", 0)[0]["uuid"] for server in range(servers))
-            numbers = [registry.do("", {"op": "delete_image", "image": {"uuid": uuid}})["number"] for uuid in old]
+            numbers = [registry.apply("", {"op": "delete_image", "image": {"uuid": uuid}})["number"] for uuid in old]
             for zone in range(ZONES):
-                registry.do("", {"op": "confirm_deletions", "zone": f"zone{zone}", "numbers": numbers})
+                registry.apply("", {"op": "confirm_deletions", "zone": f"zone{zone}", "numbers": numbers})
         return registry.bytes_by_table()["servers"] / servers
 
 
 @contextmanager
 def loaded(servers: int, days: int = 1) -> Iterator[Registry]:
-    """A state with so many servers, each with a backup for each of the days."""
+    """Yield a state with `servers` servers, each with one backup for each of `days` days."""
     with (
         tempfile.TemporaryDirectory(prefix="bench-") as directory,
         lmdb.open(directory, map_size=1 << 36, sync=False, meminit=False) as env,
     ):
-        registry, dice = Registry(env), random.Random(1)
+        registry = Registry(env)
+        chance = random.Random(1)
         for level in range(2, tables.FEATURE_LEVEL + 1):
-            registry.repeat("", {"op": "raise_level", "level": level})
+            registry.apply_until_done("", {"op": "raise_level", "level": level})
         for zone in (f"zone{number}" for number in range(ZONES)):
             joining = {"op": "register_gateway", "zone": zone, "gateway": zone, "endpoint": f"https://{zone}"}
-            registry.do("", joining, {"op": "set_zone_lease", "zone": zone, "live": True})
-        registry.do("", {"op": "set_rule", "name": "backups", "rule": {"copies": 2}}, {"op": "apply_rules"})
-        registry.do("", {"op": "allocate_ids", "count": 65_536})  # lower numbers would take fewer bytes
-        order = [(server, _NOW_US - dice.randrange(7 * _DAY_US)) for server in dice.sample(range(servers), servers)]
+            registry.apply("", joining, {"op": "set_zone_lease", "zone": zone, "live": True})
+        registry.apply("", {"op": "set_rule", "name": "backups", "rule": {"copies": 2}}, {"op": "apply_rules"})
+        registry.apply("", {"op": "allocate_ids", "count": 65_536})  # lower numbers would take fewer bytes
+        order = [(server, _NOW_US - chance.randrange(7 * _DAY_US)) for server in chance.sample(range(servers), servers)]
         for day in range(days):
             for start in range(0, servers, _ENTRY):
-                some = order[start : start + _ENTRY]
-                registry.do("", *(_backup(one, day, last - (days - 1 - day) * _DAY_US) for one, last in some))
+                batch = order[start : start + _ENTRY]
+                registry.apply("", *(_backup(server, day, last - (days - 1 - day) * _DAY_US) for server, last in batch))
         yield registry
 
 
@@ -105,14 +112,15 @@ def _read_s(registry: Registry, selection: Selection) -> float:
 def bytes_of_server(servers: int, days: int, *, drilled: bool = False) -> float:
     with loaded(servers, days) as registry:
         for start in range(0, servers if drilled else 0, _ENTRY):
-            registry.do("", *(_drill(one, days - 1) for one in range(servers)[start : start + _ENTRY]))
+            registry.apply("", *(_drill(server, days - 1) for server in range(servers)[start : start + _ENTRY]))
         return registry.bytes_by_table()["servers"] / servers
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m ops.bench.servers", description=__doc__)
     parser.add_argument("--servers", type=int, default=1_000_000, help="default: %(default)s")
-    servers, ratios = max(parser.parse_args().servers, FEW), []
+    servers = max(parser.parse_args().servers, FEW)
+    ratios = []
     print(f"| first page and sums, in ms | {FEW:,} servers | {servers:,} | ratio |\n| --- | ---: | ---: | ---: |")
     with loaded(FEW) as few, loaded(servers) as many:
         sizes = many.bytes_by_table()["servers"] / servers, bytes_of_server(FEW, DAYS)

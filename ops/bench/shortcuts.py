@@ -10,7 +10,7 @@ from dataclasses import replace
 from ops.bench import images_api, load, wrk
 from ops.bench.images_api import GATEWAY, ZONE
 from ops.bench.load import System
-from ops.measure.connections import Http, WrongAnswer
+from ops.measure.connections import Http, WrongResponse
 from ops.soak import peers
 
 # Each shortcut is off if its function does nothing.
@@ -39,7 +39,7 @@ async def _run_gateway(disabled: str) -> AsyncIterator[System[Http]]:
 async def measure(turns: int, turn_s: float) -> dict[str, float]:
     """Return for each shortcut the CPU time of a GET without it, divided by that of an unchanged gateway.
 
-    Each figure is the median of the turns' ratios. Raises Missing without wrk, and WrongAnswer.
+    Each figure is the median of the turns' ratios. Raises Missing without wrk, and WrongResponse.
     """
     cpu_us = defaultdict(list)
     async with contextlib.AsyncExitStack() as stack:
@@ -51,7 +51,7 @@ async def measure(turns: int, turn_s: float) -> dict[str, float]:
             for name, gateway in gateways:
                 turn = await wrk.turn(gateway, load.GET, _CLIENTS, turn_s)
                 if turn.errors:
-                    raise WrongAnswer(f"{name}: {turn.first_error}")
+                    raise WrongResponse(f"{name}: {turn.first_error}")
                 cpu_us[name].append(turn.cpu_us)
             gateways.reverse()
     return {

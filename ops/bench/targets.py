@@ -1,4 +1,4 @@
-"""The figures of a run, the targets that they are held against, and the verdict."""
+"""The figures of a run, their targets, and the verdict."""
 
 from __future__ import annotations
 
@@ -30,8 +30,9 @@ from ops.bench.load import (
 )
 from ops.bench.overload_figures import BusyFailover, Curve
 
-# By default that is the second release 0.1.0. Against any other commit, each target is to be no slower.
-BASELINE, BASELINE_COMMIT = "earlier release", "922449c"
+BASELINE = "earlier release"
+# The default baseline is the second release 0.1.0. Against any other commit, each target is to be no slower.
+BASELINE_COMMIT = "922449c"
 # (work, clients) -> the least ratio of our operations per second to those of that release; None without a target.
 REGISTRY: dict[tuple[Work, int], float | None] = {
     (READ, 1): None, (READ, 64): 1.5, (ID, 64): 1.5, (KEYED_ID, 64): 1.5, (CREATE, 1): None, (CREATE, 64): 1.5,
@@ -50,11 +51,13 @@ GATEWAY: dict[tuple[Work, int], float | None] = {
     (GET, 16): 2, (GET_UNCACHED, 16): None, (LIST, 16): 3, (LIST_UNCACHED, 16): None, (POST, 16): 1.8,
 }  # fmt: skip
 LAST_RELEASE = "last release"
-CREATE_CALLS, CREATE_CALLS_MAX = "Python calls for a create at the leader", 1300
+CREATE_CALLS = "Python calls for a create at the leader"
+CREATE_CALLS_MAX = 1300
 DRAIN_RATIO_MIN = 2.5
 DELETED_BYTES_MAX = 64
 GET_CPU_TO_EMPTY_MAX = 1.8
-UPLOAD_TO_SHA512_MIN, UPLOAD_TO_GLANCE_MIN = 0.6, 4.0
+UPLOAD_TO_SHA512_MIN = 0.6
+UPLOAD_TO_GLANCE_MIN = 4.0
 SLOW_SYNC_MS = 400
 # A GET that waited for such a sync would take at least twice as long.
 GET_BESIDE_SLOW_SYNC_MS_MAX = 200.0
@@ -71,7 +74,7 @@ WAN_PREFETCH_TO_BASELINE_MIN = 0.8
 
 
 def rounded(value: float) -> str:
-    """Three significant digits, and all digits before the point."""
+    """Format a number with three significant digits, but with all digits before the point."""
     return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"
 
 
@@ -80,7 +83,7 @@ def _or_never(seconds: float | None) -> float:
 
 
 def median(turns: Sequence[Turn]) -> Turn:
-    """The median of each figure, and all errors."""
+    """Return a turn with the median of each figure, and the errors of all turns."""
     names = ("per_s", "p50_ms", "p99_ms", "cpu_us", "memory_mib", "load_cores")
     figures = {name: statistics.median(getattr(turn, name) for turn in turns) for name in names}
     first_error = next((turn.first_error for turn in turns if turn.errors), "")
@@ -89,8 +92,11 @@ def median(turns: Sequence[Turn]) -> Turn:
 
 @dataclass(frozen=True)
 class Comparison:
-    """The turns of one work by system. Ours is the first. `others` has the least ratio to each system that we are held
-    against, or None without a target; such a system may be missing."""
+    """The turns of one work by system, with ours first.
+
+    `others` has the least ratio of our throughput to each other system's, or None without a target. Such a system may
+    be missing from `turns`.
+    """
 
     work: Work
     clients: int
@@ -108,7 +114,7 @@ class Comparison:
         return {system: median(turns) for system, turns in self.turns.items()}
 
     def ratio(self, other: str, figure: str = "per_s") -> float | None:
-        """Our median of this figure of `Turn` divided by theirs; None without theirs."""
+        """Return our median of a field of `Turn` divided by that of `other`, or None if `other` has none."""
         found = {system: float(getattr(turn, figure)) for system, turn in self.medians.items()}
         return next(iter(found.values())) / found[other] if found.get(other) else None
 
@@ -144,7 +150,10 @@ class Target:
 
 @dataclass(frozen=True)
 class Cost:
-    """A row in the table of backups. `ours` and `compared` are texts with units. A `limit` makes the ratio a target."""
+    """A row in the table of backups.
+
+    `ours` and `compared` are strings with units. A `limit` makes the ratio a target.
+    """
 
     what: str
     ours: str
@@ -226,14 +235,17 @@ class FaultPauses:
 
     @property
     def target(self) -> Target:
-        """Our median is no longer than etcd's."""
+        """The target that our median pause is no longer than etcd's."""
         ratio = median_high(self.ours).seconds / median_high(self.etcd).seconds if self.etcd else None
         return Target(f"{self.fault}: pause ÷ etcd", ratio, 1, False)
 
 
 @dataclass
 class Figures:
-    """What a run has found. `versions` and `missing` are by system; the latter has the reasons."""
+    """The results of a run.
+
+    `versions` is by system, and `missing` has the reason for each system that could not run.
+    """
 
     versions: dict[str, str] = field(default_factory=dict)
     missing: dict[str, str] = field(default_factory=dict)
@@ -268,15 +280,20 @@ class Figures:
         self.targets += comparison.targets
 
     def add_costs(self, *costs: Cost) -> None:
-        """Record them, and print them at once."""
+        """Record costs, and print them at once."""
         self.costs += costs
-        for one in costs:
-            print(f"    {one.what}: {'; '.join(filter(None, (one.ours, one.compared)))}", flush=True)
+        for cost in costs:
+            print(f"    {cost.what}: {'; '.join(filter(None, (cost.ours, cost.compared)))}", flush=True)
 
     @property
     def all_targets(self) -> list[Target]:
-        """With those of the costs, and that for elections: one misses it, but only an hour without any reaches it."""
-        costs = [Target(one.what, one.ratio, one.limit, one.is_minimum) for one in self.costs if one.limit is not None]
+        """The targets of all parts.
+
+        One election misses the target for elections; only an hour without any reaches it.
+        """
+        costs = [
+            Target(cost.what, cost.ratio, cost.limit, cost.is_minimum) for cost in self.costs if cost.limit is not None
+        ]
         wan = [target for transfer in self.wan for target in transfer.targets]
         pauses = [fault.target for fault in self.pauses]
         measured = [*self.targets, *costs, *wan, *pauses, *self._overload_targets()]
@@ -288,7 +305,7 @@ class Figures:
         return [*measured, elections]
 
     def _overload_targets(self) -> Iterator[Target]:
-        """The first curve of each work is ours. Throughput that never recovers misses its target."""
+        """Yield the targets for our curves, which come first. Throughput that never recovers misses its target."""
         for curve in self.overload:
             if curve.system == self.overload[0].system:
                 what = f"{curve.work} under overload"
@@ -299,12 +316,15 @@ class Figures:
             yield Target(what, _or_never(failover.recovery_s), BUSY_FAILOVER_S_MAX, False)
 
     def verdict(self) -> str:
-        """One line. It ends with PASS only if there was no error, and every target was measured and reached."""
+        """Return a one-line summary. It ends with PASS only without errors, and if every target was measured and
+        reached.
+        """
         targets = self.all_targets
-        reached, unknown = sum(t.is_reached for t in targets), sum(t.figure is None for t in targets)
+        reached = sum(target.is_reached for target in targets)
+        unknown = sum(target.figure is None for target in targets)
         parts = [f"{reached} of {len(targets)} targets reached, {len(targets) - reached - unknown} missed"]
         parts += [f"{unknown} not measured"] if unknown else []
         parts += [f"{system} missing" for system in self.missing]
-        word = "MISSED" if reached + unknown < len(targets) else "INCOMPLETE" if unknown or self.missing else "PASS"
-        parts += [f"{len(self.problems)} measurements with errors: FAIL" if self.problems else f"no errors: {word}"]
+        result = "MISSED" if reached + unknown < len(targets) else "INCOMPLETE" if unknown or self.missing else "PASS"
+        parts += [f"{len(self.problems)} measurements with errors: FAIL" if self.problems else f"no errors: {result}"]
         return f"bench: {', '.join(parts)}"

@@ -77,17 +77,17 @@ async def measure(figures: Figures, size: Size, works: Sequence[str]) -> None:
     with namespaces.private_network():
         if "drain" in works:
             for link in size.links:
-                await _drain(figures, link, size.backups)
+                await _measure_drain(figures, link, size.backups)
         if "copy" in works:
-            await _copies(figures, size)
+            await _measure_copies(figures, size)
         if "prefetch" in works:
             for link in size.links:
-                await _prefetch(figures, link, size.prefetch_s)
+                await _measure_prefetch(figures, link, size.prefetch_s)
 
 
 @contextlib.asynccontextmanager
 async def _cluster(name: str, links: Sequence[str]) -> AsyncIterator[Cluster]:
-    """A running registry. The gateways of the hub and of a zone on each link are configured, but not started."""
+    """Run a registry. The gateways of the hub and of a zone on each link are configured, but not started."""
     async with peers.running(
         gateways={zone: zone for zone in (_HUB, *links)},
         gateways_run=False,
@@ -107,7 +107,7 @@ def _record(figures: Figures, transfer: WanTransfer, zone: RemoteZone) -> None:
 
 
 def _catch_up(figures: Figures, zone: RemoteZone, work: str, direction: Direction, size_bytes: int) -> bool:
-    """Measure the baseline, and then the zone that is partitioned or not started. Return whether it has caught up."""
+    """Time plain TCP, and then the catch-up of a zone that is partitioned or stopped. Return whether it finished."""
     baseline_s = _baseline_s(zone, direction, size_bytes)
     before = zone.link.sent_bytes()
     if zone.link.is_up:
@@ -122,12 +122,14 @@ def _catch_up(figures: Figures, zone: RemoteZone, work: str, direction: Directio
 
 
 def _baseline_s(zone: RemoteZone, direction: Direction, size_bytes: int) -> float:
-    """The time of plain TCP on a second link with the zone's profile, which no traffic of the zone can slow down."""
+    """Return the time of plain TCP on a second link with the zone's profile, which no traffic of the zone can slow
+    down.
+    """
     with contextlib.closing(WanLink(zone.link.profile)) as link:
         return transfer_s(link, direction, size_bytes)
 
 
-async def _drain(figures: Figures, link: str, count: int) -> None:
+async def _measure_drain(figures: Figures, link: str, count: int) -> None:
     backups = nova_backups.generate(count, random.Random(_SEED))
     async with _cluster(f"drain-{link}", [link]) as cluster:
         zone = RemoteZone(cluster, link)
@@ -148,7 +150,7 @@ async def _drain(figures: Figures, link: str, count: int) -> None:
 
 
 def _pending_bytes(zone: RemoteZone) -> int:
-    """The msgpack of all pending writes, in the shortest form in which a gateway sends them."""
+    """Return the size of all pending writes in msgpack, in the shortest form in which a gateway sends them."""
     size_bytes = 0
     position = 0
     while True:
@@ -165,7 +167,7 @@ def _pending_bytes(zone: RemoteZone) -> int:
             size_bytes += len(wire.pack(command))
 
 
-async def _copies(figures: Figures, size: Size) -> None:
+async def _measure_copies(figures: Figures, size: Size) -> None:
     backups = nova_backups.generate(size.images, random.Random(_SEED))
     async with _cluster("copy", size.links) as cluster:
         size_bytes = await _register(cluster, backups)
@@ -186,12 +188,12 @@ async def _register(cluster: Cluster, backups: Sequence[NovaBackup]) -> int:
     async with cluster.client(_REQUEST_MAX_S) as registry:
         await registry.register_zone(_HUB)
         for first in range(0, len(backups), images.BATCH):
-            await images.send(registry, [_finished(backup) for backup in backups[first : first + images.BATCH]])
+            await images.send(registry, [_uploaded_image(backup) for backup in backups[first : first + images.BATCH]])
         return sum([len(wire.pack(image)) async for chunk in registry.bootstrap() for image in chunk["images"]])
 
 
-def _finished(backup: NovaBackup) -> dict[str, Any]:
-    """The fields of a create that gives the backup as it is after its upload."""
+def _uploaded_image(backup: NovaBackup) -> dict[str, Any]:
+    """Return the fields that create a backup as it is after its upload."""
     md5 = hashlib.md5(backup.data, usedforsecurity=False).hexdigest()
     key = random.Random(backup.uuid).randbytes(16).hex()
     size = len(backup.data)
@@ -207,7 +209,7 @@ def _finished(backup: NovaBackup) -> dict[str, Any]:
     }
 
 
-async def _prefetch(figures: Figures, link: str, seconds: float) -> None:
+async def _measure_prefetch(figures: Figures, link: str, seconds: float) -> None:
     data = os.urandom(int(PROFILES[link].bytes_per_s("down") * seconds))
     async with (
         _cluster(f"prefetch-{link}", [link]) as cluster,
@@ -250,7 +252,7 @@ def _watch_prefetch(figures: Figures, zone: RemoteZone, size_bytes: int, baselin
 
 
 def _connects_to_hub(zone: RemoteZone) -> bool:
-    """Whether the zone has a TCP connection to the hub's gateway, or has sent the SYN for it."""
+    """Return whether the zone has a TCP connection to the hub's gateway, or has sent the SYN for it."""
     host, port = ports.split(zone.cluster.wiring.listen(f"interzone-{_HUB}"))
     address = int.from_bytes(socket.inet_aton(host), sys.byteorder)
     with zone.link.namespace.entered():

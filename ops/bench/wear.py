@@ -44,17 +44,17 @@ async def measure(figures: Figures, seconds: float, release: str | None, with_et
         if disks.missing:
             figures.missing["a loop device"] = disks.missing
             return
-        ours = await _of_cluster(disks, Cluster(Path(base, "ours"), gateways=_GATEWAYS), seconds)
+        ours = await _measure_cluster(disks, Cluster(Path(base, "ours"), gateways=_GATEWAYS), seconds)
         earlier: dict[str, float] = {}
         if release is not None:
             with figures.unless_missing(BASELINE):
                 installed = await asyncio.to_thread(baseline.install, release)
                 cluster = releases.InstalledCluster(Path(base, "earlier"), installed, has_group=False, zones=_ZONES)
-                earlier = await _of_cluster(disks, cluster, seconds)
+                earlier = await _measure_cluster(disks, cluster, seconds)
         member = None
         if with_etcd:
             with figures.unless_missing(etcd.NAME):
-                member = await _of_etcd(disks, seconds)
+                member = await _measure_etcd(disks, seconds)
 
     def note(disk: str) -> str:
         return f"{BASELINE}: {rounded(earlier[disk])} GB a day" if earlier else ""
@@ -70,7 +70,7 @@ async def measure(figures: Figures, seconds: float, release: str | None, with_et
     print(f"  the zone that makes all backups: {rounded(ours[_BUSY])} GB a day; {note(_BUSY)}", flush=True)
 
 
-async def _of_cluster(disks: SmallDisks, cluster: Cluster, seconds: float) -> dict[str, float]:
+async def _measure_cluster(disks: SmallDisks, cluster: Cluster, seconds: float) -> dict[str, float]:
     """Return the GB a day at the busiest peer and at each zone."""
     async with started(cluster):
         directories = {name: cluster.wiring.peer_dir(name) / "store" for name in cluster.peers}
@@ -86,7 +86,7 @@ async def _of_cluster(disks: SmallDisks, cluster: Cluster, seconds: float) -> di
     }
 
 
-async def _of_etcd(disks: SmallDisks, seconds: float) -> float:
+async def _measure_etcd(disks: SmallDisks, seconds: float) -> float:
     """Return the GB a day at etcd's busiest member. Raises Missing."""
     async with etcd.running() as system:
         directories = {process: process.data_dir for process in system.processes}

@@ -1,6 +1,6 @@
 """Turns of reads with wrk, since a generator in Python is no faster than a server in Python.
 
-wrk has no client certificates, so it can't ask the registry.
+wrk has no client certificates, so it can't send requests to the registry.
 """
 
 from __future__ import annotations
@@ -21,17 +21,20 @@ _SCRIPT = Path(__file__).with_suffix(".lua")
 
 
 def find() -> str:
-    """The program. Raises Missing."""
+    """Return the path of wrk. Raises Missing."""
     if found := shutil.which(NAME):
         return found
     raise Missing("it is not in PATH, so the slower generator in Python sends all requests; `make deps` installs it")
 
 
 async def turn(system: System[C], work: Work, count: int, seconds: float) -> Turn:
-    """As `load.turn`, for whole seconds. The warm-up is by our own clients, which check each answer more closely."""
+    """Measure `count` connections of wrk for `seconds`, rounded up to whole seconds.
+
+    Our own clients do the warm-up, because they check each response more closely.
+    """
     reads = system.reads[work]
     async with system.clients(work, count) as clients:
-        warm_up = await load.answers_for(clients, load.WARM_UP_S)
+        warm_up = await load.send_for(clients, load.WARM_UP_S)
     with tempfile.NamedTemporaryFile(prefix="bench-") as requests:
         requests.writelines(reads.requests)
         requests.flush()
@@ -40,11 +43,13 @@ async def turn(system: System[C], work: Work, count: int, seconds: float) -> Tur
             f"--timeout={load.ANSWER_MAX_S:.0f}", f"--script={_SCRIPT}", f"http://{reads.address}",
             "--", requests.name, reads.mark.decode(), str(reads.marks),
         ]  # fmt: skip
-        servers_s, own_s = load.cpu_s(system.processes), _children_s()
+        servers_s = load.cpu_s(system.processes)
+        own_s = _children_cpu_s()
         output = await asyncio.to_thread(programs.run, command)
-        servers_s, own_s = load.cpu_s(system.processes) - servers_s, _children_s() - own_s
-    answers, took_us, p50_us, p99_us, wrong, lost = map(int, output.splitlines()[-1].split())
-    right = answers - wrong
+        servers_s = load.cpu_s(system.processes) - servers_s
+        own_s = _children_cpu_s() - own_s
+    responses, took_us, p50_us, p99_us, wrong, lost = map(int, output.splitlines()[-1].split())
+    right = responses - wrong
     failures = [f"{wrong} wrong answers and {lost} lost requests"] if wrong or lost else []
     return Turn(
         per_s=1e6 * right / took_us, p50_ms=p50_us / 1000, p99_ms=p99_us / 1000, cpu_us=1e6 * servers_s / max(1, right),
@@ -53,6 +58,6 @@ async def turn(system: System[C], work: Work, count: int, seconds: float) -> Tur
     )  # fmt: skip
 
 
-def _children_s() -> float:
+def _children_cpu_s() -> float:
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
     return used.ru_utime + used.ru_stime

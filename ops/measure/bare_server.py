@@ -1,4 +1,4 @@
-"""An aiohttp server that does nothing: it answers with fixed bytes, drops an upload, and sends DIRECTORY/bare.data.
+"""An aiohttp server that does nothing: it responds with fixed bytes, drops an upload, and sends DIRECTORY/bare.data.
 
 python -m ops.measure.bare_server PORT DIRECTORY        with mutual TLS if there is DIRECTORY/tls
 """
@@ -15,13 +15,13 @@ from chaos.cluster.ports import HOST
 from raftreg.config import TlsFiles
 from raftreg.credentials import certificates
 
-ANSWER = b"x" * 600  # about as long as an image
+RESPONSE = b"x" * 600  # about as long as an image
 FILE = "bare.data"
 
 
 def serve(port: int, directory: Path) -> None:
-    async def answer(_request: web.Request) -> web.Response:
-        return web.Response(body=ANSWER)
+    async def respond(_request: web.Request) -> web.Response:
+        return web.Response(body=RESPONSE)
 
     async def drop(request: web.Request) -> web.Response:
         while await request.content.readany():
@@ -34,7 +34,7 @@ def serve(port: int, directory: Path) -> None:
     files = TlsFiles(*(directory / "tls" / f"{name}.pem" for name in ("ca", "cert", "key")))
     tls = certificates.server_context(files) if files.ca.exists() else None
     app = web.Application()
-    app.add_routes([web.get("/images/{image}", answer), web.put("/", drop), web.get("/", send)])
+    app.add_routes([web.get("/images/{image}", respond), web.put("/", drop), web.get("/", send)])
     web.run_app(app, host=HOST, port=port, ssl_context=tls, access_log=None, loop=uvloop.new_event_loop())
 
 

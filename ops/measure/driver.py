@@ -1,4 +1,4 @@
-"""The load driver. A load says what a request is; `drive` decides when it is sent, and `Answers` records the result."""
+"""The load driver. A load defines its requests, `drive` decides when they are sent, and `Responses` records them."""
 
 from __future__ import annotations
 
@@ -16,16 +16,17 @@ import aiohttp
 
 from chaos.cluster.processes import until
 from chaos.workloads.images_api import ImagesApiError
-from ops.measure.connections import WrongAnswer
+from ops.measure.connections import WrongResponse
 from raftreg.errors import RegistryError
 
 T = TypeVar("T")
 Client = Callable[[T], Awaitable[object]]
 # With more paced requests at once, the client would be measured. Later ones wait, which is not counted.
-UNDER_WAY_MAX = 64
-FAILURES = (WrongAnswer, ImagesApiError, RegistryError, aiohttp.ClientError, OSError)
+IN_FLIGHT_MAX = 64
+FAILURES = (WrongResponse, ImagesApiError, RegistryError, aiohttp.ClientError, OSError)
 _FAILURES_KEPT_MAX = 20
-_PROGRESS_MAX_S, _LOOK_S = 60.0, 0.01
+_PROGRESS_MAX_S = 60.0
+_POLL_S = 0.01
 
 
 async def drive(clients: Sequence[Client[T]], work: Iterable[T], due: Callable[[T], float] | None = None) -> int:
@@ -33,7 +34,8 @@ async def drive(clients: Sequence[Client[T]], work: Iterable[T], due: Callable[[
 
     Returns the number of items. The first error of a client ends all, and is raised.
     """
-    items, count = iter(work), 0
+    items = iter(work)
+    count = 0
 
     async def serve(client: Client[T]) -> None:
         nonlocal count
@@ -50,7 +52,7 @@ async def drive(clients: Sequence[Client[T]], work: Iterable[T], due: Callable[[
 
 @contextlib.asynccontextmanager
 async def meanwhile(*loads: Coroutine[Any, Any, object]) -> AsyncIterator[list[asyncio.Task[object]]]:
-    """Run loads until the block ends. Then raises the error of one that has failed."""
+    """Run loads in the background until the block ends. Then raise the error of any load that has failed."""
     tasks = [asyncio.create_task(load) for load in loads]
     try:
         yield tasks
@@ -64,15 +66,18 @@ async def meanwhile(*loads: Coroutine[Any, Any, object]) -> AsyncIterator[list[a
 
 
 def lasting(seconds: float) -> Iterator[int]:
-    """Work for `drive`: 0, and further numbers until `seconds` from now."""
+    """Return work for `drive` that lasts for `seconds` from now: the numbers from 0 on, and at least one."""
     ends = time.monotonic() + seconds
     return itertools.takewhile(lambda number: not number or time.monotonic() < ends, itertools.count())
 
 
 @dataclass(frozen=True)
 class Pace:
-    """A rate until a time of the monotonic clock: evenly spaced, or with `chance` as a Poisson process, which does not
-    synchronise with the work that the last request has caused. With `catches_up`, a burst follows a delay."""
+    """A schedule of `per_s` requests per second, until the monotonic time `ends`.
+
+    Requests are evenly spaced. With `chance` they form a Poisson process, which does not synchronise with the work that
+    the last request has caused. With `catches_up`, a burst follows a delay.
+    """
 
     per_s: float
     ends: float = math.inf
@@ -87,15 +92,18 @@ class Pace:
             due = due if self.catches_up else max(due, time.monotonic())
 
 
-async def pace(wanted: Pace, ask: Client[int], clients: int = UNDER_WAY_MAX) -> int:
-    """Call `ask(number)` at this rate, whenever the answers come; returns the number of calls."""
+async def pace(schedule: Pace, send: Client[int], clients: int = IN_FLIGHT_MAX) -> int:
+    """Call `send(number)` on a schedule, regardless of the responses, and return the number of calls."""
     numbers = itertools.count()
-    return await drive([lambda _due: ask(next(numbers))] * clients, wanted.times(), due=float)
+    return await drive([lambda _due: send(next(numbers))] * clients, schedule.times(), due=float)
 
 
-class Answers:
-    """When each successful request `began` and how long it `took`; the number of `errors`, and the first `failures`.
-    Only the errors in `counted` are results; others end the load."""
+class Responses:
+    """Records the results of requests.
+
+    `began` and `took` have the start and the seconds of each success. `errors` counts the failures, and `failures`
+    describes the first of them. An exception that is not in `counted` ends the load.
+    """
 
     def __init__(self, counted: tuple[type[Exception], ...] = FAILURES) -> None:
         self._counted = counted
@@ -105,18 +113,18 @@ class Answers:
         self.failures: list[str] = []
 
     async def record(self, request: Awaitable[object], what: str = "") -> bool:
-        """Wait for a request that has not begun yet; returns whether it succeeded."""
+        """Wait for a request that has not begun yet, and return whether it succeeded."""
         began = time.monotonic()
         try:
             await request
         except self._counted as error:
-            self.failed(error, what)
+            self.record_failure(error, what)
             return False
         self.took.append(time.monotonic() - began)
         self.began.append(began)
         return True
 
-    def failed(self, error: Exception, what: str = "") -> None:
+    def record_failure(self, error: Exception, what: str = "") -> None:
         self.errors += 1
         if len(self.failures) < _FAILURES_KEPT_MAX:
             self.failures.append(f"{what} {type(error).__name__}: {error}".strip())
@@ -126,28 +134,30 @@ class Answers:
         return len(self.took) + self.errors
 
     def between(self, start: float, end: float) -> list[float]:
-        """The seconds of the requests that began in this time."""
+        """Return the latencies, in seconds, of the successful requests that began in this period."""
         return [took for began, took in zip(self.began, self.took, strict=True) if start <= began < end]
 
 
 async def progress(results: Sequence[object], more: int) -> None:
-    """Wait until a running load has added so many results. Raises TimeoutError."""
+    """Wait until a running load has added `more` items to `results`. Raises TimeoutError."""
     goal = len(results) + more
 
     async def reached() -> bool:
         return len(results) >= goal
 
-    await until(reached, _PROGRESS_MAX_S, _LOOK_S)
+    await until(reached, _PROGRESS_MAX_S, _POLL_S)
 
 
 async def in_turns(
     sides: Mapping[T, Callable[[], Awaitable[object]]], rounds: int, gap_s: float = 0.0
 ) -> dict[T, list[float]]:
-    """The seconds of each side's request in each round. They are sent one at a time and in changing order, so that a
-    slow moment of the machine hits all sides."""
-    answers = {side: Answers(counted=()) for side in sides}
+    """Send each side's request `rounds` times, and return the latencies in seconds by side.
+
+    The requests are sent one at a time and in alternating order, so that a slow moment of the machine hits all sides.
+    """
+    responses = {side: Responses(counted=()) for side in sides}
     for number in range(rounds):
-        for side in reversed(answers) if number % 2 else answers:
-            await answers[side].record(sides[side]())
+        for side in reversed(responses) if number % 2 else responses:
+            await responses[side].record(sides[side]())
             await asyncio.sleep(gap_s)
-    return {side: one.took for side, one in answers.items()}
+    return {side: recorded.took for side, recorded in responses.items()}

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Retired:
-    """`instead` says where the answer is now. `runs` are started in its place, by the same make target."""
+    """What has replaced a run. `instead` says where to find its result now, and `runs` are started in its place."""
 
     instead: str
     runs: tuple[str, ...] = ()
@@ -26,7 +26,7 @@ RETIRED: dict[tuple[str, str], Retired] = {
 
 
 def resolve(target: str, names: Sequence[str], known: Iterable[str]) -> list[str]:
-    """The runs to start for these names, or all `known` ones without any. Prints a line for each retired name.
+    """Return the runs to start for `names`, or all `known` runs for no names. Print a line for each retired name.
 
     A run that takes the place of another is not added twice. Raises ValueError for an unknown name.
     """

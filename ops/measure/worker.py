@@ -26,19 +26,19 @@ class Worker:
         self._process = subprocess.Popen(command, cwd=ROOT, stdin=pipe, stdout=pipe, text=True)
 
     def read(self) -> str:
-        """The next line of output. Raises RuntimeError if the process has ended."""
+        """Return the next line of output. Raises RuntimeError if the process has ended."""
         line = self._process.stdout.readline() if self._process.stdout else ""
         if not line:
             raise RuntimeError(f"{self._module} has ended; its errors are printed above")
         return line
 
-    def ask(self, request: object) -> dict[str, Any]:
-        """Send a request and wait for its answer."""
+    def request(self, request: object) -> dict[str, Any]:
+        """Send a request and wait for its response."""
         if self._process.stdin:
             self._process.stdin.write(json.dumps(request) + "\n")
             self._process.stdin.flush()
-        answer: dict[str, Any] = json.loads(self.read())
-        return answer
+        response: dict[str, Any] = json.loads(self.read())
+        return response
 
     def close(self) -> None:
         """End the input and wait for the end of the process; kill it after STOP_MAX_S."""

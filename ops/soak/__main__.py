@@ -117,11 +117,12 @@ def main() -> int:
         names = retired.resolve("soak", options.names, RUNS)
     except ValueError as error:
         parser.error(str(error))
-    outcomes = [_measured(name, options.count) for name in names]
+    outcomes = [_measure(name, options.count) for name in names]
     return 1 if any(outcome.problems or (outcome.slow and not options.any_speed) for outcome in outcomes) else 0
 
 
-def _measured(name: str, count: int | None) -> Outcome:
+def _measure(name: str, count: int | None) -> Outcome:
+    """Run one measurement, print its outcome, and append that to results.jsonl."""
     began = time.monotonic()
     run = RUNS[name] if count is None else functools.partial(RUNS[name], count)
     try:

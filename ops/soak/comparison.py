@@ -14,7 +14,8 @@ from ops.measure.driver import in_turns
 from ops.soak.outcome import Outcome
 
 RATIO_MAX = 1.3
-ROUNDS, REQUESTS_PER_ROUND = 10, 20
+ROUNDS = 10
+REQUESTS_PER_ROUND = 20
 
 
 @dataclass
@@ -36,8 +37,10 @@ async def compare(small: S, large: S, requests: Mapping[str, Callable[[S], Await
     A slow moment of the machine affects both. The first round fills caches and is not measured.
     """
     for number in range(ROUNDS + 1):
-        for name, ask in requests.items():
-            took = await in_turns({"small": partial(ask, small), "large": partial(ask, large)}, REQUESTS_PER_ROUND)
+        for name, request in requests.items():
+            took = await in_turns(
+                {"small": partial(request, small), "large": partial(request, large)}, REQUESTS_PER_ROUND
+            )
             if number:
                 small.took[name] += took["small"]
                 large.took[name] += took["large"]

@@ -18,7 +18,9 @@ class Control:
     """The control machine. Methods raise ProcessError."""
 
     def __init__(self, site: Machines, package: Path, outcome: Outcome) -> None:
-        self.site, self.outcome, self.output = site, outcome, ""
+        self.site = site
+        self.outcome = outcome
+        self.output = ""
         shutil.copy(package, site.path(CONTROL, "/root"))
         self.sh("ANSIBLE_VERBOSITY=3 ANSIBLE_DIFF_ALWAYS=1 ANSIBLE_NOCOLOR=1")
 
@@ -28,33 +30,39 @@ class Control:
         return output
 
     def edit(self, old: str, new: str) -> None:
+        """Replace text in the inventory."""
         inventory = self.site.path(CONTROL, "/root/inventory.yml")
         if old not in (text := inventory.read_text(encoding="utf-8")):
             raise ProcessError(f"the inventory lacks {old!r}")
         inventory.write_text(text.replace(old, new), encoding="utf-8")
 
     def play(self, name: str, options: str = "", *, fails_with: str = "") -> int:
-        """Run a playbook, and return the number of its changes."""
+        """Run a playbook, and return the number of its changes. With `fails_with`, it must fail with that text."""
         output = self.sh(f"ansible-playbook -i inventory.yml raftreg.cloud.{name} {options}", 2 if fails_with else 0)
         if fails_with not in output.rpartition("\nTASK [")[2]:
             raise ProcessError(f"{name} did not fail with {fails_with!r}: {output[-1000:]}")
         return sum(map(int, re.findall(r" changed=(\d+) ", output.rpartition("PLAY RECAP")[2])))
 
-    def processes(self, *addresses: str) -> list[str]:
-        """What changes when a peer or gateway on one of these machines restarts."""
-        return [self.site.sh(one, "systemctl show -P InvocationID 'raftreg@*' zonegw") for one in addresses]
+    def invocation_ids(self, *addresses: str) -> list[str]:
+        """Return each machine's systemd invocation IDs, which change when its peer or gateway restarts."""
+        return [self.site.sh(address, "systemctl show -P InvocationID 'raftreg@*' zonegw") for address in addresses]
 
     def require_secrecy(self, *more: str) -> None:
+        """Check that no key, password or string in `more` is in the playbooks' output or in a journal."""
         directory = self.site.path(CONTROL, SECRETS)
         keys = [re.search(r"PRIVATE KEY-+\n.*\n(.{20})", file.read_text()) for file in directory.rglob("*.[kp]e[ym]")]
         passwords = [file.read_text() for file in directory.rglob("keystone-password")]
         secrets = [*more, *passwords, *(key[1] for key in keys if key)]
-        logs = self.output + "".join(self.site.sh(one, "journalctl --no-pager --all") for one in self.site.started)
+        logs = self.output + "".join(
+            self.site.sh(address, "journalctl --no-pager --all") for address in self.site.started
+        )
         self.outcome.figures |= {"secrets_sought": len(secrets), "logs_mb": round(len(logs) / 1e6, 1)}
-        self.outcome.require(not (found := [one for one in secrets if one in logs]), f"the logs have secrets: {found}")
+        self.outcome.require(
+            not (found := [secret for secret in secrets if secret in logs]), f"the logs have secrets: {found}"
+        )
 
 
 def boot(site: Machines, *addresses: str) -> None:
-    """The playbook's apt can't leave the private network, so it finds its downloads in the cache."""
+    """Start machines, and fill their apt cache, because the playbook's apt can't leave the private network."""
     for address in addresses:
         site.sh(address, "apt-get install -yqq --download-only --no-install-recommends python3 haproxy")

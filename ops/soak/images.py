@@ -22,7 +22,8 @@ from raftreg.client.client import Client
 from raftreg.credentials import certificates
 
 # A request is about one log entry. Two in progress and one in transit keep the leader busy.
-BATCH, BATCHES_AT_ONCE = 500, 3
+BATCH = 500
+BATCHES_AT_ONCE = 3
 _OWNERS = 400
 _DEADLINE_S = 60.0
 
@@ -32,7 +33,7 @@ TAGGED_EVERY = 50
 
 
 def image(number: int) -> dict[str, Any]:
-    """An image as a cloud registers it: a private backup of a server, or in one of ten cases a public image."""
+    """Return the fields of a typical image: a private backup of a server, or in one of ten cases a public image."""
     public = number % 10 == 0
     return {
         "uuid": str(uuid.uuid4()),
@@ -59,18 +60,18 @@ def image(number: int) -> dict[str, Any]:
 
 
 def owner(number: int) -> str:
-    """The project that owns image `number`."""
+    """Return the project that owns image `number`."""
     return f"{number % _OWNERS:032x}"
 
 
 def client(cluster: Cluster) -> Client:
-    """A client with the operator's certificate and a long deadline."""
+    """Return a client with the operator's certificate and a long deadline."""
     context = certificates.api_client_context(cluster.wiring.operator_tls())
     return Client(cluster.registry_urls, ssl=context, deadline_s=_DEADLINE_S)
 
 
 async def load(registry: Client, count: int) -> float:
-    """Create `count` images; returns the seconds."""
+    """Create `count` images, and return the seconds."""
     started = time.monotonic()
     batches = ([*map(image, range(first, min(first + BATCH, count)))] for first in range(0, count, BATCH))
     await drive([lambda batch: send(registry, batch)] * BATCHES_AT_ONCE, batches)
@@ -78,7 +79,10 @@ async def load(registry: Client, count: int) -> float:
 
 
 async def send(registry: Client, images: Sequence[dict[str, Any]]) -> None:
-    """Send a batch, again if its outcome is unknown: existing UUIDs are refused."""
+    """Create a batch of images.
+
+    Retry while the outcome is unknown, which is safe because existing UUIDs are refused.
+    """
     operations = [cast(CreateOperation, {"op": "create_image", **fields}) for fields in images]
     while True:
         try:
@@ -93,15 +97,15 @@ async def send(registry: Client, images: Sequence[dict[str, Any]]) -> None:
 
 @contextlib.asynccontextmanager
 async def filled(count: int, purpose: str) -> AsyncIterator[Path]:
-    """A copy of a cluster's directory with `count` images, for this block."""
-    copy = await asyncio.to_thread(_copied, count, purpose)
+    """Yield a temporary copy of the directory of a cluster with `count` images."""
+    copy = await asyncio.to_thread(_copy_cluster, count, purpose)
     try:
         yield copy
     finally:
         shutil.rmtree(copy)
 
 
-def _copied(count: int, purpose: str) -> Path:
+def _copy_cluster(count: int, purpose: str) -> Path:
     stores = made_once(f"images-{count}", lambda base: fill(base, count))
     copy = stores.with_name(f"{stores.name}-{purpose}")
     shutil.rmtree(copy, ignore_errors=True)
@@ -110,7 +114,7 @@ def _copied(count: int, purpose: str) -> Path:
 
 
 def made_once(name: str, make: Callable[[Path], None]) -> Path:
-    """The directory `name` below .run/soak. `make` fills it in the first run."""
+    """Return the directory `name` below .run/soak. If it does not exist, `make` fills it first."""
     base = RUN_DIR / "soak" / name
     if not base.exists():
         making = base.with_name(f"{name}.making")

@@ -25,7 +25,8 @@ from ops.package.release import Skipped, run
 
 BASE = RUN_DIR / "soak" / "debian"
 # Long enough for apt on a busy machine.
-COMMAND_MAX_S, BOOT_MAX_S = 900.0, 120.0
+COMMAND_MAX_S = 900.0
+BOOT_MAX_S = 120.0
 # With their Debian packages.
 _PROGRAMS = {"debootstrap": "debootstrap", "systemd-nspawn": "systemd-container", "ip": "iproute2", "pgrep": "procps"}
 _PACKAGES = "systemd,systemd-sysv,dbus,ca-certificates,openssh-server"
@@ -40,7 +41,7 @@ _NAMESPACES = ("--mount", "--uts", "--ipc", "--pid", "--cgroup", "--root", "--wd
 
 
 def check_possible() -> None:
-    """Raises Skipped if this machine can't run others."""
+    """Raise Skipped if this host can't run the machines."""
     if missing := [package for program, package in _PROGRAMS.items() if shutil.which(program) is None]:
         raise Skipped(f"it needs Debian, and: apt-get install {' '.join(missing)}")
     if os.geteuid() != 0:
@@ -48,7 +49,7 @@ def check_possible() -> None:
 
 
 def _make_base(release: str = "") -> Path:
-    """The root file system of a Debian release, by default that of this machine."""
+    """Return the root file system of a Debian release, by default the host's. It is built at the first use."""
     own = platform.freedesktop_os_release()["VERSION_CODENAME"]
     base = BASE if release in ("", own) else BASE.with_name(release)
     if base.exists():
@@ -70,10 +71,11 @@ class Machines:
     """Machines by their address. Each starts when it is first used; `close` stops all. Methods raise ProcessError."""
 
     def __init__(self, directory: Path, files: list[Path]) -> None:
-        """Each machine has `files` in /root."""
+        """Create the private network. Each machine will have `files` in /root."""
         _make_base()
-        self._directory, self._files = directory, files
-        self._ending = contextlib.ExitStack()
+        self._directory = directory
+        self._files = files
+        self._stack = contextlib.ExitStack()
         self._init: dict[str, int] = {}
         self._running: dict[str, contextlib.ExitStack] = {}
         self._networks: dict[str, str] = {}
@@ -82,15 +84,17 @@ class Machines:
         run("ip", "-n", self._switch, "link", "add", "switch", "up", "type", "bridge")
 
     def close(self) -> None:
-        self._ending.close()
+        self._stack.close()
 
     @property
     def started(self) -> list[str]:
         return list(self._init)
 
     def sh(self, address: str, command: str, *, status: int | None = 0, outside: bool = False) -> str:
-        """Run a command as root; returns its output and errors. Variables and the working directory are kept.
-        With `outside` it has the network of this machine, as apt does."""
+        """Run a command as root, and return its output and errors. Variables and the working directory are kept.
+
+        With `outside`, the command has the host's network, as apt does.
+        """
         if address not in self._init:
             self.boot(address)
         script = (
@@ -116,7 +120,7 @@ class Machines:
             raise ProcessError(f"on {address}, `{command}` has not succeeded within {BOOT_MAX_S:.0f} s")
 
     def path(self, address: str, file: str) -> Path:
-        """A machine's file, as this machine reaches it."""
+        """Return the host's path of a file on a machine."""
         if address not in self._init:
             self.boot(address)
         return Path(f"/proc/{self._init[address]}/root{file}")
@@ -127,14 +131,15 @@ class Machines:
         self._running.pop(address).close()
 
     def thread(self, address: str) -> ThreadPoolExecutor:
-        """A thread of this process that has this address on the private network, as do the programs that it starts."""
+        """Return an executor whose thread and child processes have this address on the private network."""
         return ThreadPoolExecutor(1, initializer=_enter, initargs=(self._connect(address),))
 
     def _connect(self, address: str) -> str:
-        """The name of the network namespace that has this address."""
+        """Return the name of the network namespace with this address. It is created at the first use."""
         if address in self._networks:
             return self._networks[address]
-        name, port = self._namespace(address), f"port-{address.removeprefix('10.0.')}"
+        name = self._namespace(address)
+        port = f"port-{address.removeprefix('10.0.')}"
         run("ip", "-n", self._switch, "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", name)
         run("ip", "-n", self._switch, "link", "set", port, "master", "switch", "up")
         run("ip", "-n", name, "address", "add", f"{address}/16", "dev", "eth0")
@@ -146,14 +151,15 @@ class Machines:
     def _namespace(self, suffix: str) -> str:
         name = f"{self._prefix}-{suffix}"
         run("ip", "netns", "add", name)
-        self._ending.callback(run, "ip", "netns", "delete", name)
+        self._stack.callback(run, "ip", "netns", "delete", name)
         return name
 
     def boot(self, address: str, release: str = "") -> None:
         """Start a machine with this Debian release, by default that of this machine."""
         base = _make_base(release)
-        name, network = f"{self._prefix}-{address.replace('.', '-')}", self._connect(address)
-        running = self._running[address] = self._ending.enter_context(contextlib.ExitStack())
+        name = f"{self._prefix}-{address.replace('.', '-')}"
+        network = self._connect(address)
+        running = self._running[address] = self._stack.enter_context(contextlib.ExitStack())
         groups = running.enter_context(_control_groups(name))
         nspawn = (
             "systemd-nspawn", "--boot", "--quiet", "--console=passive", "--register=no", "--keep-unit",
@@ -198,7 +204,10 @@ def _program(pid: int) -> str:
 
 @contextlib.contextmanager
 def _control_groups(name: str) -> Iterator[list[Path]]:
-    """A new control group in each hierarchy of systemd. In a shared one, machines would stop each other's units."""
+    """Create a control group in each hierarchy of systemd.
+
+    In a shared group, machines would stop each other's units.
+    """
     top = Path("/sys/fs/cgroup")
     own = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines())
     mounts = {top: "", top / "unified": "", top / "systemd": "name=systemd"}

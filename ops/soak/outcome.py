@@ -17,8 +17,7 @@ class Outcome:
     """The figures of one run, and what was wrong.
 
     `problems` contains a sentence for each violation, `slow` one for each missed target of time. `skipped` is the
-    reason if
-    nothing was measured.
+    reason if nothing was measured.
     """
 
     name: str
@@ -28,11 +27,12 @@ class Outcome:
     slow: list[str] = field(default_factory=list)
 
     def within(self, holds: bool, problem: str) -> None:
-        """Check a target of time. It may be missed on a busy machine."""
+        """Record a missed target of time unless `holds`. A busy machine may miss such a target."""
         if not holds:
             self.slow.append(problem)
 
     def require(self, holds: bool, problem: str) -> None:
+        """Record a violation unless `holds`."""
         if not holds:
             self.problems.append(problem)
 
@@ -41,7 +41,7 @@ class Outcome:
         return not self.problems and not self.slow
 
     def line(self, seconds: float) -> str:
-        """The outcome as one JSON object."""
+        """Return the outcome as one JSON object."""
         return json.dumps(
             {
                 "soak": self.name,
@@ -59,7 +59,7 @@ class Outcome:
         )
 
     def verdict(self) -> str:
-        """The outcome in one sentence."""
+        """Return the outcome in one sentence."""
         if self.skipped is not None:
             return f"soak {self.name}: SKIPPED, {self.skipped}"
         figures = ", ".join(f"{name} {value}" for name, value in self.figures.items() if not isinstance(value, list))

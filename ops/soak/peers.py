@@ -23,10 +23,10 @@ _STATUS_MAX_S = 120.0
 async def running(
     *, gateways_run: bool = True, keep_logs_in: Path | None = None, **options: Any
 ) -> AsyncIterator[Cluster]:
-    """Three registry peers at default timing, durable and with mutual TLS, and the gateways that `gateways` names.
+    """Run three registry peers with default timing, syncs and mutual TLS, and the gateways that `gateways` names.
 
-    Without `gateways_run` the gateways' files are written, but the caller starts the gateways.
-    `keep_logs_in` is a directory that is replaced by the logs, which are otherwise deleted with the cluster.
+    Without `gateways_run` the gateways' files are written, but the caller starts the gateways. `keep_logs_in` is a
+    directory that is replaced by the logs, which are otherwise deleted with the cluster.
     """
     with tempfile.TemporaryDirectory(prefix="soak-") as base:
         if keep_logs_in is not None:
@@ -42,7 +42,7 @@ def _redirect_logs(base: Path, directory: Path) -> None:
 
 
 async def status_of(api: ImagesApi) -> dict[str, Any]:
-    """The status of a gateway. Repeats requests that time out on a busy machine."""
+    """Return the status of a gateway. Repeats requests that time out on a busy machine."""
     async with asyncio.timeout(_STATUS_MAX_S):
         while True:
             with contextlib.suppress(TimeoutError):
@@ -50,14 +50,14 @@ async def status_of(api: ImagesApi) -> dict[str, Any]:
 
 
 async def differences(cluster: Cluster) -> list[str]:
-    """A sentence for each difference between the peers' states at the same applied index."""
+    """Return a sentence for each difference between the peers' states at the same applied index."""
     states = {}
     for peer in cluster.peers:
         async with cluster.client(at=peer) as client:
             await client.list_images(limit=1)  # linearizable: this peer has applied everything acknowledged
             states[peer] = {image["uuid"]: image async for image in _images(client)}
     first, *others = cluster.peers
-    return await asyncio.to_thread(_digests_differ, cluster) + [
+    return await asyncio.to_thread(_compare_digests, cluster) + [
         f"{peer} differs from {first} in image {uuid}"
         for peer in others
         for uuid in sorted(states[first].keys() | states[peer].keys())
@@ -65,8 +65,8 @@ async def differences(cluster: Cluster) -> list[str]:
     ]
 
 
-def _digests_differ(cluster: Cluster) -> list[str]:
-    """The error of `raftreg verify`, which compares the digests of all peers; empty if they are equal."""
+def _compare_digests(cluster: Cluster) -> list[str]:
+    """Return the error of `raftreg verify`, which compares the peers' digests, or an empty list if they are equal."""
     try:
         cluster.raftreg("verify", "--config", cluster.wiring.registry)
     except ProcessError as error:

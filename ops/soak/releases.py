@@ -19,7 +19,8 @@ from ops.package.release import BuildError, Skipped, run
 
 # The newest commit in the table of releases, in docs/guide/upgrade.md.
 PREVIOUS = "d10d4f1"
-ZONE, GATEWAY = "fra", "fra-1"
+ZONE = "fra"
+GATEWAY = "fra-1"
 # Only keys that every release has known: a new release must read the files of the previous one.
 _GATEWAY_CONFIG = """\
 zone = "{zone}"
@@ -42,7 +43,9 @@ class Release:
     python: Path
 
     def command(self, program: str, *arguments: object) -> list[str]:
-        """With -I, the checkout in the working directory is not imported."""
+        """Return the command line of `raftreg` or `zonegw`. With -I, the checkout in the working directory is not
+        imported.
+        """
         return [str(self.python), "-I", "-m", f"{program}.cli.main", *map(str, arguments)]
 
     def run(self, program: str, *arguments: object) -> str:
@@ -53,35 +56,38 @@ class Release:
             raise ProcessError(str(error)) from error
 
 
-def current(directory: Path) -> Release:
+def install_current(directory: Path) -> Release:
     """Build and install the wheel of this checkout. Raises BuildError."""
     return Release(commit(), release.install(release.build_wheel(ROOT, directory), setup.LOCKS, directory / "env"))
 
 
-def earlier(directory: Path, wanted: str | None) -> Release:
+def install_earlier(directory: Path, wanted: str | None) -> Release:
     """Install a wheel, or build that of a commit: by default of the previous release. Raises Skipped, BuildError.
 
     A commit gets its own locked dependencies, and a wheel those of this checkout.
     """
     if wanted and wanted.endswith(".whl"):
         return Release(Path(wanted).name, release.install(Path(wanted).resolve(), setup.LOCKS, directory / "env"))
-    name, source, wheel = _built(directory, wanted)
+    name, source, wheel = _build_commit(directory, wanted)
     return Release(name, release.install(wheel, source / setup.LOCKS.relative_to(ROOT), directory / "env"))
 
 
-def earlier_package(directory: Path, wanted: str | None) -> tuple[Path, Path]:
-    """Build the Debian package of a commit with that commit's own code; returns it and the source tree. Raises Skipped
-    and BuildError."""
-    _, source, wheel = _built(directory, wanted)
+def build_earlier_package(directory: Path, wanted: str | None) -> tuple[Path, Path]:
+    """Build the Debian package of a commit with that commit's own code, and return it and the source tree.
+
+    Raises Skipped and BuildError.
+    """
+    _, source, wheel = _build_commit(directory, wanted)
     # The package takes its version from the first metadata on the path.
     code = "import pathlib, sys; sys.path[:0] = '.', sys.argv[1]; from ops.package import deb\n"
     code += "print(deb.build(*map(pathlib.Path, sys.argv[1:])))"
     return Path(run(sys.executable, "-I", "-c", code, wheel, directory, cwd=source).strip()), source
 
 
-def _built(directory: Path, wanted: str | None) -> tuple[str, Path, Path]:
-    """The name, the source tree and the wheel of a commit."""
-    name, source = wanted or PREVIOUS, directory / "source"
+def _build_commit(directory: Path, wanted: str | None) -> tuple[str, Path, Path]:
+    """Build the wheel of a commit, and return the commit, its source tree and the wheel."""
+    name = wanted or PREVIOUS
+    source = directory / "source"
     source.mkdir(parents=True)
     try:
         run("git", "archive", "--output", directory / "source.tar", name)
@@ -93,8 +99,10 @@ def _built(directory: Path, wanted: str | None) -> tuple[str, Path, Path]:
 
 
 class InstalledCluster(Cluster):
-    """Three peers, and in each zone one gateway with these further `settings`, all created and started by `first`. With
-    `has_group`, ZONE has three gateways behind a balancer."""
+    """A cluster that the release `first` creates and runs: three peers, and one gateway in each zone.
+
+    `settings` are added to each gateway's configuration. With `has_group`, ZONE has three gateways behind a balancer.
+    """
 
     def __init__(
         self,
@@ -106,10 +114,12 @@ class InstalledCluster(Cluster):
         settings: str = "",
     ) -> None:
         super().__init__(base, gateways={f"{zone}-1": zone for zone in zones}, groups={ZONE: 3} if has_group else None)
-        self.first, self._settings = first, settings
+        self.first = first
+        self._settings = settings
 
     def prepare(self) -> None:
-        wiring, listen = self.wiring, self.wiring.listen
+        wiring = self.wiring
+        listen = self.wiring.listen
         plan = [f"--peer={peer}={listen(f'raft-{peer}')},{listen(f'api-{peer}')}" for peer in self.peers]
         plan += [f"--gateway={gateway}={zone}" for gateway, zone in wiring.gateways.items()]
         self.raftreg("init", wiring.registry, *plan)
@@ -129,7 +139,8 @@ class InstalledCluster(Cluster):
             self.install(name, self.first)
 
     def _write_gateway(self, gateway: str, name: str) -> None:
-        path, listen = self.wiring.gateway_dir(name), self.wiring.listen
+        path = self.wiring.gateway_dir(name)
+        listen = self.wiring.listen
         path.mkdir(exist_ok=True)
         run("cp", "-pR", self.wiring.registry / "gateways" / gateway / "tls", path)
         text = _GATEWAY_CONFIG.format(

@@ -22,11 +22,12 @@ NOWHERE = "http://127.0.0.1:1"
 
 @contextmanager
 def serving(base: Path, name: str, port: Reservation, module: str, *arguments: object) -> Iterator[tuple[str, Process]]:
-    """Run a module that serves HTTP on `port`; yields its URL and process once it answers."""
-    process, url = Process(name, python_command(module, *arguments), log=base / f"{name}.log"), f"http://{port.address}"
+    """Run a module that serves HTTP on `port`; yields its URL and process once it responds."""
+    process = Process(name, python_command(module, *arguments), log=base / f"{name}.log")
+    url = f"http://{port.address}"
     process.start()
     try:
-        if not wait_until(partial(_answers, url), START_MAX_S):
+        if not wait_until(partial(_responds, url), START_MAX_S):
             raise RuntimeError(process.ending())
         yield url, process
     finally:
@@ -49,7 +50,7 @@ def write_config(base: Path, listen: str, **options: Any) -> None:
     (base / CONFIG).write_text(config.render(listen=listen, **{**fixed, **options}), encoding="utf-8")
 
 
-def _answers(url: str) -> bool:
+def _responds(url: str) -> bool:
     try:
         urllib.request.urlopen(f"{url}/healthcheck", timeout=START_MAX_S).close()
     except urllib.error.HTTPError:

@@ -20,9 +20,7 @@ _SAMPLE_PERIOD_S = 0.25
 
 
 class Watch:
-    """Samples of every peer: the size of its database, and the private memory of its process and of the child
-    processes.
-    """
+    """Samples every peer: the size of its database, and the private memory of its process and its child processes."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -62,7 +60,7 @@ def _children(pid: int) -> list[int]:
 
 
 def anonymous_bytes(process: Process | int) -> int:
-    """Private memory of a process, given also by PID, without the database pages that it maps."""
+    """Return the private memory of a process or PID, without the database pages that it maps."""
     pid = process if isinstance(process, int) else process.identity.pid if process.identity else 0
     with contextlib.suppress(OSError):
         found = re.search(r"RssAnon:\s+(\d+) kB", Path(f"/proc/{pid}/status").read_text())
@@ -74,15 +72,15 @@ def _reader_age_s(cluster: Cluster, peer: str) -> float:
     context = certificates.client_context(cluster.wiring.operator_tls())
     with contextlib.suppress(OSError):
         url = f"https://{cluster.wiring.listen(f'api-{peer}')}/metrics"
-        with urllib.request.urlopen(url, timeout=2, context=context) as answer:
-            found = re.search(r"^\w*oldest_reader_seconds (\S+)", answer.read().decode(), re.MULTILINE)
+        with urllib.request.urlopen(url, timeout=2, context=context) as response:
+            found = re.search(r"^\w*oldest_reader_seconds (\S+)", response.read().decode(), re.MULTILINE)
             return float(found[1]) if found else 0.0
     return 0.0
 
 
 @contextlib.asynccontextmanager
 async def memory_of(process: Process) -> AsyncIterator[list[int]]:
-    """Samples of a process's private memory, in bytes, for as long as the block lasts."""
+    """Sample a process's private memory during the block, and yield the growing list of samples in bytes."""
     samples = [0]
 
     async def watch() -> None:

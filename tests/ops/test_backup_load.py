@@ -97,7 +97,7 @@ def test_a_series_stays_short_and_keeps_its_extremes() -> None:
 def test_failures_are_counted_by_reason_and_odd_reasons_together() -> None:
     zone = ZoneFigures()
     for number in range(100):
-        zone.failed("outage", "create", str(number))
+        zone.count_failure("outage", "create", str(number))
     figures = LoadFigures({"fra": zone}, asked=100, seconds=10.0)
     assert figures.failures == 100
     assert len(figures.document()["zones"]["fra"]["failures"]) <= 22

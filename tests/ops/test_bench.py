@@ -33,7 +33,7 @@ from ops.bench import (
 from ops.bench.load import Missing, Numbers, Turn
 from ops.bench.overload_figures import RELEASED_CLIENT, Curve, Level
 from ops.bench.targets import BASELINE, Comparison, Figures, Target
-from ops.measure.connections import C, Grpc, Http, WrongAnswer
+from ops.measure.connections import C, Grpc, Http, WrongResponse
 from ops.soak import peers
 
 WAIT_S = 60.0
@@ -148,7 +148,7 @@ async def test_wrong_answers_are_counted_and_are_no_operations() -> None:
     async def client() -> None:
         numbers.add(issued.pop())
 
-    answers = await load.answers_of([client], range(4), WAIT_S)
+    answers = await load.send_all([client], range(4), WAIT_S)
     assert (len(answers.took), answers.errors) == (3, 1)
     assert "2 was issued twice" in answers.failures[0]
 
@@ -180,16 +180,16 @@ async def connected(protocol: Callable[[], C]) -> AsyncIterator[tuple[C, socket.
 
 async def test_an_http_answer_is_read_in_any_pieces_and_a_refusal_is_an_error() -> None:
     async with connected(Http) as (connection, server):
-        answer = connection.ask(b"request")
+        answer = connection.request(b"request")
         for byte in b"HTTP/1.1 201 Created\r\nContent-Length: 6\r\n\r\na\r\n\r\nb":
             connection.data_received(bytes([byte]))
         assert answer.result() == b"a\r\n\r\nb"
         server.sendall(b"HTTP/1.1 503 Unavailable\r\ncontent-length: 4\r\n\r\nbusy")
-        with pytest.raises(WrongAnswer, match="503 b'busy'"):
-            await connection.ask(b"request")
+        with pytest.raises(WrongResponse, match="503 b'busy'"):
+            await connection.request(b"request")
         server.shutdown(socket.SHUT_WR)
         with pytest.raises(ConnectionError):
-            await connection.ask(b"request")
+            await connection.request(b"request")
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
@@ -205,7 +205,7 @@ async def test_a_grpc_answer_is_read_in_any_pieces_and_one_without_a_message_is_
         assert answer.result() == b"answer"
         assert server.recv(4096).endswith(frame(0, 1, 1, b"\0\0\0\0\x08question") + frame(6, 1, 0, b"12345678"))
         server.sendall(frame(1, 5, 3, b"trailers"))
-        with pytest.raises(WrongAnswer):
+        with pytest.raises(WrongResponse):
             await connection.call("/service/method", b"question")
 
 

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from ops.measure import runner
-from ops.measure.driver import Answers, drive, meanwhile, progress
+from ops.measure.driver import Responses, drive, meanwhile, progress
 from ops.soak.images import ZONES, load
 from ops.soak.load.steady_writes import Writes
 from tests.harness.registry import READY_S, registry
@@ -32,7 +32,7 @@ async def test_each_item_is_sent_once_not_before_it_is_due_and_beside_a_request_
 
 
 async def test_failed_requests_are_counted_and_a_defect_of_the_load_ends_it():
-    answers = Answers()
+    answers = Responses()
 
     async def ask(number):
         await asyncio.sleep(0)

@@ -43,7 +43,7 @@ def make(monkeypatch: pytest.MonkeyPatch) -> Make:
         return started
 
     monkeypatch.setattr(bench, "_measure", measure_parts)
-    monkeypatch.setattr(soak, "_measured", measure_run)
+    monkeypatch.setattr(soak, "_measure", measure_run)
     return run
 
 

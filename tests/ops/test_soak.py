@@ -137,7 +137,7 @@ def test_the_gateways_own_requests_are_distinguished_from_those_of_clients() -> 
         {"/registry/v1/gateways/{gateway}/heartbeat": 7, "/healthcheck": 2, "/registry/v1/images/{image}": 1}
     )
     window = uplink_traffic.Window(1.0, 0, requests)
-    assert (window.by_itself, window.others) == (9, {"/registry/v1/images/{image}": 1})
+    assert (window.periodic, window.others) == (9, {"/registry/v1/images/{image}": 1})
 
 
 def load_of(tmp_path: Path) -> ImageLoad:

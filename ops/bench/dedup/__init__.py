@@ -3,7 +3,7 @@
 run          the size of a run, and its works
 night        a further backup and its copy, in S3
 volume       two backups of a large volume that is 90 % empty
-sweep        the requests of a sweep, with few backups and with many
+sweep        the requests of garbage collection, with few backups and with many
 series       a week of a real server beside restic, and what compressed qcow2 costs
 rollout      the bytes on the link for two builds of a real base image
 memory       peak memory beside a plain gateway

@@ -11,8 +11,10 @@ from ops.bench.load import Missing
 from ops.dev import setup
 from ops.soak.images import made_once
 
-WEEK, UPGRADE_DAY = 7, 3
-BASE, NEW_SERVER = "base", "new"
+WEEK = 7
+UPGRADE_DAY = 3
+BASE = "base"
+NEW_SERVER = "new"
 BUILDS = ("release", "updated")
 # With their Debian packages.
 _BUILDERS = {"debootstrap": "debootstrap", "mke2fs": "e2fsprogs", "qemu-img": "qemu-utils", "unshare": "util-linux"}
@@ -31,7 +33,7 @@ class Disks:
         return to
 
     def compressed(self, name: str | int, compression: str) -> Path:
-        """The same with compression. That is slow, so the file is kept for later runs."""
+        """Return the disk as compressed qcow2. Compression is slow, so the file is kept for later runs."""
         kept = self.directory / f"{name}.{compression}.qcow2"
         if not kept.exists():
             self.snapshot(name, kept.with_suffix(".making"), "-c", "-o", f"compression_type={compression}").rename(kept)
@@ -39,17 +41,19 @@ class Disks:
 
 
 def disks(days: int) -> Disks:
-    """The disks of at least so many days. Raises Missing if they don't exist, and this machine can't build them."""
+    """Return a server's disks for at least `days` days. Raises Missing if they don't exist and can't be built here."""
     days = max(days, WEEK)
-    return _built(f"debian-disks-{days}", f"{days} days of a Debian server", "debian.sh", str(days), str(UPGRADE_DAY))
+    return _build_once(
+        f"debian-disks-{days}", f"{days} days of a Debian server", "debian.sh", str(days), str(UPGRADE_DAY)
+    )
 
 
 def builds() -> Disks:
-    """A base image before and after its updates. Raises Missing, as `disks` does."""
-    return _built("debian-builds", "two Debian base images", "builds.sh")
+    """Return a base image before and after its updates. Raises Missing, as `disks` does."""
+    return _build_once("debian-builds", "two Debian base images", "builds.sh")
 
 
-def _built(name: str, what: str, script_name: str, *arguments: str) -> Disks:
+def _build_once(name: str, what: str, script_name: str, *arguments: str) -> Disks:
     script = Path(__file__).with_name(script_name)
 
     def build(directory: Path) -> None:

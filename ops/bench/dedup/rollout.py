@@ -4,13 +4,13 @@ from functools import partial
 from typing import NamedTuple
 
 from ops.bench.dedup import zones
-from ops.bench.dedup.backup import mib
+from ops.bench.dedup.backup import format_mib
 from ops.bench.dedup.debian import BUILDS, Disks
 from ops.bench.dedup.zones import HOME, OTHER, PLAIN, STORE, Zone, pieces_of
 
 
 class Sent(NamedTuple):
-    """In bytes: the size of a build, and what its copy to each kind of store has sent in both directions."""
+    """The size of a build, and the link traffic in both directions of its copy to each kind of store, in bytes."""
 
     size: int
     to_plain: float
@@ -18,7 +18,7 @@ class Sent(NamedTuple):
 
 
 async def measure(disks: Disks, compression: str) -> dict[tuple[str, str], Sent]:
-    """By form ("uncompressed" or `compression`) and build. Each form begins with empty zones."""
+    """Copy each build to empty zones, and return the traffic by form ("uncompressed" or `compression`) and build."""
     sent = {}
 
     def roll_out(form: str, home: Zone, *edges: Zone) -> None:
@@ -32,7 +32,7 @@ async def measure(disks: Disks, compression: str) -> dict[tuple[str, str], Sent]
                 edge.download(image, pieces_of(file))
                 link_bytes.append(edge.link_bytes - before)
             sent[form, build] = Sent(file.stat().st_size, *link_bytes)
-            size, plain, deduplicating = map(mib, sent[form, build])
+            size, plain, deduplicating = map(format_mib, sent[form, build])
             print(f"  {build}, {form}, {size}: {plain} to a plain store, {deduplicating} to a deduplicating store")
 
     for form in ("uncompressed", compression):

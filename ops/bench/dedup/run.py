@@ -11,7 +11,7 @@ from ops.bench.targets import Figures
 
 @dataclass(frozen=True)
 class Size:
-    """`days` are those of the real server; without any, the works that need its disks run only if they are named."""
+    """The size of the part `dedup`. With `days=0`, the works that need real Debian disks run only if they are named."""
 
     disk_mib: int = 1024
     turns: int = 3
@@ -49,7 +49,7 @@ WORKS: dict[str, Callable[[Figures, Size], Awaitable[None]]] = {
 
 
 async def measure(figures: Figures, size: Size, works: Sequence[str]) -> None:
-    """Run the named works, or else all. The error of one is recorded, and the others still run."""
+    """Run the named works, or else all. A work's error is recorded, and the other works still run."""
     for name, work in WORKS.items():
         if name not in works if works else not size.days and work in (_series, _compression, _rollout):
             continue

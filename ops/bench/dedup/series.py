@@ -10,22 +10,25 @@ from pathlib import Path
 
 from ops.bench import programs
 from ops.bench.dedup import zones
-from ops.bench.dedup.backup import back_up, further_costs, mib
+from ops.bench.dedup.backup import back_up, format_mib, further_costs
 from ops.bench.dedup.debian import BASE, NEW_SERVER, UPGRADE_DAY, Disks
 from ops.bench.dedup.zones import HOME, OTHER, STORE, Zone, pieces_of
 from ops.bench.targets import Cost, Figures
 
 # A week takes about 0.86 of restic's bytes. That varies, since each of its repositories cuts at other places.
-STORED_TO_RESTIC_MAX, RESTORE_TO_RESTIC_MIN, COLLECTED_TO_FRESH_MAX = 0.9, 1.5, 1.3
+STORED_TO_RESTIC_MAX = 0.9
+RESTORE_TO_RESTIC_MIN = 1.5
+COLLECTED_TO_FRESH_MAX = 1.3
 _FRESH = "fresh"
 _RESTORES = 3
 
 
 class _Restic:
-    """With its default settings."""
+    """A new restic repository in `directory`, with default settings."""
 
     def __init__(self, directory: Path) -> None:
-        self.repository, password = directory / "restic", directory / "restic-password"
+        self.repository = directory / "restic"
+        password = directory / "restic-password"
         password.write_text("bench", encoding="utf-8")
         options = f"--repo={self.repository}", f"--password-file={password}", f"--cache-dir={directory / 'cache'}"
         self._command = [programs.installed("restic", "restic"), "--quiet", *options]
@@ -36,6 +39,7 @@ class _Restic:
         programs.run([*self._command, "backup", "--force", file])
 
     def dump(self, file: Path) -> None:
+        """Restore `file` from the last snapshot, and compare it with the original."""
         with subprocess.Popen([*self._command, "dump", "latest", str(file)], stdout=subprocess.PIPE) as process:
             assert process.stdout is not None
             zones.compare(process.stdout, pieces_of(file))
@@ -48,17 +52,22 @@ def _seconds(work: Callable[[], object]) -> float:
 
 
 def _stored_costs(ours: Sequence[int], theirs: Sequence[int], restic: str) -> list[Cost]:
-    """From the sizes of both stores before the first day, and after each."""
+    """Compare the growth of both stores, given their sizes before the first day and after each day."""
 
-    def cost(what: str, days: Sequence[int], most: float | None = None) -> Cost:
+    def cost(what: str, days: Sequence[int], limit: float | None = None) -> Cost:
         added = ([after - before for before, after in pairwise(sizes)] for sizes in (ours, theirs))
-        we, they = (statistics.fmean(by_day[day - 1] for day in days) for by_day in added)
-        return Cost(what, mib(we), f"{restic}, {mib(they)}", we / they, most)
+        our_bytes, their_bytes = (statistics.fmean(by_day[day - 1] for day in days) for by_day in added)
+        return Cost(what, format_mib(our_bytes), f"{restic}, {format_mib(their_bytes)}", our_bytes / their_bytes, limit)
 
-    days, all_theirs = range(1, len(ours)), f"{restic}, {mib(theirs[-1])}"
+    days = range(1, len(ours))
+    all_theirs = f"{restic}, {format_mib(theirs[-1])}"
     return [
         Cost(
-            f"Debian, {len(days)} days: stored", mib(ours[-1]), all_theirs, ours[-1] / theirs[-1], STORED_TO_RESTIC_MAX
+            f"Debian, {len(days)} days: stored",
+            format_mib(ours[-1]),
+            all_theirs,
+            ours[-1] / theirs[-1],
+            STORED_TO_RESTIC_MAX,
         ),
         cost("Debian, first day: stored", [1]),
         *([cost("Debian, day of the upgrade: stored", [UPGRADE_DAY])] if UPGRADE_DAY in days else []),
@@ -67,13 +76,16 @@ def _stored_costs(ours: Sequence[int], theirs: Sequence[int], restic: str) -> li
 
 
 async def measure(figures: Figures, disks: Disks, days: int) -> None:
-    def week(home: Zone, other: Zone) -> None:
-        restic, file = _Restic(home.cluster.base), home.cluster.base / "backup.qcow2"
-        backups, ours, theirs = {}, [0], [0]
+    def measure_days(home: Zone, other: Zone) -> None:
+        restic = _Restic(home.cluster.base)
+        file = home.cluster.base / "backup.qcow2"
+        backups = {}
+        ours = [0]
+        theirs = [0]
         for day in range(1, days + 1):
             backups[day] = back_up(home, other, partial(pieces_of, disks.snapshot(day, file)), "qcow2")
             restic.back_up(file)
-            ours.append(home.stored())
+            ours.append(home.stored_bytes())
             theirs.append(zones.bytes_in(restic.repository))
         ordinary = [backup for day, backup in backups.items() if day not in (1, UPGRADE_DAY)]
         figures.add_costs(*_stored_costs(ours, theirs, restic.name), *further_costs("Debian, ordinary day", ordinary))
@@ -81,24 +93,31 @@ async def measure(figures: Figures, disks: Disks, days: int) -> None:
         last = backups.pop(days)
         restores = (lambda: home.download(last.image, pieces_of(file))), partial(restic.dump, file)
         turns = [[_seconds(restore) for restore in restores] for _ in range(_RESTORES)]
-        we, they = (last.size / statistics.median(seconds) for seconds in zip(*turns, strict=True))
-        what, dump = "Debian, last day: restore", f"`restic dump`, {mib(they)}/s"
-        figures.add_costs(Cost(what, f"{mib(we)}/s", dump, we / they, RESTORE_TO_RESTIC_MIN, is_minimum=True))
+        our_rate, their_rate = (last.size / statistics.median(seconds) for seconds in zip(*turns, strict=True))
+        what = "Debian, last day: restore"
+        dump = f"`restic dump`, {format_mib(their_rate)}/s"
+        figures.add_costs(
+            Cost(what, f"{format_mib(our_rate)}/s", dump, our_rate / their_rate, RESTORE_TO_RESTIC_MIN, is_minimum=True)
+        )
 
         home.collect([backup.image for backup in backups.values()])
         for zone in (home, other):
             zone.download(last.image, pieces_of(file))
         home.upload(pieces_of(file), _FRESH, disk_format="qcow2")
-        kept, fresh = home.stored(), home.stored(_FRESH)
+        kept = home.stored_bytes()
+        fresh = home.stored_bytes(_FRESH)
         what = "Debian, last day: stored, after the others were deleted"
-        figures.add_costs(Cost(what, mib(kept), f"a fresh store, {mib(fresh)}", kept / fresh, COLLECTED_TO_FRESH_MAX))
+        figures.add_costs(
+            Cost(what, format_mib(kept), f"a fresh store, {format_mib(fresh)}", kept / fresh, COLLECTED_TO_FRESH_MAX)
+        )
 
-    await zones.run_in({HOME: [STORE, _FRESH], OTHER: [STORE]}, week)
+    await zones.run_in({HOME: [STORE, _FRESH], OTHER: [STORE]}, measure_days)
 
 
 async def measure_compression(figures: Figures, disks: Disks, compression: str) -> None:
-    """What a snapshot adds to a store that has its base image, or the day before, if one or both are compressed."""
-    first, further = "a new server's first backup", "an ordinary day"
+    """Measure what a snapshot adds to a store with its base image or predecessor, if either is compressed."""
+    first = "a new server's first backup"
+    further = "an ordinary day"
     # What is stored before, and what is added; each with whether it is compressed.
     cases: dict[str, tuple[tuple[str | int, bool], tuple[str | int, bool]]] = {
         first: ((BASE, False), (NEW_SERVER, False)),
@@ -114,18 +133,18 @@ async def measure_compression(figures: Figures, disks: Disks, compression: str) 
         def upload(store: str, disk: str | int, is_compressed: bool, base: str = "") -> str:
             plain = zone.cluster.base / "backup.qcow2"
             file = disks.compressed(disk, compression) if is_compressed else disks.snapshot(disk, plain)
-            of = {"visibility": "public"} if disk == BASE else {"instance_uuid": store}
-            of |= {"base_image_ref": Path(base).name} if disk == NEW_SERVER else {}
-            return zone.upload(pieces_of(file), store, disk_format="qcow2", **of)
+            properties = {"visibility": "public"} if disk == BASE else {"instance_uuid": store}
+            properties |= {"base_image_ref": Path(base).name} if disk == NEW_SERVER else {}
+            return zone.upload(pieces_of(file), store, disk_format="qcow2", **properties)
 
         added = {}
         for what, (earlier, later) in cases.items():
             image = upload(stores[what], *earlier)
-            before = zone.stored(stores[what])
+            before = zone.stored_bytes(stores[what])
             upload(stores[what], *later, image)
-            added[what] = zone.stored(stores[what]) - before
+            added[what] = zone.stored_bytes(stores[what]) - before
             if (plain := what.rpartition(": ")[2]) != what:
-                compared = f"without compression, {mib(added[plain])}"
-                figures.add_costs(Cost(what, mib(added[what]), compared, added[what] / added[plain]))
+                compared = f"without compression, {format_mib(added[plain])}"
+                figures.add_costs(Cost(what, format_mib(added[what]), compared, added[what] / added[plain]))
 
     await zones.run_in({HOME: list(stores.values())}, compare)

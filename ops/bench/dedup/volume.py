@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from functools import partial
 
 from ops.bench.dedup import night, zones
-from ops.bench.dedup.backup import back_up, processor_cost
+from ops.bench.dedup.backup import back_up, cpu_cost
 from ops.bench.dedup.zones import HOME, OTHER, STORE, Zone
 from ops.bench.targets import Figures
 from ops.measure.stream_client import MIB
@@ -15,7 +15,7 @@ _ZEROS = bytes(MIB)
 
 
 def disk(data_mib: int, day: int) -> Iterator[bytes]:
-    """The data of `night.disk` in extents, each followed by nine times as many zeros."""
+    """Yield the data of `night.disk` in extents, each followed by nine times as many zeros."""
     for number, piece in enumerate(night.disk(data_mib, day), 1):
         yield piece
         if not number % _EXTENT_MIB:
@@ -23,15 +23,15 @@ def disk(data_mib: int, day: int) -> Iterator[bytes]:
 
 
 async def measure(figures: Figures, data_mib: int) -> None:
-    def nights(home: Zone, other: Zone) -> None:
+    def measure_backups(home: Zone, other: Zone) -> None:
         first, second = (back_up(home, other, partial(disk, data_mib, day), "raw") for day in range(2))
         figures.add_costs(
-            processor_cost("volume, first backup: CPU, with the copy", [first], lambda backup: backup.both_s, None),
-            processor_cost(
+            cpu_cost("volume, first backup: CPU, with the copy", [first], lambda backup: backup.both_s, None),
+            cpu_cost(
                 "volume, second backup: CPU, upload", [second], lambda backup: backup.upload_s, UPLOAD_TO_DIGESTS_MAX
             ),
-            processor_cost("volume, second backup: CPU, with the copy", [second], lambda backup: backup.both_s, None),
+            cpu_cost("volume, second backup: CPU, with the copy", [second], lambda backup: backup.both_s, None),
         )
         other.download(second.image, disk(data_mib, 1))
 
-    await zones.run_in({HOME: [STORE], OTHER: [STORE]}, nights, in_s3=True)
+    await zones.run_in({HOME: [STORE], OTHER: [STORE]}, measure_backups, in_s3=True)

@@ -21,13 +21,16 @@ from ops.measure.stream_client import MIB, Server
 from ops.soak import peers
 from raftreg.service.settings import to_toml
 
-HOME, OTHER, PLAIN = "fra", "ams", "plain"
+HOME = "fra"
+OTHER = "ams"
+PLAIN = "plain"
 STORE = "backups"
 WAIT_S = 900.0
-# Spot checks and the search for lost data ask S3 at a fixed rate, whatever is uploaded or deleted.
+# Spot checks and the search for lost data send requests to S3 at a fixed rate, whatever is uploaded or deleted.
 _NO_SEARCHES = {"lost_data_retry_s": 86_400, "lost_remote_pause_s": 86_400}
-# A gateway is idle if it has asked S3 nothing for so long, and used less than this part of a core.
-_IDLE_S, _IDLE_CORES = 1.5, 0.1
+# A gateway is idle if it has sent no request to S3 for this long, and used less than this part of a core.
+_IDLE_S = 1.5
+_IDLE_CORES = 0.1
 
 
 def pieces_of(file: Path) -> Iterator[bytes]:
@@ -36,6 +39,7 @@ def pieces_of(file: Path) -> Iterator[bytes]:
 
 
 def compare(stream: IO[bytes], pieces: Iterable[bytes]) -> None:
+    """Raise RuntimeError unless the stream consists of exactly these pieces."""
     if any(stream.read(len(piece)) != piece for piece in pieces) or stream.read(1):
         raise RuntimeError("other bytes came than were stored")
 
@@ -50,10 +54,12 @@ def wait(condition: Callable[[], bool], what: str) -> None:
 
 
 class Zone:
-    """A single gateway, or the leader of a group. All methods block, and raise RuntimeError for a wrong answer."""
+    """A single gateway, or the leader of a group. All methods block, and raise RuntimeError for a wrong response."""
 
     def __init__(self, cluster: Cluster, name: str, relay: s3.Relay | None) -> None:
-        self.cluster, self.name, self._relay = cluster, name, relay
+        self.cluster = cluster
+        self.name = name
+        self._relay = relay
         self._gateway = cluster.groups[name].wait_leader() if name in cluster.groups else f"{name}-1"
 
     @property
@@ -66,7 +72,7 @@ class Zone:
         return contextlib.closing(http.client.HTTPConnection(self._api.url.removeprefix("http://"), timeout=WAIT_S))
 
     def upload(self, body: Iterable[bytes], store: str = STORE, **attributes: str) -> str:
-        """Returns the path of the new image."""
+        """Create an image, upload `body` to `store`, and return the image's path."""
         attributes = {"disk_format": "raw", "container_format": "bare"} | attributes
         token = dict(self._api.headers)
         headers = token | {"Content-Type": "application/octet-stream", "X-Image-Meta-Store": f"{self.name}.{store}"}
@@ -74,51 +80,54 @@ class Zone:
             connection.request(
                 "POST", "/v2/images", json.dumps(attributes), token | {"Content-Type": "application/json"}
             )
-            if (answer := connection.getresponse()).status != 201:
-                raise RuntimeError(f"a create got {answer.status} {answer.read(300)!r}")
-            image: str = json.load(answer)["self"]
+            if (response := connection.getresponse()).status != 201:
+                raise RuntimeError(f"a create got {response.status} {response.read(300)!r}")
+            image: str = json.load(response)["self"]
             connection.request("PUT", f"{image}/file", body, headers)
-            if (answer := connection.getresponse()).status != 204:
-                raise RuntimeError(f"an upload got {answer.status} {answer.read(300)!r}")
+            if (response := connection.getresponse()).status != 204:
+                raise RuntimeError(f"an upload got {response.status} {response.read(300)!r}")
         return image
 
     def download(self, image: str, pieces: Iterable[bytes]) -> None:
+        """Download an image, and compare it with `pieces`."""
         with self._connection() as connection:
             connection.request("GET", f"{image}/file", headers=dict(self._api.headers))
             compare(connection.getresponse(), pieces)
 
     def has_copy(self, image: str) -> bool:
-        found = self._api.ask("GET", f"/v2/images?id={Path(image).name}")["images"]
-        return any(f"{self.name}.{STORE}" in one.get("stores", "").split(",") for one in found)
+        found = self._api.request("GET", f"/v2/images?id={Path(image).name}")["images"]
+        return any(f"{self.name}.{STORE}" in listed.get("stores", "").split(",") for listed in found)
 
     def copy(self, image: str) -> None:
         """Copy an image of another zone into STORE, and wait until it is there."""
         query = f"/v2/images?id={Path(image).name}&status=active"
-        wait(lambda: bool(self._api.ask("GET", query)["images"]), f"the image in {self.name}")
+        wait(lambda: bool(self._api.request("GET", query)["images"]), f"the image in {self.name}")
         order = {"method": {"name": "copy-image"}, "stores": [f"{self.name}.{STORE}"]}
-        self._api.ask("POST", f"{image}/import", order)
+        self._api.request("POST", f"{image}/import", order)
         wait(lambda: self.has_copy(image), f"the copy in {self.name}")
 
     def status(self) -> Any:
-        return self._api.ask("GET", "/zonegw/v1/status")
+        return self._api.request("GET", "/zonegw/v1/status")
 
     def collect(self, images: Sequence[str]) -> None:
-        """Delete images, and wait until the sweep has ended."""
-        left, before = self.status()["dedup_images"] - len(images), self.traffic
+        """Delete images, and wait until garbage collection has ended."""
+        left = self.status()["dedup_images"] - len(images)
+        before = self.traffic
         for image in images:
-            self._api.ask("DELETE", image)
+            self._api.request("DELETE", image)
         wait(lambda: self.status()["dedup_images"] == left, "the removal of deleted images")
         self.settle()
         if self._relay and (self.traffic - before).requests.keys().isdisjoint({"DELETE", "POST"}):
             raise RuntimeError("the sweep has ended, and has deleted nothing in S3")
 
     def settle(self) -> None:
-        """Wait for the work that the gateway does after it has answered."""
+        """Wait for the work that the gateway does after it has responded."""
 
         def is_idle() -> bool:
             if self.status()["dedup_sweeps_due"]:
                 return False
-            cpu_s, traffic = self.cpu_s, self.traffic
+            cpu_s = self.cpu_s
+            traffic = self.traffic
             time.sleep(_IDLE_S)
             is_quiet = self.cpu_s - cpu_s < _IDLE_CORES * _IDLE_S and self.traffic == traffic
             return is_quiet and not self.status()["dedup_sweeps_due"]
@@ -126,14 +135,14 @@ class Zone:
         wait(is_idle, f"an idle gateway in {self.name}")
 
     def stop_leader(self) -> str:
-        """Stop the leader of the group, and go on with the next one. Returns the name of the stopped gateway."""
+        """Stop the leader of the group, and go on with the next one. Return the name of the stopped gateway."""
         self.cluster.stop_process(stopped := self._gateway)
         self._gateway = self.cluster.groups[self.name].wait_leader()
         self.cluster.wait_ready([self._gateway])
         return stopped
 
-    def stored(self, store: str = STORE) -> int:
-        """The size of all files in a store of files."""
+    def stored_bytes(self, store: str = STORE) -> int:
+        """Return the bytes in a filesystem store."""
         return bytes_in(self.cluster.wiring.gateway_dir(self._gateway) / store)
 
     @property
@@ -142,7 +151,7 @@ class Zone:
 
     @property
     def link_bytes(self) -> float:
-        """What has crossed the link to other zones, in both directions, without HTTP and TLS."""
+        """The bytes that have crossed the link to other zones, in both directions, without HTTP and TLS."""
         with self._connection() as connection:
             connection.request("GET", "/metrics", headers=dict(self._api.headers))
             text = connection.getresponse().read().decode()
@@ -156,7 +165,7 @@ class Zone:
 
     @property
     def cpu_s(self) -> float:
-        """Of all processes of the gateway; 0 on other systems than Linux."""
+        """The CPU seconds of all processes of the gateway, or 0 on other systems than Linux."""
         return process_trees.cpu_s([self.pid])
 
 

@@ -19,7 +19,7 @@ from chaos.cluster.processes import Process, ProcessError, python_command, run_m
 from ops.bench import etcd, programs, registry
 from ops.bench.faults.network import Machine
 from ops.bench.load import new_uuid
-from ops.measure.connections import Connection, Grpc, Http, WrongAnswer, connect, http_request
+from ops.measure.connections import Connection, Grpc, Http, WrongResponse, connect, http_request
 from raftreg.config import TlsFiles
 from raftreg.credentials import certificates
 from raftreg.protocol import wire
@@ -54,10 +54,10 @@ class Cluster(ABC, Generic[C]):
 
     @abstractmethod
     async def write(self, connection: C) -> None:
-        """Store a new record. Raises WrongAnswer or OSError unless it is acknowledged."""
+        """Store a new record. Raises WrongResponse or OSError unless it is acknowledged."""
 
     @abstractmethod
-    async def _leads(self, connection: C) -> bool: ...
+    async def _is_leader(self, connection: C) -> bool: ...
 
     async def connect(self, voter: Voter) -> C:
         (connection,) = await connect(self._protocol, f"{voter.machine.address}:{_PORTS['client']}", self._context, 1)
@@ -77,14 +77,14 @@ class Cluster(ABC, Generic[C]):
             async with asyncio.timeout(config.REQUEST_MAX_S):
                 with contextlib.closing(await self.connect(voter)) as connection:
                     await self.write(connection)
-        except (OSError, WrongAnswer) as error:
+        except (OSError, WrongResponse) as error:
             return error
         return None
 
     async def leader(self) -> Voter | None:
         for voter in self.voters:
             with contextlib.closing(await self.connect(voter)) as connection:
-                if await self._leads(connection):
+                if await self._is_leader(connection):
                     return voter
         return None
 
@@ -112,10 +112,10 @@ class Registry(Cluster[Http]):
     async def write(self, connection: Http) -> None:
         image = registry.IMAGE | {"uuid": new_uuid().decode(), "properties": {"text": secrets.token_hex(_RANDOM_BYTES)}}
         headers = {"Content-Type": "application/json"}
-        await connection.ask(http_request("POST", f"{wire.PREFIX}/images", headers, json.dumps(image).encode()))
+        await connection.request(http_request("POST", f"{wire.PREFIX}/images", headers, json.dumps(image).encode()))
 
-    async def _leads(self, connection: Http) -> bool:
-        status = await connection.ask(http_request("GET", f"{wire.PREFIX}/status", {"Accept": "application/json"}))
+    async def _is_leader(self, connection: Http) -> bool:
+        status = await connection.request(http_request("GET", f"{wire.PREFIX}/status", {"Accept": "application/json"}))
         return bool(json.loads(status)["role"] == "leader")
 
 
@@ -141,5 +141,5 @@ class Etcd(Cluster[Grpc]):
         value = secrets.token_hex(_RANDOM_BYTES).encode()
         await connection.call(etcd.PUT, etcd.field(1, new_uuid()) + etcd.field(2, value))
 
-    async def _leads(self, connection: Grpc) -> bool:
-        return await etcd.leads(connection)
+    async def _is_leader(self, connection: Grpc) -> bool:
+        return await etcd.is_leader(connection)

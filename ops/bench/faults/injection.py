@@ -49,7 +49,10 @@ class Victims:
 
 @dataclass(frozen=True)
 class Fault:
-    """A row of the table. `key` selects it with --work. The fault is in force within `injected`, which blocks."""
+    """A fault to measure.
+
+    `key` selects it with --work. It is in force inside the blocking context manager `injected`.
+    """
 
     key: str
     title: str

@@ -47,16 +47,16 @@ async def measure(figures: Figures, works: Sequence[str], *, trials: int, with_e
             for fault in FAULTS:
                 if works and fault.key not in works:
                     continue
-                results = [await _trial(fault, systems, routed, disks) for _ in range(trials)]
+                results = [await _run_trial(fault, systems, routed, disks) for _ in range(trials)]
                 pauses = FaultPauses(fault.title, *zip(*results, strict=True))
                 figures.pauses.append(pauses)
                 print(f"  {pauses}", flush=True)
 
 
-async def _trial(fault: Fault, systems: Systems, routed: Network, disks: SmallDisks) -> list[Pause]:
+async def _run_trial(fault: Fault, systems: Systems, routed: Network, disks: SmallDisks) -> list[Pause]:
     """Return the pause of each system."""
     async with _running(systems, routed, disks) as clusters, asyncio.TaskGroup() as tasks:
-        pauses = [tasks.create_task(_pause(fault, cluster, routed, disks)) for cluster in clusters]
+        pauses = [tasks.create_task(_measure_pause(fault, cluster, routed, disks)) for cluster in clusters]
     return [pause.result() for pause in pauses]
 
 
@@ -79,7 +79,7 @@ async def _running(systems: Systems, routed: Network, disks: SmallDisks) -> Asyn
         yield clusters
 
 
-async def _pause(fault: Fault, cluster: Cluster[Any], routed: Network, disks: SmallDisks) -> Pause:
+async def _measure_pause(fault: Fault, cluster: Cluster[Any], routed: Network, disks: SmallDisks) -> Pause:
     writer = Writer(cluster)
     async with asyncio.TaskGroup() as tasks:
         writing = tasks.create_task(writer.run())
@@ -106,7 +106,10 @@ def _inject(fault: Fault, victims: Victims) -> float:
 
 
 def pause_between(began: float, acknowledged: Sequence[float], ended: float) -> Pause:
-    """The longest time without an acknowledged write. It is a lower bound if it lasted until the fault `ended`."""
+    """Return the longest time without an acknowledged write.
+
+    It is a lower bound if it lasts until the fault `ended`.
+    """
     seconds = longest_pause_s(began, acknowledged, ended)
     last = max((moment for moment in acknowledged if began < moment < ended), default=began)
     return Pause(seconds, is_lower_bound=ended - last >= seconds)

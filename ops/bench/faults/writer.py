@@ -12,7 +12,7 @@ import time
 from typing import Generic
 
 from ops.bench.faults.clusters import C, Cluster, Voter
-from ops.measure.connections import WrongAnswer
+from ops.measure.connections import WrongResponse
 
 # The resolution of the measurement. Both systems together leave most of two cores idle at this rate.
 INTERVAL_S = 0.02
@@ -45,7 +45,7 @@ class Writer(Generic[C]):
             async with asyncio.timeout(_TIMEOUT_S):
                 connection = idle.pop() if idle else await self._cluster.connect(voter)
                 on_failure.callback(connection.close)
-                with contextlib.suppress(WrongAnswer):
+                with contextlib.suppress(WrongResponse):
                     await self._cluster.write(connection)
                     self.acknowledged.append(time.monotonic())
             on_failure.pop_all()

@@ -30,29 +30,29 @@ exec podman run --rm --network host --user root --volume "$PWD:$PWD" --workdir "
 """
 
 
-def bases(shell: Shell) -> None:
+def build_bases(shell: Shell) -> None:
     """Make the images `base` of debootstrap's Debian, `pause`, and `prometheus` of Debian's program."""
     shell.sh(_BASES)
 
 
-def current(shell: Shell) -> None:
+def build_current(shell: Shell) -> None:
     """Fill `dist` as `make package` does. The image keeps no name until its archive is loaded.
 
     The node is of another Debian release than the package, so its commands `raftreg` and `zonegw` run in the image.
     """
-    image = _image(shell, deb.build(release.build_wheel(ROOT, shell.path("dist")), shell.path("dist")), "/src")
+    image = _build_image(shell, deb.build(release.build_wheel(ROOT, shell.path("dist")), shell.path("dist")), "/src")
     identity = shell.sh(f"podman images --quiet {image} | uniq; podman untag {image}")
     for program in ("raftreg", "zonegw"):
         (file := shell.root / "usr/local/bin" / program).write_text(_PROGRAM.format(image=identity, program=program))
         file.chmod(0o755)
 
 
-def earlier(shell: Shell) -> None:
+def build_earlier(shell: Shell) -> None:
     """Build the image of the previous release. Its package is then in `release`, and its tree in `release/source`."""
-    package, _ = releases.earlier_package(shell.path("release"), None)
-    _image(shell, package, "~/release/source")
+    package, _ = releases.build_earlier_package(shell.path("release"), None)
+    _build_image(shell, package, "~/release/source")
 
 
-def _image(shell: Shell, package: Path, source: str) -> str:
+def _build_image(shell: Shell, package: Path, source: str) -> str:
     shell.sh(_BUILD.format(package=f"/{package.relative_to(shell.root)}", source=source), for_apt=True)
     return names_of(package)[0]

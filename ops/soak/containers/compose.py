@@ -11,12 +11,13 @@ from ops.soak.containers.tenant import Tenant
 
 
 def follow_header(shell: Shell) -> None:
-    """Raises ProcessError."""
+    """Run the commands in the header of compose.yaml, and check uploads, restarts and backups. Raises ProcessError."""
     text = CONTAINERFILE.with_name("compose.yaml").read_text().replace("VERSION", importlib.metadata.version("raftreg"))
     load, cd, export, up, token, status = re.findall(r"(?m)^#   (?:make package && )?(.+)", text)
     export = f"{cd}; {export} PROMETHEUS_IMAGE=localhost/prometheus GRAFANA_IMAGE=localhost/pause"
     compose = f"{export}; docker compose"
-    ams, fra = Tenant(shell, "127.0.0.1:9292", "ams.token"), Tenant(shell, "127.0.0.1:9392", "fra.token")
+    ams = Tenant(shell, "127.0.0.1:9292", "ams.token")
+    fra = Tenant(shell, "127.0.0.1:9392", "fra.token")
 
     shell.sh(f"{load}\n{export}; {up}")
     shell.sh("podman image exists raftreg:$(dpkg-deb --field dist/*.deb Version | cut -d+ -f1)")
@@ -36,7 +37,7 @@ def follow_header(shell: Shell) -> None:
     store = '{ name = "default", type = "filesystem", directory = "/var/lib/zonegw/mistyped" }'
     shell.sh(f"echo 'stores = [{store}]' >>{file}; {compose} restart ams")
     shell.until("podman logs raftreg_ams_1 2>&1 | grep -F 'stores[default]'")
-    shell.refused(ams.curl, "curl: (")
+    shell.expect_refusal(ams.curl, "curl: (")
     shell.sh(f"sed -i /^stores/d {file}; {compose} down; {up}")
-    fra.downloads_all()
+    fra.verify_downloads()
     shell.sh(f"{compose} down --volumes")

@@ -12,7 +12,15 @@ import yaml
 from ops.dev.guide_pages import chart_example
 from ops.package.image import names_of
 from ops.soak.containers.node import Shell
-from ops.soak.containers.pods import DELETE_EACH, GATEWAYS, address, follow, for_one_node, ready, reports
+from ops.soak.containers.pods import (
+    DELETE_EACH,
+    GATEWAYS,
+    follow,
+    for_one_node,
+    pod_address,
+    wait_for_status,
+    wait_ready,
+)
 from ops.soak.containers.tenant import Tenant
 
 IMAGES = "192.0.2.40:9292"
@@ -32,7 +40,10 @@ kubectl create secret generic tokens --from-file tokens.json
 
 
 def upgrade_the_chart(shell: Shell) -> None:
-    """The image stays, and `--reuse-values` keeps the earlier chart's defaults too."""
+    """Install the previous release, and upgrade its chart but not its image.
+
+    The first upgrade uses `--reuse-values`, which also keeps the earlier chart's defaults.
+    """
     tag = names_of(*shell.path("release").glob("*.deb"))[0].partition(":")[2]
     shell.sh(f"podman push --quiet raftreg:{tag} containers.example/raftreg:{tag}")
     example = chart_example("ams.yaml", shell.path("release/source/docs/guide"))
@@ -45,16 +56,16 @@ def upgrade_the_chart(shell: Shell) -> None:
     shell.sh("helm upgrade ams ops/helm --reuse-values; kubectl rollout status statefulset/ams-registry")
     shell.until("kubectl exec ams-registry-0 -- sh -c 'raftreg backup verify /var/lib/raftreg/backups/*.backup'")
     shell.sh(f"{_UPGRADE} --set image.tag={tag} --wait --timeout 10m")
-    Tenant(shell, IMAGES).downloads_all()
+    Tenant(shell, IMAGES).verify_downloads()
     shell.expect("kubectl exec ams-registry-0 -- find /etc/raftreg -name ca.key", "")
     shell.expect("kubectl exec ams-gateway-0 -- find /etc/zonegw/tls -name ca.key", "")
 
 
 def upgrade_the_image(shell: Shell) -> None:
     tenant = Tenant(shell, IMAGES)
-    tenant.uploads_during(lambda: shell.sh(f"{_UPGRADE} --wait --timeout 10m"))
+    tenant.upload_during(lambda: shell.sh(f"{_UPGRADE} --wait --timeout 10m"))
     shell.expect("kubectl exec ams-gateway-0 -- zonegw --version", shell.sh("zonegw --version"))
-    tenant.downloads_all()
+    tenant.verify_downloads()
 
 
 def grow_and_shrink(shell: Shell) -> None:
@@ -63,18 +74,21 @@ def grow_and_shrink(shell: Shell) -> None:
     for gateway in reversed(GATEWAYS):
         shell.sh(f"kubectl delete pod --ignore-not-found {gateway}")
         shell.until(f"kubectl wait --for condition=Ready pod/{gateway}")
-    ready(shell, "ams")
-    Tenant(shell, f"{address(shell, 'ams-gateway-4')}:9292").downloads_all()
-    shell.refused(_UPGRADE, "run `zonegw peer remove ams-gateway-3`")
-    follow(shell, "Shrink a zone", lambda: reports(shell, GATEWAYS[0], ".copies_missing == 0"))
+    wait_ready(shell, "ams")
+    Tenant(shell, f"{pod_address(shell, 'ams-gateway-4')}:9292").verify_downloads()
+    shell.expect_refusal(_UPGRADE, "run `zonegw peer remove ams-gateway-3`")
+    follow(shell, "Shrink a zone", lambda: wait_for_status(shell, GATEWAYS[0], ".copies_missing == 0"))
     shell.expect("kubectl exec ams-gateway-0 -- zonegw peer list --json | jq -r '.peers | keys[]'", "\n".join(GATEWAYS))
-    Tenant(shell, IMAGES).downloads_all()
+    Tenant(shell, IMAGES).verify_downloads()
 
 
 def lose_the_majority(shell: Shell) -> None:
-    """All gateways are then alive, and none is ready. Some image data were only on the two lost volumes."""
+    """Delete the volumes of two gateways, and recover the zone as the guide says.
+
+    Until then, all gateways are alive and none is ready. Some image data were only on the lost volumes.
+    """
     tenant = Tenant(shell, IMAGES)
-    reports(shell, GATEWAYS[0], ".copies_missing == 0")
+    wait_for_status(shell, GATEWAYS[0], ".copies_missing == 0")
     shell.sh("kubectl delete pvc --wait=false data-ams-gateway-{1,2}")
     shell.sh(f"echo pod/ams-gateway-1 pod/ams-gateway-2 | {DELETE_EACH}")
     probes = "curl -s -o /dev/null -w %{http_code}, '127.0.0.1:9294/{livez,readyz}'"
@@ -82,16 +96,16 @@ def lose_the_majority(shell: Shell) -> None:
         shell.until(f"kubectl exec {gateway} -- {probes} | grep 200,503")
     shell.until(f"! curl -s -m 5 {IMAGES}")
     follow(shell, "A zone has lost its majority")
-    ready(shell, "ams")
+    wait_ready(shell, "ams")
     tenant.upload()
     shell.sh(f"for image in $(ls uploads); do {tenant.curl}/$image -o /dev/null; done")
 
 
 def refuse_breaking_changes(shell: Shell) -> None:
-    shell.refused(f"{_UPGRADE} --set registry.peers=3", "registry.peers can't be changed: set it to 1 again")
-    shell.refused(f"{_UPGRADE} --set zone.gateways=1", "can't become a single gateway")
+    shell.expect_refusal(f"{_UPGRADE} --set registry.peers=3", "registry.peers can't be changed: set it to 1 again")
+    shell.expect_refusal(f"{_UPGRADE} --set zone.gateways=1", "can't become a single gateway")
     wrong = "kubectl create secret generic ams-gateway-group --from-file cluster --dry-run=client -o yaml"
-    shell.refused(f"{wrong} | kubectl replace -f -; {_UPGRADE}", "has the authority of the whole cluster")
+    shell.expect_refusal(f"{wrong} | kubectl replace -f -; {_UPGRADE}", "has the authority of the whole cluster")
 
 
 STEPS = (upgrade_the_chart, upgrade_the_image, grow_and_shrink, lose_the_majority, refuse_breaking_changes)

@@ -5,10 +5,20 @@ from __future__ import annotations
 import json
 
 from ops.soak.containers.node import Shell
-from ops.soak.containers.pods import DELETE_EACH, GATEWAYS, address, containers, follow, ready, reports, write_examples
+from ops.soak.containers.pods import (
+    DELETE_EACH,
+    GATEWAYS,
+    container_ids_command,
+    follow,
+    pod_address,
+    wait_for_status,
+    wait_ready,
+    write_examples,
+)
 from ops.soak.containers.tenant import Tenant
 
-AMS, FRA = "192.0.2.20:9292", "192.0.2.30:9292"
+AMS = "192.0.2.20:9292"
+FRA = "192.0.2.30:9292"
 _UPGRADE_AMS = "helm --kube-context ams upgrade ams ops/helm --values ams.yaml"
 # With -A it partitions the zones from the registry's Services, and with -D it heals.
 _PARTITION = "iptables -t raw {} PREROUTING -d 192.0.2.11,192.0.2.12,192.0.2.13 -j DROP"
@@ -21,80 +31,83 @@ def install(shell: Shell) -> None:
     follow(shell, "Push the image")
     follow(shell, "Install the registry")
     follow(shell, "Install a zone")
-    _nothing_is_lost(shell)
+    _check_nothing_is_lost(shell)
     # A container has its own user and key, and can't change the image or its configuration.
     peer = "kubectl --context hub exec hub-registry-1 --"
     shell.expect(f"{peer} id -u", "9590")
     shell.sh(f"{peer} grep -rh -A9 'BEGIN.*PRIVATE KEY' /etc/raftreg | cmp - cluster/hub-registry-1/tls/key.pem")
     for directory in ("/var/tmp", "/etc/raftreg/config", "/etc/raftreg/certificates"):
-        shell.refused(f"{peer} touch {directory}/file", "Read-only file system")
+        shell.expect_refusal(f"{peer} touch {directory}/file", "Read-only file system")
     follow(shell, "Back up the registry")
 
 
 def delete_all_pods(shell: Shell) -> None:
-    """The zones are partitioned meanwhile, and must get ready without the registry."""
+    """Delete all pods while the zones are partitioned. The zones must get ready without the registry."""
     shell.sh(_PARTITION.format("-A"))
     # Without this mode, the kubelet applies fsGroup to all files of a volume again.
     shell.sh("chmod g-s /kubernetes/volumes/*")
     delete = f"kubectl --context % get pods --output name | {DELETE_EACH} --context %"
     shell.sh(f"printf '%s\\n' hub ams fra | xargs -P3 -I% bash -o pipefail -c '{delete}'")
-    ready(shell, "hub", "ams", "fra")
-    reports(shell, GATEWAYS[0], '.state == "degraded"')
+    wait_ready(shell, "hub", "ams", "fra")
+    wait_for_status(shell, GATEWAYS[0], '.state == "degraded"')
     Tenant(shell, AMS).upload()
     shell.until(_DRAIN)
     shell.sh(_PARTITION.format("-D"))
-    _nothing_is_lost(shell)
+    _check_nothing_is_lost(shell)
 
 
 def lose_a_volume(shell: Shell) -> None:
-    reports(shell, GATEWAYS[0], ".copies_missing == 0")
+    wait_for_status(shell, GATEWAYS[0], ".copies_missing == 0")
     follow(shell, "A volume is lost")
-    ready(shell, "hub", "ams")
+    wait_ready(shell, "hub", "ams")
     shell.sh("kubectl --context hub logs hub-registry-0 | grep 'hub-registry-0 has rejoined'")
-    reports(shell, GATEWAYS[0], ".copies_missing == 0")
-    Tenant(shell, f"{address(shell, GATEWAYS[0])}:9292").downloads_all()
-    _nothing_is_lost(shell)
+    wait_for_status(shell, GATEWAYS[0], ".copies_missing == 0")
+    Tenant(shell, f"{pod_address(shell, GATEWAYS[0])}:9292").verify_downloads()
+    _check_nothing_is_lost(shell)
     shell.sh("raftreg verify --config cluster")
 
 
 def upgrade_under_load(shell: Shell) -> None:
-    """Peers and gateways restart at the same time."""
+    """Restart peers and gateways at the same time, during uploads."""
 
     def upgrade() -> None:
         shell.sh(f"{_UPGRADE_AMS} --set zone.settings.log.format=json")
         follow(shell, "Upgrade, or change a setting")
-        ready(shell, "ams")
+        wait_ready(shell, "ams")
 
-    Tenant(shell, AMS).uploads_during(upgrade)
+    Tenant(shell, AMS).upload_during(upgrade)
     for context, name in (("hub", "hub-registry"), ("ams", "ams-gateway")):
         shell.sh(f"for n in 0 1 2; do kubectl --context {context} logs {name}-$n --tail 1 | jq -e .level; done")
-    _nothing_is_lost(shell)
+    _check_nothing_is_lost(shell)
 
 
 def mistype_a_store(shell: Shell) -> None:
-    """The rollout stops at the first pod, and no drain takes another one."""
-    others = shell.sh(containers(*GATEWAYS[:2]))
+    """Roll out a wrong store directory. The rollout must stop at the first pod, and no drain may evict another."""
+    others = shell.sh(container_ids_command(*GATEWAYS[:2]))
     stores = json.dumps([{"name": "default", "type": "filesystem", "directory": "/var/lib/zonegw/mistyped"}])
-    shell.refused(f"{_UPGRADE_AMS} --set-json 'zone.settings.stores={stores}' --wait --timeout 20s", "UPGRADE FAILED")
+    shell.expect_refusal(
+        f"{_UPGRADE_AMS} --set-json 'zone.settings.stores={stores}' --wait --timeout 20s", "UPGRADE FAILED"
+    )
     ending = "kubectl --context ams get pod ams-gateway-2 -o jsonpath={..lastState.terminated.message}"
     shell.until(f"{ending} | grep -F 'stores[default]'")
-    shell.refused(_DRAIN, "disruption budget")
-    Tenant(shell, AMS).downloads_all()
+    shell.expect_refusal(_DRAIN, "disruption budget")
+    Tenant(shell, AMS).verify_downloads()
     shell.sh("helm --kube-context ams rollback ams")
-    ready(shell, "ams")
-    shell.expect(containers(*GATEWAYS[:2]), others)
+    wait_ready(shell, "ams")
+    shell.expect(container_ids_command(*GATEWAYS[:2]), others)
 
 
 def rotate_secrets(shell: Shell) -> None:
-    before, tls = shell.sh(containers(*GATEWAYS)), "cluster/gateways/ams-1/tls"
+    before = shell.sh(container_ids_command(*GATEWAYS))
+    tls = "cluster/gateways/ams-1/tls"
     follow(shell, "Rotate a Secret")
     shell.sh("kubectl create secret generic tokens --from-file tokens.json --dry-run=client -o yaml >tokens.yaml")
     shell.sh("kubectl --context fra replace -f tokens.yaml; mv alice.token revoked; mv alice.new-token alice.token")
-    for host in (address(shell, gateway) for gateway in GATEWAYS):
+    for host in (pod_address(shell, gateway) for gateway in GATEWAYS):
         Tenant(shell, f"{host}:9292").upload()
-        shell.refused(Tenant(shell, f"{host}:9292", "revoked").curl, "401")
-        _presents(shell, f"{host}:9293 -cert {tls}/cert.pem -key {tls}/key.pem", f"{tls}/cert.pem")
-    shell.expect(containers(*GATEWAYS), before)
+        shell.expect_refusal(Tenant(shell, f"{host}:9292", "revoked").curl, "401")
+        _wait_for_certificate(shell, f"{host}:9293 -cert {tls}/cert.pem -key {tls}/key.pem", f"{tls}/cert.pem")
+    shell.expect(container_ids_command(*GATEWAYS), before)
 
 
 def renew_tls_for_clients(shell: Shell) -> None:
@@ -106,13 +119,16 @@ def renew_tls_for_clients(shell: Shell) -> None:
     shell.path("tls.yaml").write_text(json.dumps(values))
     shell.sh(f"kubectl config use-context fra; {certify}")
     shell.sh("helm upgrade fra ops/helm --values ams.yaml,fra.yaml,operations.yaml,tls.yaml --wait")
-    _presents(shell, FRA, "tls.crt")
+    _wait_for_certificate(shell, FRA, "tls.crt")
     shell.sh(certify)
-    _presents(shell, FRA, "tls.crt")
+    _wait_for_certificate(shell, FRA, "tls.crt")
 
 
 def start_the_cronjob(shell: Shell) -> None:
-    """The node has no Keystone. A gateway logs the job's login and refuses it, which must fail the job."""
+    """Run the backup job.
+
+    The node has no Keystone, so a gateway logs and refuses the login, which must fail the job.
+    """
     login = {"auth_url": f"http://{AMS}/v3", "user_id": "backup", "password": "x", "project_id": "demo"}
     shell.path("clouds.yaml").write_text(json.dumps({"clouds": {"backup": {"auth": login, "auth_type": "v3password"}}}))
     shell.sh("""
@@ -125,7 +141,7 @@ def start_the_cronjob(shell: Shell) -> None:
 
 
 def scrape_and_alert(shell: Shell) -> None:
-    """Prometheus gets the content of the chart's two objects as its configuration."""
+    """Run Prometheus with the chart's rules and scrape targets, and wait for the alert of a partitioned zone."""
     shell.sh(_PARTITION.format("-A"))
     shell.sh("""
         kubectl get prometheusrule fra-rules -o jsonpath={.spec} >rules.yml
@@ -141,39 +157,39 @@ def scrape_and_alert(shell: Shell) -> None:
 
 def grow_a_single_gateway(shell: Shell) -> None:
     follow(shell, "Grow a zone")
-    reports(shell, "fra-gateway-1", ".copies_missing == 0")
-    Tenant(shell, f"{address(shell, 'fra-gateway-2')}:9292").downloads_all()
+    wait_for_status(shell, "fra-gateway-1", ".copies_missing == 0")
+    Tenant(shell, f"{pod_address(shell, 'fra-gateway-2')}:9292").verify_downloads()
 
 
 def restore_the_registry(shell: Shell) -> None:
-    """One upload is newer than the backup."""
+    """Restore the registry from a backup that lacks one upload, and check that no image is lost."""
     shell.sh("kubectl --context hub exec hub-registry-1 -- raftreg backup create /tmp/backup")
     shell.sh("kubectl --context hub cp --retries 5 hub-registry-1:/tmp/backup registry.backup")
     Tenant(shell, AMS).upload()
     follow(shell, "Restore the registry")
-    ready(shell, "hub")
-    _nothing_is_lost(shell)
+    wait_ready(shell, "hub")
+    _check_nothing_is_lost(shell)
 
 
 def restrict_a_zone(shell: Shell) -> None:
-    """The Job restricts a new zone, and an upgrade without the value keeps the list."""
+    """Check that the chart's Job restricts a new zone, and that an upgrade without the value keeps the restriction."""
     follow(shell, "Restrict a zone")
     shell.sh("helm upgrade hub ops/helm --values hub.yaml")
     shell.sh("raftreg zone show lon --config cluster --json | jq -e '.restriction.projects | length == 1'")
 
 
-def _nothing_is_lost(shell: Shell) -> None:
-    """Each zone takes another image. Then both serve all images, and the registry lists them."""
+def _check_nothing_is_lost(shell: Shell) -> None:
+    """Upload an image in each zone. Then check that both serve all images, and that the registry lists them."""
     tenants = Tenant(shell, AMS), Tenant(shell, FRA)
     for tenant in tenants:
         tenant.upload()
     for tenant in tenants:
-        tenant.downloads_all()
+        tenant.verify_downloads()
     listing = "raftreg image list --config cluster --limit 1000 --json >listed"
     shell.until(f"{listing}; for image in $(ls uploads); do grep -q $image listed; done")
 
 
-def _presents(shell: Shell, server: str, certificate: str) -> None:
+def _wait_for_certificate(shell: Shell, server: str, certificate: str) -> None:
     shell.until(f"cmp <(openssl s_client -connect {server} | openssl x509) <(openssl x509 -in {certificate})")
 
 

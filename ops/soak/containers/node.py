@@ -25,7 +25,8 @@ from ops.soak import machines
 
 SCRIPTS = Path(__file__).parent
 # One command may wait for five pods to restart, one after the other, on a busy machine.
-COMMAND_MAX_S, WAIT_MAX_S = 900.0, 300.0
+COMMAND_MAX_S = 900.0
+WAIT_MAX_S = 300.0
 _PACKAGES = (
     "aardvark-dns", "ca-certificates", "catatonit", "containerd", "containernetworking-plugins", "crun", "curl",
     "docker-registry", "iproute2", "iptables", "jq", "netavark", "nftables", "openssl", "podman", "podman-compose",
@@ -40,7 +41,7 @@ _PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/conda/bin"
 
 
 def check_possible() -> None:
-    """Raises Skipped if this machine can't run a node."""
+    """Raise Skipped if this machine can't run a node."""
     machines.check_possible()
     if not (program("prometheus") and all((CONDA_DIR / "bin" / name).exists() for name in ("kubelet", "coredns"))):
         raise Skipped("it needs Kubernetes, CoreDNS and Prometheus: run make deps")
@@ -56,13 +57,13 @@ class Shell:
     entering: tuple[str, ...]
     home: str = "root"
 
-    def another(self, home: str) -> Shell:
-        """A shell with files and a context of kubectl of its own. It has links to `ops` and to the builds."""
+    def open_another(self, home: str) -> Shell:
+        """Return a new shell with its own home directory and kubectl context, and links to `ops` and the builds."""
         self.sh(f"mkdir /{home}; ln -sr /src/ops /root/* /{home}; install -Dm600 {{/kubernetes,/{home}/.kube}}/config")
         return Shell(self.root, self.entering, home)
 
     def path(self, name: str) -> Path:
-        """A file in `home`, as the host reaches it."""
+        """Return the host's path of a file in `home`."""
         return self.root / self.home / name
 
     def attempt(self, script: str, *, for_apt: bool = False) -> subprocess.CompletedProcess[str]:
@@ -81,19 +82,19 @@ class Shell:
         return done
 
     def sh(self, script: str, *, for_apt: bool = False) -> str:
-        """The output of a script that must succeed."""
+        """Run a script that must succeed, and return its output."""
         done = self.attempt(script, for_apt=for_apt)
         if done.returncode:
             raise ProcessError(f"`{script}` ended with {done.returncode}: {(done.stdout + done.stderr)[-1000:]}")
         return done.stdout.strip()
 
     def expect(self, script: str, output: str) -> None:
-        """The script must print exactly this."""
+        """Run a script, and check that it prints exactly `output`."""
         if (found := self.sh(script)) != output:
             raise ProcessError(f"`{script}` printed {found!r} instead of {output!r}")
 
-    def refused(self, script: str, reason: str) -> None:
-        """The script must fail, and give this reason."""
+    def expect_refusal(self, script: str, reason: str) -> None:
+        """Run a script, and check that it fails with `reason` in its standard error."""
         done = self.attempt(script)
         if not done.returncode or reason not in done.stderr:
             raise ProcessError(f"`{script}` was not refused with {reason!r}: {(done.stdout + done.stderr)[-1000:]}")
@@ -106,23 +107,26 @@ class Shell:
 
 @contextlib.contextmanager
 def started(directory: Path) -> Iterator[Shell]:
-    """A fresh node. Afterwards only transcripts and logs remain in `directory`. Raises BuildError and ProcessError."""
+    """Run a fresh node, and yield its shell. Raises BuildError and ProcessError.
+
+    Afterwards only transcripts and logs remain in `directory`.
+    """
     machines._make_base()
     _make_template()
     root = directory / "node"
-    with contextlib.ExitStack() as ending:
-        ending.callback(run, "rm", "-rf", "--one-file-system", root)
+    with contextlib.ExitStack() as stack:
+        stack.callback(run, "rm", "-rf", "--one-file-system", root)
         run("cp", "-a", _TEMPLATE, root)
-        ending.callback(run, "mv", root / "var/log", directory)
+        stack.callback(run, "mv", root / "var/log", directory)
         shutil.copy("/etc/resolv.conf", root / "etc")
         shutil.copy(str(program("prometheus")), root / "usr/local/bin")
-        groups = [ending.enter_context(_control_group(controller)) for controller in _CONTROLLERS]
+        groups = [stack.enter_context(_control_group(controller)) for controller in _CONTROLLERS]
         script = "".join(f"echo $$ >{shlex.quote(str(group))}/cgroup.procs; " for group in groups)
         joining = ("sh", "-ec", f'{script}exec "$@"', "-")
         env = {"PATH": _PATH, "CONTROLLERS": " ".join(_CONTROLLERS)}
         env |= {"CHECKOUT": str(ROOT), "BASE": str(machines.BASE), "CONDA": str(CONDA_DIR)}
         command = [*joining, "unshare", *_NAMESPACES, "--net", "--kill-child", "bash", "-e", str(SCRIPTS / "boot.sh")]
-        process = ending.enter_context(
+        process = stack.enter_context(
             subprocess.Popen(command, cwd=root, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         )
         if process.stdout is None or process.stdout.readline() != b"up\n":
@@ -152,7 +156,7 @@ def _own_groups() -> dict[str, str]:
 
 @contextlib.contextmanager
 def _control_group(controller: str) -> Iterator[Path]:
-    """A new control group below that of this process."""
+    """Create a control group below that of this process, and remove it after the block."""
     group = Path(f"/sys/fs/cgroup/{controller}{_own_groups()[controller]}/node-{os.getpid()}")
 
     def is_removed() -> bool:

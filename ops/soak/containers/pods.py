@@ -1,4 +1,4 @@
-"""What an operator of the Helm chart does again and again. All functions raise ProcessError."""
+"""Common tasks of an operator of the Helm chart. All functions raise ProcessError."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def follow(shell: Shell, heading: str, before_block: Callable[[], None] = lambda
 
 
 def for_one_node(text: str) -> str:
-    """A file of values, with the only two changes that all pods need to fit on one small node."""
+    """Return a file of Helm values with the two changes that let all pods fit on one small node."""
     values = yaml.safe_load(text) | {"spreadOverNodes": False}
     for part in ("registry", "zone"):
         values.setdefault(part, {})["resources"] = {"requests": {"cpu": "50m"}}
@@ -40,7 +40,7 @@ def write_examples(shell: Shell) -> None:
         shell.path(name).write_text(for_one_node(chart_example(name)))
 
 
-def ready(shell: Shell, *contexts: str) -> None:
+def wait_ready(shell: Shell, *contexts: str) -> None:
     """Wait until each StatefulSet has all its pods, ready and of its newest revision."""
     is_ready = ".status.observedGeneration == .metadata.generation"
     is_ready += " and .status.readyReplicas == .spec.replicas and .status.updatedReplicas == .spec.replicas"
@@ -48,16 +48,16 @@ def ready(shell: Shell, *contexts: str) -> None:
         shell.until(f"kubectl --context {context} get statefulsets -o json | jq -e 'all(.items[]; {is_ready})'")
 
 
-def address(shell: Shell, pod: str) -> str:
-    """The IP address of a pod. Its name begins with that of its context."""
+def pod_address(shell: Shell, pod: str) -> str:
+    """Return the IP address of a pod. The pod's name must begin with that of its kubectl context."""
     return shell.sh(f"kubectl --context {pod.partition('-')[0]} get pod {pod} -o jsonpath={{.status.podIP}}")
 
 
-def reports(shell: Shell, gateway: str, condition: str) -> None:
+def wait_for_status(shell: Shell, gateway: str, condition: str) -> None:
     """Wait until a gateway's status meets a condition of jq."""
-    shell.until(f"curl -sS -m 20 {address(shell, gateway)}:9294/zonegw/v1/status | jq -e '{condition}'")
+    shell.until(f"curl -sS -m 20 {pod_address(shell, gateway)}:9294/zonegw/v1/status | jq -e '{condition}'")
 
 
-def containers(*gateways: str) -> str:
-    """A command whose output changes when one of these gateways of ams restarts."""
+def container_ids_command(*gateways: str) -> str:
+    """Return a command whose output changes when one of these gateways of ams restarts."""
     return f"kubectl --context ams get pod {' '.join(gateways)} -o jsonpath={{..containerID}}"

@@ -30,7 +30,7 @@ class Tenant:
         self.shell.until(f"{self.curl} -o /dev/null")
         self._upload()
 
-    def uploads_during(self, work: Callable[[], object]) -> None:
+    def upload_during(self, work: Callable[[], object]) -> None:
         """Upload images while `work` runs. No request is repeated, and none may fail."""
         ended = threading.Event()
 
@@ -46,7 +46,7 @@ class Tenant:
                 ended.set()
             loading.result()
 
-    def downloads_all(self) -> None:
+    def verify_downloads(self) -> None:
         """Wait until the zone serves the right bytes of all acknowledged uploads."""
         self.shell.until(f"for file in uploads/*; do {self.curl}/${{file#*/}}/file | cmp - $file; done")
 

@@ -2,7 +2,7 @@
 
 COUNT connections without a credential go to each address in turn: silent ones, endless headers, wrong tokens, and TLS
 handshakes without a certificate. A closed connection is opened again at once. With `--tenant`, one tenant also sends
-expensive requests, reads no answers, and uploads a byte at a time. It prints "ready" when all are at work, and ends
+expensive requests, reads no responses, and uploads a byte at a time. It prints "ready" when all are at work, and ends
 with its input.
 """
 
@@ -22,12 +22,13 @@ from urllib.parse import urlsplit
 import aiohttp
 import uvloop
 
-# Nor do they share an address with the measured clients.
+# These clients have another source address than the measured clients.
 _FROM = ("127.0.0.2", 0)
-_AGAIN_S = 0.05
+_REPEAT_PAUSE_S = 0.05
 _DRIP_S = 1.0
 _READY_MAX_S = 5.0
-_IMAGES, _PROPERTIES = 300, 60
+_IMAGES = 300
+_PROPERTIES = 60
 _EXPENSIVE = (
     "/v2/images?limit=1000",
     "/v2/images?limit=1000&os_distro=none",
@@ -65,17 +66,18 @@ async def _wrong_tokens(host: str, port: int) -> None:
 
 async def _no_certificate(host: str, port: int) -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     reader, writer = await asyncio.open_connection(host, port, ssl=context, local_addr=_FROM)
     with contextlib.closing(writer):
         await reader.read()
 
 
-async def _again(attack: Callable[..., Awaitable[object]], *arguments: object) -> None:
+async def _repeat(attack: Callable[..., Awaitable[object]], *arguments: object) -> None:
     while True:
         with contextlib.suppress(OSError, aiohttp.ClientError, TimeoutError):
             await attack(*arguments)
-        await asyncio.sleep(_AGAIN_S)
+        await asyncio.sleep(_REPEAT_PAUSE_S)
 
 
 # The hostile tenant.
@@ -88,7 +90,8 @@ async def _drips() -> AsyncIterator[bytes]:
 
 
 async def _unread(url: str, token: str) -> None:
-    parts, loop = urlsplit(url), asyncio.get_running_loop()
+    parts = urlsplit(url)
+    loop = asyncio.get_running_loop()
     with socket.socket() as client:
         client.setblocking(False)
         client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
@@ -106,31 +109,32 @@ async def _tenant(url: str, token: str, tasks: asyncio.TaskGroup) -> None:
     large = {"disk_format": "raw", "container_format": "bare"} | {f"p{n}": "x" * 900 for n in range(_PROPERTIES)}
 
     async def create() -> str:
-        async with http.post("/v2/images", json=large) as answer:
-            answer.raise_for_status()
-            return str((await answer.json())["id"])
+        async with http.post("/v2/images", json=large) as response:
+            response.raise_for_status()
+            return str((await response.json())["id"])
 
     async def ask(path: str) -> None:
-        async with http.get(path) as answer:
-            await answer.read()
+        async with http.get(path) as response:
+            await response.read()
 
     async def upload() -> None:
         image = await create()
         headers = {"Content-Type": "application/octet-stream"}
-        async with http.put(f"/v2/images/{image}/file", data=_drips(), headers=headers) as answer:
-            await answer.read()
+        async with http.put(f"/v2/images/{image}/file", data=_drips(), headers=headers) as response:
+            await response.read()
 
     images = [await create() for _ in range(_IMAGES)]
     for number in range(20):
-        tasks.create_task(_again(_unread, url, token))
-        tasks.create_task(_again(upload))
-        tasks.create_task(_again(ask, _EXPENSIVE[number % len(_EXPENSIVE)]))
-        tasks.create_task(_again(ask, f"/v2/images/{images[number]}"))
+        tasks.create_task(_repeat(_unread, url, token))
+        tasks.create_task(_repeat(upload))
+        tasks.create_task(_repeat(ask, _EXPENSIVE[number % len(_EXPENSIVE)]))
+        tasks.create_task(_repeat(ask, f"/v2/images/{images[number]}"))
 
 
 async def main(count: int, addresses: list[str], tenant: list[str] | None) -> None:
     attacks: list[Attack] = [_silent, _endless_header, _wrong_tokens, _no_certificate]
-    loop, ended = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    ended = asyncio.Event()
     loop.add_reader(sys.stdin, ended.set)
     async with asyncio.TaskGroup() as tasks:
         if tenant is not None:
@@ -138,7 +142,7 @@ async def main(count: int, addresses: list[str], tenant: list[str] | None) -> No
         for number, address in zip(range(count), cycle(addresses), strict=False):
             host, _, port = address.rpartition(":")
             attack = attacks[number // len(addresses) % len(attacks)]
-            tasks.create_task(_again(attack, host, int(port)))
+            tasks.create_task(_repeat(attack, host, int(port)))
         await asyncio.sleep(_READY_MAX_S)
         print("ready", flush=True)
         await ended.wait()
@@ -146,7 +150,7 @@ async def main(count: int, addresses: list[str], tenant: list[str] | None) -> No
 
 
 if __name__ == "__main__":
-    # Real attackers have their own machines: these take no processor that another process of this session wants.
+    # Real attackers have their own machines: these take no CPU that another process of this session wants.
     os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("count", type=int)

@@ -8,7 +8,7 @@ from collections import deque
 from typing import Any
 
 from chaos.workloads.images_api import OCTETS, PATCH, ImagesApi, ImagesApiError
-from ops.measure.driver import Answers, progress
+from ops.measure.driver import Responses, progress
 
 _DATA_BYTES = 16 << 10
 _NEW = {"name": "backup", "disk_format": "raw", "container_format": "bare"}
@@ -24,16 +24,20 @@ HALF_WRITES: Life = (
 QUARTER_WRITES: Life = (*HALF_WRITES[:2], *[_SHOW] * 4, *HALF_WRITES[2:4], *[_SHOW] * 4, *HALF_WRITES[4:])
 
 
-class ImageLives(Answers):
-    """Each request takes an image one step further, so it must see what the one before did at another gateway."""
+class ImageLives(Responses):
+    """A load in which each request takes an image one step further, and must see the last step at any gateway."""
 
     def __init__(self, api: ImagesApi, per_s: int, life: Life = HALF_WRITES) -> None:
         super().__init__()
-        self._api, self._per_s, self._life, self._data = api, per_s, life, os.urandom(_DATA_BYTES)
+        self._api = api
+        self._per_s = per_s
+        self._life = life
+        self._data = os.urandom(_DATA_BYTES)
         self._idle: deque[tuple[str, int]] = deque()
         self.writes: list[tuple[float, float]] = []  # when those that succeeded were sent and answered
 
-    async def ask(self, _number: int) -> None:
+    async def send(self, _number: int) -> None:
+        """Send the next request of an idle image, or create an image if none is idle."""
         uuid, step = self._idle.popleft() if self._idle else ("", 0)
         await self.record(self._step(uuid, step), f"{self._life[step][0]} {uuid}{self._life[step][1]}")
 
@@ -43,14 +47,15 @@ class ImageLives(Answers):
             "POST": {"json": _NEW}, "PUT": {"data": self._data, "headers": OCTETS},
             "PATCH": {"json": _RENAME, "headers": PATCH},
         }  # fmt: skip
-        path, began = f"/v2/images/{uuid}{rest}".rstrip("/"), time.monotonic()
-        answer = await self._api.expect(status, method, path, **bodies.get(method, {}))
-        if (method, rest) == ("GET", "/file") and answer.body != self._data:
+        path = f"/v2/images/{uuid}{rest}".rstrip("/")
+        began = time.monotonic()
+        response = await self._api.expect(status, method, path, **bodies.get(method, {}))
+        if (method, rest) == ("GET", "/file") and response.body != self._data:
             raise ImagesApiError(f"{path} has other data")
         if method != "GET":
             self.writes.append((began, time.monotonic()))
         if step + 1 < len(self._life):
-            self._idle.append((uuid or answer.document()["id"], step + 1))
+            self._idle.append((uuid or response.document()["id"], step + 1))
 
     async def progress(self) -> None:
         """Wait for a second's worth of further requests."""

@@ -1,6 +1,6 @@
 """Clients of one zone that create images, and upload, update, share and delete some of them.
 
-Every answer is recorded in a history that `chaos.checker.acknowledged` can check. Each update increments the property
+Every response is recorded in a history that `chaos.checker.acknowledged` can check. Each update increments the property
 `step` of its image, so that the registry's changes show whether all updates arrived, once and in order.
 """
 
@@ -21,10 +21,14 @@ from ops.measure.driver import drive
 CLIENTS = 16
 STEP = "step"
 MEMBER = "partner"
-# One image in so many has data, is updated, shared, deleted.
-WITH_DATA, UPDATED, SHARED, DELETED = 50, 4, 20, 20
+# One in this many images gets data, is updated, is shared, or is deleted.
+WITH_DATA = 50
+UPDATED = 4
+SHARED = 20
+DELETED = 20
 UPDATES_MAX = 3
-DATA_BYTES_MIN, DATA_BYTES_MAX = 4 << 10, 32 << 10
+DATA_BYTES_MIN = 4 << 10
+DATA_BYTES_MAX = 32 << 10
 # A gateway that was killed starts again in seconds; on a busy machine in tens of them.
 PATIENCE_S = 120.0
 
@@ -44,7 +48,7 @@ class CreatedImage:
 
 @dataclass
 class ImageLoad:
-    """`count` images by concurrent clients. `images` contains the acknowledged ones."""
+    """A load in which concurrent clients create `count` images. `images` contains the acknowledged images."""
 
     api: ImagesApi
     gateway: str
@@ -57,15 +61,17 @@ class ImageLoad:
 
     async def run(self) -> None:
         """Make all images. Raises ImagesApiError for a refusal, and TimeoutError for a request after PATIENCE_S."""
-        await drive([partial(self._image, f"client-{number}") for number in range(CLIENTS)], range(1, self.count + 1))
+        await drive(
+            [partial(self._run_image, f"client-{number}") for number in range(CLIENTS)], range(1, self.count + 1)
+        )
 
     async def reached(self, images: int) -> None:
-        """Wait until so many images are acknowledged."""
+        """Wait until `images` images are acknowledged."""
         while len(self.images) < images:
             self.moved.clear()
             await self.moved.wait()
 
-    async def _image(self, client: str, number: int) -> None:
+    async def _run_image(self, client: str, number: int) -> None:
         chance = random.Random(f"{self.seed}.{number}")
         image = CreatedImage(number, str(uuid.UUID(int=chance.getrandbits(128), version=4)), chance, client)
         await self._create(image)
@@ -87,14 +93,17 @@ class ImageLoad:
             "visibility": "private", "image_type": "snapshot", "instance_uuid": str(uuid.UUID(int=image.number)),
         }  # fmt: skip
         operation = self._invoke(image, "create", gateway=self.gateway)
-        created = await self._persist(image, "POST", "/v2/images", lambda found: found is not None, json=body)
+        created = await self._request_with_retries(
+            image, "POST", "/v2/images", lambda found: found is not None, json=body
+        )
         self.history.ok(operation, number=created.get("os_glance_v1_id"))
 
     async def _upload(self, image: CreatedImage) -> None:
         data = image.chance.randbytes(image.chance.randint(DATA_BYTES_MIN, DATA_BYTES_MAX))
         operation = self._invoke(image, "upload", sha512=hashlib.sha512(data).hexdigest(), size=len(data))
-        path, is_active = f"/v2/images/{image.uuid}/file", partial(_has, "status", "active")
-        await self._persist(image, "PUT", path, is_active, data=data, headers=OCTETS)
+        path = f"/v2/images/{image.uuid}/file"
+        is_active = partial(_has, "status", "active")
+        await self._request_with_retries(image, "PUT", path, is_active, data=data, headers=OCTETS)
         self.history.ok(operation)
 
     async def _update(self, image: CreatedImage, attribute: str, value: str) -> None:
@@ -105,27 +114,32 @@ class ImageLoad:
             {"op": "replace", "path": f"/{attribute}", "value": value},
             {"op": "add", "path": f"/{STEP}", "value": step},
         ]
-        path, is_updated = f"/v2/images/{image.uuid}", partial(_has, STEP, step)
-        await self._persist(image, "PATCH", path, is_updated, json=changes, headers=PATCH)
+        path = f"/v2/images/{image.uuid}"
+        is_updated = partial(_has, STEP, step)
+        await self._request_with_retries(image, "PATCH", path, is_updated, json=changes, headers=PATCH)
         self.history.ok(operation)
 
     async def _share(self, image: CreatedImage) -> None:
         await self._update(image, "visibility", "shared")
         operation = self._invoke(image, "share", member=MEMBER)
-        await self._persist(image, "POST", f"/v2/images/{image.uuid}/members", None, json={"member": MEMBER})
+        await self._request_with_retries(
+            image, "POST", f"/v2/images/{image.uuid}/members", None, json={"member": MEMBER}
+        )
         self.history.ok(operation)
         image.shared = True
 
     async def _delete(self, image: CreatedImage) -> None:
         operation = self._invoke(image, "delete")
-        await self._persist(image, "DELETE", f"/v2/images/{image.uuid}", lambda found: found is None)
+        await self._request_with_retries(image, "DELETE", f"/v2/images/{image.uuid}", lambda found: found is None)
         self.history.ok(operation)
         image.deleted = True
 
     def _invoke(self, image: CreatedImage, kind: str, **values: Any) -> int:
         return self.history.invoke(image.client, kind, uuid=image.uuid, **values)
 
-    async def _persist(self, image: CreatedImage, method: str, path: str, is_done: Any, **options: Any) -> Image:
+    async def _request_with_retries(
+        self, image: CreatedImage, method: str, path: str, is_done: Any, **options: Any
+    ) -> Image:
         self.requests += 1
         return await self.api.request_with_retries(method, path, image.uuid, is_done, patience_s=PATIENCE_S, **options)
 

@@ -22,10 +22,12 @@ from raftreg.state import machine
 from raftreg.state.encoding import tables
 from raftreg.storage.store import Store
 
-KEPT, SERVERS_OF_PROJECT = 7, 25
+KEPT = 7
+SERVERS_OF_PROJECT = 25
 _DAY_US = 86_400_000_000
 # A commit's changed pages must stay below the 131,072 that LMDB keeps in memory.
-_ENTRY_IMAGES, _COMMIT_ENTRIES = 500, 20
+_ENTRY_IMAGES = 500
+_COMMIT_ENTRIES = 20
 
 
 def _digest(kind: str, number: int) -> str:
@@ -38,7 +40,7 @@ def _uuid(digits: str) -> str:
 
 @dataclass(frozen=True)
 class Cloud:
-    """All of a backup follows from its place, which is below `images`. IDs and keys are as scattered as random ones."""
+    """Generates the backups of a cloud, each from its `index` below `images`. IDs and keys look random."""
 
     images: int
 
@@ -46,22 +48,27 @@ class Cloud:
     def servers(self) -> int:
         return max(1, self.images // KEPT)
 
-    def uuid(self, place: int) -> str:
-        return _uuid(_digest("image", place))
+    def uuid(self, index: int) -> str:
+        return _uuid(_digest("image", index))
 
-    def owner(self, place: int) -> str:
-        project = place % self.servers % max(1, self.servers // SERVERS_OF_PROJECT)
+    def owner(self, index: int) -> str:
+        project = index % self.servers % max(1, self.servers // SERVERS_OF_PROJECT)
         return _digest("project", project)[:32] if project else PROJECT
 
-    def create(self, place: int, now_us: int) -> dict[str, Any]:
-        """The command for an active image with its data in one zone."""
-        day, server = divmod(place, self.servers)
-        own, of_server, sha512 = _digest("image", place), _digest("server", server), _digest("data", place)
-        owner, zone, md5, size = self.owner(place), ZONES[server % len(ZONES)], own[32:64], int(own[64:72], 16)
+    def create(self, index: int, now_us: int) -> dict[str, Any]:
+        """Return the command for an active image with its data in one zone."""
+        day, server = divmod(index, self.servers)
+        of_image = _digest("image", index)
+        of_server = _digest("server", server)
+        sha512 = _digest("data", index)
+        owner = self.owner(index)
+        zone = ZONES[server % len(ZONES)]
+        md5 = of_image[32:64]
+        size = int(of_image[64:72], 16)
         return {
-            "op": "create_image", "uuid": _uuid(own), "home_zone": zone,
-            "actor": {"user": owner[::-1], "project": owner, "zone": zone, "request_id": f"req-{_uuid(own[72:])}"},
-            "created_at": now_us - KEPT * _DAY_US * (self.images - place) // self.images,
+            "op": "create_image", "uuid": _uuid(of_image), "home_zone": zone,
+            "actor": {"user": owner[::-1], "project": owner, "zone": zone, "request_id": f"req-{_uuid(of_image[72:])}"},
+            "created_at": now_us - KEPT * _DAY_US * (self.images - index) // self.images,
             "attributes": {
                 "name": f"server-{server}-daily-{day}", "status": "active", "visibility": "private", "owner": owner,
                 "disk_format": "qcow2", "container_format": "bare", "min_disk": 20, "size": size, "checksum": md5,
@@ -72,13 +79,16 @@ class Cloud:
                 "instance_uuid": _uuid(of_server), "base_image_ref": _uuid(of_server[32:]),
             },
             "locations": [
-                {"zone": zone, "store": "default", "key": own[96:], "size": size, "md5": md5, "sha512": sha512}
+                {"zone": zone, "store": "default", "key": of_image[96:], "size": size, "md5": md5, "sha512": sha512}
             ],
         }  # fmt: skip
 
 
 def load(cloud: Cloud, peer: PeerConfig) -> Generator[tuple[int, int]]:
-    """Add the images that the only voter lacks; it must know the zones. Yields images and used bytes at each commit."""
+    """Add the missing images to the store of the only voter, which must know the zones.
+
+    Yields the number of images and the used bytes at each commit.
+    """
     with contextlib.closing(Store(peer.data_dir, map_size_bytes=peer.limits.map_size_bytes, sync=False)) as store:
         for command, index, _ in list(store.log_after(machine.applied_index(store.view()))):
             machine.apply(store.view(), index, command[1:] if command.startswith(regular_entry(b"")) else None)
@@ -86,7 +96,8 @@ def load(cloud: Cloud, peer: PeerConfig) -> Generator[tuple[int, int]]:
         last: deque[tuple[int, bytes]] = deque(maxlen=2)  # Raft needs two entries, as after a snapshot
         while (head := tables.read_head(store.view())).images < cloud.images:
             for first in range(head.images, cloud.images, _ENTRY_IMAGES)[:_COMMIT_ENTRIES]:
-                now_us, places = time.time_ns() // 1000, range(first, min(first + _ENTRY_IMAGES, cloud.images))
+                now_us = time.time_ns() // 1000
+                places = range(first, min(first + _ENTRY_IMAGES, cloud.images))
                 last.append(_apply(store, now_us, [cloud.create(place, now_us) for place in places]))
                 last.append(_apply(store, now_us, [{"op": "compact_changes", "actor": {}, "floor": floor}]))
             log = store.load_log()
@@ -100,7 +111,8 @@ def load(cloud: Cloud, peer: PeerConfig) -> Generator[tuple[int, int]]:
 
 
 def _apply(store: Store, now_us: int, commands: list[dict[str, Any]]) -> tuple[int, bytes]:
-    index, payload = machine.applied_index(store.view()) + 1, tables.pack([machine.ENTRY_VERSION, now_us, commands])
+    index = machine.applied_index(store.view()) + 1
+    payload = tables.pack([machine.ENTRY_VERSION, now_us, commands])
     for result in machine.apply(store.view(), index, payload):
         if "error" in result:
             raise RuntimeError(f"a command was refused: {result}")

@@ -1,4 +1,4 @@
-"""The processor time of requests at two pairs of a peer and a gateway, whose clouds differ in size."""
+"""The CPU time of requests at two pairs of a peer and a gateway, whose clouds differ in size."""
 
 from __future__ import annotations
 
@@ -19,8 +19,12 @@ from ops.soak import peers
 from ops.soak.load.kept_backups import Cloud
 from raftreg.protocol.wire import PREFIX
 
-PEER, GATEWAY, ZONE = "a", "fra-1", "fra"
-TURNS, CLIENTS, PAGE = 5, 8, 20
+PEER = "a"
+GATEWAY = "fra-1"
+ZONE = "fra"
+TURNS = 5
+CLIENTS = 8
+PAGE = 20
 _DRAINED_MAX_S = 300.0
 _NEW = {"name": "server-new", "disk_format": "qcow2", "container_format": "bare"}
 _MARK = b'"server-'
@@ -59,13 +63,19 @@ class Pair:
 
 
 async def compare(small: Pair, large: Pair, say: Callable[[str], None]) -> dict[str, dict[str, float]]:
-    """Medians of alternating turns, by request. Reads are measured a second time ("again"), when the kernel has the
-    pages of their images in memory; lists are then shorter by one, so that they are no cached answers."""
+    """Return the median CPU time of each kind of request at both pairs, from alternating turns.
+
+    Reads are measured a second time ("again"), when the kernel has the pages of their images in memory. Lists are then
+    shorter by one, so that no cached response serves them.
+    """
     found = {}
     for name, kind in KINDS.items():
         seed = random.getrandbits(32)  # a resumed run must not find the pages of the last one
         for title, limit in [(name, PAGE), (f"{name}, again", PAGE - 1)][: 1 if kind.body else 2]:
-            turns = [[await _turn(one, kind, limit, seed + turn) for one in (small, large)] for turn in range(TURNS)]
+            turns = [
+                [await _measure_turn(pair, kind, limit, seed + turn) for pair in (small, large)]
+                for turn in range(TURNS)
+            ]
             small_us, large_us = (statistics.median(both[side][0] for both in turns) for side in (0, 1))
             found[title] = {
                 "small_us": round(small_us), "large_us": round(large_us), "ratio": round(large_us / small_us, 2),
@@ -75,9 +85,11 @@ async def compare(small: Pair, large: Pair, say: Callable[[str], None]) -> dict[
     return found
 
 
-async def _turn(pair: Pair, kind: Kind, limit: int, seed: int) -> tuple[float, float]:
-    """Microseconds of the server and pages that it read from the disk, per request. A create includes its drain."""
-    cloud, cluster, wiring = pair.cloud, pair.cluster, pair.cluster.wiring
+async def _measure_turn(pair: Pair, kind: Kind, limit: int, seed: int) -> tuple[float, float]:
+    """Return the server's CPU microseconds and the pages read from disk, per request. A create includes its drain."""
+    cloud = pair.cloud
+    cluster = pair.cluster
+    wiring = pair.cluster.wiring
     headers = {"Content-Type": "application/json"}
     if kind.server == GATEWAY:
         headers["X-Auth-Token"] = wiring.token(GATEWAY) if kind.is_of_tenant else wiring.admin_token(GATEWAY)
@@ -86,25 +98,25 @@ async def _turn(pair: Pair, kind: Kind, limit: int, seed: int) -> tuple[float, f
         connections = await connect(Http, wiring.listen(f"api-{PEER}"), cluster.client_context(), CLIENTS)
     images = limit if "{limit}" in kind.path else 1
 
-    async def ask(connection: Http, place: int) -> None:
+    async def send(connection: Http, place: int) -> None:
         path = kind.path.format(uuid=cloud.uuid(place), owner=cloud.owner(place), limit=limit, huge=2**40 + place)
-        answer = await connection.ask(http_request("POST" if kind.body else "GET", path, headers, kind.body))
-        expect(answer.count(_MARK) == images, f"{images} images for {path}", answer)
+        response = await connection.request(http_request("POST" if kind.body else "GET", path, headers, kind.body))
+        expect(response.count(_MARK) == images, f"{images} images for {path}", response)
 
     places = random.Random(seed).choices(range(PAGE, cloud.images), k=kind.count)
-    before = _used(cluster, kind.server)
+    before = _usage(cluster, kind.server)
     try:
-        await drive([partial(ask, connection) for connection in connections], places)
+        await drive([partial(send, connection) for connection in connections], places)
     finally:
         for connection in connections:
             connection.close()
     if kind.body:
-        await _drained(cluster)
-    after = _used(cluster, kind.server)
+        await _wait_drained(cluster)
+    after = _usage(cluster, kind.server)
     return (after[0] - before[0]) / 1000 / kind.count, (after[1] - before[1]) / kind.count
 
 
-async def _drained(cluster: Cluster) -> None:
+async def _wait_drained(cluster: Cluster) -> None:
     async with ImagesApi(cluster.zones[ZONE]) as api:
 
         async def is_empty() -> bool:
@@ -113,8 +125,8 @@ async def _drained(cluster: Cluster) -> None:
         await until(is_empty, _DRAINED_MAX_S)
 
 
-def _used(cluster: Cluster, name: str) -> tuple[int, int]:
-    """Nanoseconds on a processor, and major page faults. `Process.cpu_s` is too coarse for short turns."""
+def _usage(cluster: Cluster, name: str) -> tuple[int, int]:
+    """Return a process's CPU nanoseconds and major page faults. `Process.cpu_s` is too coarse for short turns."""
     identity = cluster.processes[name].identity
     assert identity is not None
     process = Path(f"/proc/{identity.pid}")

@@ -7,7 +7,7 @@ import contextlib
 import itertools
 from collections.abc import AsyncIterator
 
-from ops.measure.driver import Answers, Pace, drive, meanwhile
+from ops.measure.driver import Pace, Responses, drive, meanwhile
 from ops.measure.latencies import quantiles_ms
 from ops.soak.images import image
 from raftreg.client.client import Client
@@ -15,7 +15,9 @@ from raftreg.client.client import Client
 _WRITERS = 16
 
 
-class Writes(Answers):
+class Writes(Responses):
+    """Creates images at the registry, `rate` per second, and records the latencies."""
+
     def __init__(self, rate: float) -> None:
         super().__init__()
         self._pace = Pace(rate, catches_up=False)
@@ -23,14 +25,17 @@ class Writes(Answers):
     @contextlib.asynccontextmanager
     async def running(self, registry: Client) -> AsyncIterator[None]:
         """Write for as long as the block lasts. The last writes are awaited: they may be the slowest."""
-        goes_on = True
+        is_running = True
         writers = [lambda _due: self.record(registry.create_image(**image(self.requests)))] * _WRITERS
-        async with meanwhile(drive(writers, itertools.takewhile(lambda _: goes_on, self._pace.times()), float)) as load:
+        async with meanwhile(
+            drive(writers, itertools.takewhile(lambda _: is_running, self._pace.times()), float)
+        ) as load:
             yield
-            goes_on = False
+            is_running = False
             await asyncio.wait(load)
 
-    def described(self, start: float, end: float) -> str:
+    def describe(self, start: float, end: float) -> str:
+        """Describe the throughput and latencies of the writes that began in this period."""
         taken = self.between(start, end)
         if len(taken) < 2:
             return "no writes"

@@ -47,14 +47,20 @@ _STATUS = {
 
 
 class Simulated:
-    """One gateway that has run before, in a cloud of so many `zones`."""
+    """One simulated gateway that has run before, in a cloud with `zones` zones."""
 
     def __init__(self, settings: config.Config, zones: int) -> None:
-        self._settings, self.uplink = settings, Uplink(settings)
+        self._settings = settings
+        self.uplink = Uplink(settings)
         self.uplink.expect_zones(zones)
-        self._session, self._sequence, self._hash, self._number = str(uuid.uuid4()), 0, wire.CHAIN_START, 0
-        self._up, self._writing = asyncio.Event(), asyncio.Lock()
-        self._has_feed, self._digest = False, ""
+        self._session = str(uuid.uuid4())
+        self._sequence = 0
+        self._hash = wire.CHAIN_START
+        self._number = 0
+        self._up = asyncio.Event()
+        self._writing = asyncio.Lock()
+        self._has_feed = False
+        self._digest = ""
         self.changes = self.feed_bytes = 0
         self._base_image: Image | None = None
         self._awaits_rollout = False
@@ -63,13 +69,13 @@ class Simulated:
         self.lags_s: list[float] = []
         self.degraded: list[list[float]] = []  # from, and until if it has ended
         self.uplink.on_link_change(self._link_changed)
-        self.uplink.on_position(self._heard)
+        self.uplink.on_position(self._note_position)
 
     @property
     def is_online(self) -> bool:
         return bool(self.uplink.up and self._has_feed and self._number and self._digest)
 
-    def _heard(self, _position: Position, age_s: float) -> None:
+    def _note_position(self, _position: Position, age_s: float) -> None:
         self.heard_at = time.monotonic() - age_s
 
     def _link_changed(self, up: bool) -> None:
@@ -83,12 +89,12 @@ class Simulated:
         await asyncio.gather(
             self.uplink.run_heartbeats(lambda: _STATUS),
             self._follow(start),
-            self._open(),
-            self._revocations(),
-            self._zones(),
+            self._open_session(),
+            self._poll_revocations(),
+            self._refresh_zones(),
         )
 
-    async def _again(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def _retry(self, call: Callable[[], Awaitable[T]]) -> T:
         backoff = Backoff(self._settings.limits.retry_delay_min_s, self._settings.limits.retry_delay_max_s)
         while True:
             try:
@@ -117,36 +123,38 @@ class Simulated:
         self._awaits_rollout = True
         await self._published.wait()
         assert self._base_image is not None
-        first, zone = self._base_image, self._settings.zone
+        first = self._base_image
+        zone = self._settings.zone
         number = first["number"]
         assert number is not None
         holdings: Holdings = {"prefetches": True, "held": [], "lacking": {}, "replaced": []}
         if zone != first["home_zone"]:
-            await self._again(lambda: self.uplink.report_holdings({**holdings, "lacking": {"fetching": [number]}}))
+            await self._retry(lambda: self.uplink.report_holdings({**holdings, "lacking": {"fetching": [number]}}))
             await asyncio.sleep(transfer_s)
             if len(self._base_image["locations"]) < LOCATIONS_MAX:
                 copy: Location = {**first["locations"][0], "zone": zone, "key": uuid.uuid4().hex}
-                await self._again(lambda: self.uplink.set_prefetched(first["uuid"], copy))
-        await self._again(lambda: self.uplink.report_holdings({**holdings, "held": [number]}))
+                await self._retry(lambda: self.uplink.set_prefetched(first["uuid"], copy))
+        await self._retry(lambda: self.uplink.report_holdings({**holdings, "held": [number]}))
 
-    async def _open(self) -> None:
+    async def _open_session(self) -> None:
         await self._up.wait()
-        uplink, gateway = self.uplink, self._settings.gateway
+        uplink = self.uplink
+        gateway = self._settings.gateway
         handshake: Handshake = {
             "gateway": gateway, "zone": self._settings.zone, "session": self._session, "highest_sequence": 0,
             "acked_sequence": 0, "acked_hash": self._hash, "epoch": 0, "epoch_began": 0, "highest_number": 0,
         }  # fmt: skip
-        await self._again(uplink.position)
-        token = (await self._again(lambda: uplink.open_session(handshake)))["token"]
-        block = await self._again(
+        await self._retry(uplink.position)
+        token = (await self._retry(lambda: uplink.open_session(handshake)))["token"]
+        block = await self._retry(
             lambda: uplink.grant_block(gateway=gateway, session=self._session, size=_BLOCK, token=token)
         )
         self._number = block["first"]
 
-    async def _zones(self) -> None:
-        self._digest = (await self._again(lambda: self.uplink.directory(self._digest or None))).digest or ""
+    async def _refresh_zones(self) -> None:
+        self._digest = (await self._retry(lambda: self.uplink.directory(self._digest or None))).digest or ""
 
-    async def _revocations(self) -> None:
+    async def _poll_revocations(self) -> None:
         await self.uplink.revocations()
         await self._up.wait()
         for period in count():
@@ -154,18 +162,23 @@ class Simulated:
             await asyncio.sleep(self._settings.limits.zones_refresh_s)
 
     async def check(self) -> None:
-        """What a gateway asks the leader every ten minutes."""
-        await self._zones()
+        """Send the requests that a gateway sends to the leader every ten minutes."""
+        await self._refresh_zones()
         await self.uplink.revocations()
 
-    async def backup(self) -> None:
-        """A new image and its data; a delete as of the oldest backup, the check of its data, and the confirmation."""
+    async def back_up(self) -> None:
+        """Send the requests of one backup: create, upload, a delete, the check of the deleted data, and the
+        confirmation.
+        """
         async with self._writing:
-            number, zone = self._number, self._settings.zone
+            number = self._number
+            zone = self._settings.zone
             self._number += 1
             fields = image(number) | {"home_zone": zone, "number": number}
-            named, size = {"uuid": fields["uuid"]}, fields["attributes"]["size"]
-            md5, sha512 = os.urandom(16).hex(), os.urandom(64).hex()
+            named = {"uuid": fields["uuid"]}
+            size = fields["attributes"]["size"]
+            md5 = os.urandom(16).hex()
+            sha512 = os.urandom(64).hex()
             place = {
                 "zone": zone,
                 "store": "default",
@@ -178,14 +191,14 @@ class Simulated:
             await self._write({"op": "create_image", **fields})
             await self._write({"op": "update_image", "image": named, "set": data, "add_locations": [place]})
             await self._write({"op": "delete_image", "image": named})
-            await self._again(lambda: self.uplink.images_with_data([fields["uuid"]]))
-            await self._again(lambda: self.uplink.confirm_deletions([number]))
+            await self._retry(lambda: self.uplink.images_with_data([fields["uuid"]]))
+            await self._retry(lambda: self.uplink.confirm_deletions([number]))
 
     async def _write(self, command: dict[str, Any]) -> None:
         self._sequence += 1
         payload = wire.pack(command)
         operation: SessionOperation = {"sequence": self._sequence, "previous_hash": self._hash, "payload": payload}
-        results: Any = await self._again(lambda: self.uplink.session_operations(self._session, [operation]))
+        results: Any = await self._retry(lambda: self.uplink.session_operations(self._session, [operation]))
         if "ok" not in results[0].get("ok", {}).get("result", {}):
             raise RuntimeError(f"the registry has refused {command['op']}: {results}")
         self._hash = wire.chain_hash(self._hash, payload)
@@ -195,28 +208,31 @@ class Crowd:
     """The gateways of this process. The caller limits the time of each method."""
 
     def __init__(self, gateways: Sequence[Simulated], tasks: asyncio.TaskGroup) -> None:
-        self._gateways, self._tasks, self._turn = gateways, tasks, cycle(gateways)
+        self._gateways = gateways
+        self._tasks = tasks
+        self._round_robin = cycle(gateways)
 
     async def start(self, cursor: str) -> dict[str, Any]:
-        """Start all at the same moment, and wait until all are online."""
+        """Start all gateways at the same moment, and wait until all are online."""
         for gateway in self._gateways:
             self._tasks.create_task(gateway.run(wire.parse_cursor(cursor)))
         return await self.settle(0)
 
     async def backups(self, rate: float, seconds: float, delay_s: float) -> dict[str, Any]:
-        """The gateways take turns. Returns when each backup began and ended."""
+        """Make `rate` backups per second, at each gateway in turn. Return when each backup began and ended."""
         spans: list[tuple[float, float]] = []
 
         async def timed(gateway: Simulated) -> None:
             since = time.monotonic()
-            await gateway.backup()
+            await gateway.back_up()
             spans.append((since, time.monotonic()))
 
-        began, total = time.monotonic() + delay_s, round(rate * seconds)
+        began = time.monotonic() + delay_s
+        total = round(rate * seconds)
         async with asyncio.TaskGroup() as running:
             for number in range(total):
                 await asyncio.sleep(began + number / rate - time.monotonic())
-                running.create_task(timed(next(self._turn)))
+                running.create_task(timed(next(self._round_robin)))
         return {"spans": spans}
 
     async def expect_rollout(self, transfer_max_s: float) -> dict[str, Any]:
@@ -227,12 +243,13 @@ class Crowd:
 
     async def check(self, gateways: int) -> dict[str, Any]:
         for _ in range(gateways):
-            await next(self._turn).check()
+            await next(self._round_robin).check()
         return {}
 
     def _report(self) -> None:
         states = Counter(
-            "online" if one.is_online else (one.uplink.last_error or "catching up")[:60] for one in self._gateways
+            "online" if gateway.is_online else (gateway.uplink.last_error or "catching up")[:60]
+            for gateway in self._gateways
         )
         print(
             f"simulated gateways, after {time.process_time():.0f} s of processor: {dict(states.most_common(4))}",
@@ -240,33 +257,39 @@ class Crowd:
         )
 
     async def settle(self, changes: int) -> dict[str, Any]:
-        """Wait until all are online, have so many changes, and an answer to a heartbeat that was sent from now on.
-        Return what happened since the last call."""
-        began, gateways = time.monotonic(), self._gateways
+        """Wait until all gateways are online, have received `changes` changes, and have had a new heartbeat confirmed.
+
+        Return what has happened since the last call.
+        """
+        began = time.monotonic()
+        gateways = self._gateways
         report_at = began + _REPORT_S
-        while not all(one.is_online and one.changes >= changes and one.heard_at > began for one in gateways):
+        while not all(
+            gateway.is_online and gateway.changes >= changes and gateway.heard_at > began for gateway in gateways
+        ):
             await asyncio.sleep(0.2)
             if time.monotonic() >= report_at:
                 report_at += _REPORT_S
                 self._report()
         found = {
-            "repeated": sum(one.changes - changes for one in gateways),
+            "repeated": sum(gateway.changes - changes for gateway in gateways),
             "feed_bytes": sum(gateway.feed_bytes for gateway in gateways),
-            "degraded_s": [until - since for one in gateways for since, until in one.degraded],
-            "lags_s": [lag_s for one in gateways for lag_s in one.lags_s],
+            "degraded_s": [until - since for gateway in gateways for since, until in gateway.degraded],
+            "lags_s": [lag_s for gateway in gateways for lag_s in gateway.lags_s],
         }
-        for one in gateways:
-            one.degraded, one.lags_s = [], []
+        for gateway in gateways:
+            gateway.degraded = []
+            gateway.lags_s = []
         return found
 
 
 def names_of(number: int) -> tuple[str, str, str]:
-    """Zone, gateway and endpoint. No one connects to that."""
+    """Return the zone, the name and the endpoint of a gateway. No client connects to that endpoint."""
     return f"site{number}", f"gw{number}", f"https://gw{number}.example:9293"
 
 
 def _settings(template: config.Config, authority: certificates.Authority, number: int) -> config.Config:
-    """Its files are not synced, unlike those of `raftreg init`."""
+    """Issue a gateway's certificate, and return its configuration. Unlike `raftreg init`, this syncs no file."""
     assert template.tls is not None
     zone, gateway, endpoint = names_of(number)
     directory = template.data_dir / gateway
@@ -280,7 +303,8 @@ def _settings(template: config.Config, authority: certificates.Authority, number
 
 
 async def _serve(zones: str, file: str, authority_dir: str, *numbers: str) -> None:
-    template, authority = config.load(Path(file)), certificates.load_authority(Path(authority_dir))
+    template = config.load(Path(file))
+    authority = certificates.load_authority(Path(authority_dir))
     gateways = [Simulated(_settings(template, authority, int(number)), int(zones)) for number in numbers]
     # A collection would stop all gateways at once, for as long as all of theirs together.
     gc.disable()

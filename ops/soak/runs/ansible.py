@@ -8,7 +8,7 @@ output nor a journal may have a secret.
 |---|---|
 | deploy | `openstack` uploads in one zone and downloads in the other; a second run changes nothing; the timer runs |
 | guards | lost keys, another cloud's keys and a wrong setting stop a run; so does a gateway that fails at its restart |
-| wipe | the first peer, a gateway of the group and the single one come back; then the registry does, from a backup |
+| wipe | the first peer, a gateway of the group and the single one recover; then the registry does, from a backup |
 | grow | a line adds a gateway to a group, and one to a single gateway; under load, the restarts fail no request |
 | edge | a new, restricted zone never stores another project's image name; timer and password move to a backup host |
 | upgrade | under load, of a cloud made by the previous release's guide; it stops at an unhealthy machine |
@@ -50,10 +50,11 @@ from raftreg.config import TlsFiles
 from raftreg.credentials.certificates import api_client_context
 
 DIRECTORY = RUN_DIR / "soak" / "ansible"
-OF_GUIDE = ("deploy", "guards", "wipe", "grow", "edge")
-PARTS = (*OF_GUIDE, "upgrade", "systems", "day_two")
+GUIDE_PARTS = ("deploy", "guards", "wipe", "grow", "edge")
+PARTS = (*GUIDE_PARTS, "upgrade", "systems", "day_two")
 LOAD = "10.0.0.10"
-AMS, FRA = ("10.0.1.1", "10.0.1.2", "10.0.1.3"), "10.0.2.1"
+AMS = ("10.0.1.1", "10.0.1.2", "10.0.1.3")
+FRA = "10.0.2.1"
 PEERS_BY_HAND = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
 ADDED = {"ams4": "10.0.1.4", "fra2": "10.0.2.2"}
 EDGE = "10.0.2.3"
@@ -63,11 +64,11 @@ BACKUP_UNIT = "zonegw-server-backup"
 # Light, since Ansible takes most of two cores.
 UPLOADS_PER_S = 3.0
 # Every character that YAML, Jinja, a shell or systemd would take for its own.
-AWKWARD = """pa$HOME "w' {{ o }} \\r #%d: é"""
+SPECIAL_CHARACTERS = """pa$HOME "w' {{ o }} \\r #%d: é"""
 
 
 class _Api(ImagesApi):
-    """Accepts any certificate; `openstack` is the client that checks it."""
+    """An Images API client that accepts any certificate. `openstack` is the client that checks it."""
 
     async def request(self, method: str, path: str, **options: Any) -> ApiResponse:
         return await super().request(method, path, ssl=False, **options)
@@ -85,26 +86,28 @@ def _run(parts: Sequence[str]) -> Outcome:
     shutil.rmtree(DIRECTORY, ignore_errors=True)
     package = deb.build(release.build_wheel(ROOT, DIRECTORY), DIRECTORY)
     outcome = Outcome("ansible", {"transcript": str((DIRECTORY / "transcript").relative_to(ROOT))})
-    if set(parts) & set(OF_GUIDE):
+    if set(parts) & set(GUIDE_PARTS):
         with _fresh_machines(package, outcome) as control, _declared_cloud(control) as cloud:
-            for name in OF_GUIDE:
+            for name in GUIDE_PARTS:
                 if name in parts:
-                    _timed(outcome, name, getattr(cloud, name))
-            control.require_secrecy(keystone.PASSWORD, AWKWARD[:7])
+                    _run_timed(outcome, name, getattr(cloud, name))
+            control.require_secrecy(keystone.PASSWORD, SPECIAL_CHARACTERS[:7])
     if "systems" in parts:
         with _fresh_machines(package, outcome) as control:
-            _timed(outcome, "systems", lambda: ansible_day_two.systems(control))
+            _run_timed(outcome, "systems", lambda: ansible_day_two.systems(control))
     if not {"upgrade", "day_two"} & set(parts):
         return outcome
-    old, source = releases.earlier_package(DIRECTORY / "previous", None)
+    old, source = releases.build_earlier_package(DIRECTORY / "previous", None)
     if "day_two" in parts:
         with _fresh_machines(old, outcome) as control:
-            _timed(outcome, "day_two", lambda: ansible_day_two.day_two(control, package))
+            _run_timed(outcome, "day_two", lambda: ansible_day_two.day_two(control, package))
             control.require_secrecy()
     if "upgrade" in parts:
         with _fresh_machines(package, outcome) as control, _keystones(control.site, DIRECTORY / "by-hand") as servers:
-            _timed(outcome, "by_hand", lambda: _by_hand(control.site, old, source / "docs" / "guide", servers))
-            _timed(outcome, "upgrade", lambda: _upgrade(control, servers))
+            _run_timed(
+                outcome, "by_hand", lambda: _set_up_by_hand(control.site, old, source / "docs" / "guide", servers)
+            )
+            _run_timed(outcome, "upgrade", lambda: _upgrade(control, servers))
     return outcome
 
 
@@ -112,14 +115,14 @@ def _run(parts: Sequence[str]) -> Outcome:
 def _keystones(site: Machines, directory: Path) -> Iterator[dict[str, keystone.Keystone]]:
     setup.prepare(setup.OPENSTACK, setup.CLIENTS)
     directory.mkdir(exist_ok=True)
-    with contextlib.ExitStack() as ending:
+    with contextlib.ExitStack() as stack:
         yield {
-            zone: ending.enter_context(keystone_at(site, address, directory / zone, zone))
+            zone: stack.enter_context(keystone_at(site, address, directory / zone, zone))
             for zone, address in KEYSTONES.items()
         }
 
 
-def _timed(outcome: Outcome, name: str, part: Callable[[], object]) -> None:
+def _run_timed(outcome: Outcome, name: str, part: Callable[[], object]) -> None:
     began = time.monotonic()
     part()
     outcome.figures[f"{name}_s"] = round(time.monotonic() - began)
@@ -140,23 +143,27 @@ def _fresh_machines(package: Path, outcome: Outcome) -> Iterator[Control]:
 def _load(
     control: Control, name: str, url: str, server: keystone.Keystone, peers: Sequence[str], tls: Path
 ) -> Iterator[list[str]]:
-    """Upload images in a zone and create some at the registry, without retries. At the end all that were acknowledged
-    must be there. Yields a list that then has the failed requests."""
-    ending, failures = threading.Event(), list[str]()
+    """Upload images in a zone and create images at the registry during the block, without retries.
+
+    At the end, all acknowledged images must exist. The yielded list then has the failed requests.
+    """
+    stop = threading.Event()
+    failures = list[str]()
     context = api_client_context(TlsFiles(tls / "ca.pem", tls / "cert.pem", tls / "key.pem"))
 
     async def work() -> None:
         token, _ = server.log_in(keystone.USER, keystone.PASSWORD, keystone.PROJECT)
         async with (
             _Api(Zone(url, token), 60.0) as api,
-            Client([f"https://{at}:9591" for at in peers], ssl=context) as registry,
+            Client([f"https://{address}:9591" for address in peers], ssl=context) as registry,
         ):
             kept = Kept(api, registry)
             async with meanwhile(
-                *(pace(Pace(UPLOADS_PER_S, chance=random.Random(1)), ask) for ask in (kept.upload, kept.create))
+                *(pace(Pace(UPLOADS_PER_S, chance=random.Random(1)), send) for send in (kept.upload, kept.create))
             ):
-                await asyncio.to_thread(ending.wait)
-            lost, count = await kept.lost(), len(kept.uploaded) + len(kept.created)
+                await asyncio.to_thread(stop.wait)
+            lost = await kept.find_lost()
+            count = len(kept.uploaded) + len(kept.created)
         failures.extend(kept.failures)
         control.outcome.figures[name] = {"images": count, "lost": len(lost), "failed": len(failures)}
         control.outcome.require(
@@ -168,7 +175,7 @@ def _load(
         try:
             yield failures
         finally:
-            ending.set()
+            stop.set()
         running.result()
 
 
@@ -177,7 +184,7 @@ def _declared_cloud(control: Control) -> Iterator[_Cloud]:
     with _keystones(control.site, DIRECTORY) as servers:
         boot(control.site, *AMS, FRA)
         cloud = _Cloud(control, servers)
-        _timed(control.outcome, "three_commands", cloud.set_up)
+        _run_timed(control.outcome, "three_commands", cloud.set_up)
         yield cloud
 
 
@@ -185,25 +192,29 @@ class _Cloud:
     """The cloud of ansible.md. Methods raise ProcessError."""
 
     def __init__(self, control: Control, keystones: dict[str, keystone.Keystone]) -> None:
-        self._control, self._site, self._keystones = control, control.site, keystones
+        self._control = control
+        self._site = control.site
+        self._keystones = keystones
         self._require = control.outcome.require
         self._image = DIRECTORY / "first.raw"
 
     def set_up(self) -> None:
         control = self._control
-        (block,) = [one for one in blocks_of("ansible.md") if one.language == "sh" and "Three commands" in one.headings]
+        (block,) = [
+            block for block in blocks_of("ansible.md") if block.language == "sh" and "Three commands" in block.headings
+        ]
         install, copy, deploy = commands_of(block.text)
         self._site.sh(CONTROL, f"OS_PASSWORD={keystone.PASSWORD}")
         control.sh(install)
         control.sh(copy)
-        # As a reader does: the own addresses. The rest tries the passing of text.
+        # Put in this cloud's addresses, as a reader does. The other edits test that special characters arrive intact.
         control.edit("10.0.0.", "10.0.1.")
         for peer, gateway in zip("abc", ("ams1", "ams2", "ams3"), strict=True):
             control.edit(f"    {peer}: ", f"    {gateway}: ")
         urls = {zone: server.auth_url for zone, server in self._keystones.items()}
         control.edit("https://keystone.{{ raftreg_zone }}.example:5000/v3", f'"{{{{ {urls}[raftreg_zone] }}}}"')
-        secret = f"raftreg_gateway_files: {{s3-secret: !unsafe {json.dumps(AWKWARD)}}}"
-        control.edit("{keep: 7}", f"{{keep: 7, tag: !unsafe {json.dumps(AWKWARD[2:])}}}\n    {secret}")
+        secret = f"raftreg_gateway_files: {{s3-secret: !unsafe {json.dumps(SPECIAL_CHARACTERS)}}}"
+        control.edit("{keep: 7}", f"{{keep: 7, tag: !unsafe {json.dumps(SPECIAL_CHARACTERS[2:])}}}\n    {secret}")
         control.sh(deploy)
         self._image.write_bytes(random.Random(1).randbytes(10 << 20))
         self._openstack("ams", "image", "create", "--file", self._image, "--property", "image_type=backup", "first")
@@ -227,22 +238,28 @@ class _Cloud:
         self._require((DIRECTORY / "copy.raw").read_bytes() == self._image.read_bytes(), f"{zone} returns other data")
 
     def deploy(self) -> None:
-        control, site = self._control, self._site
+        control = self._control
+        site = self._site
         self._download("fra")
         site.until(CONTROL, f"raftreg rule list --config {SECRETS}/registry --json | grep '\"missing\":0'")
         site.sh(FRA, "find /srv/images -type f -size +1M | grep .")
-        before = control.processes(*AMS, FRA)
+        before = control.invocation_ids(*AMS, FRA)
         changed = control.outcome.figures["second_run_changed"] = control.play("deploy")
-        self._require(changed == 0 and control.processes(*AMS, FRA) == before, f"the second run has {changed} changes")
+        self._require(
+            changed == 0 and control.invocation_ids(*AMS, FRA) == before, f"the second run has {changed} changes"
+        )
         self._require(control.play("upgrade") == 0, "an upgrade to the same release has changes")
         self._require(not (failed := failed_starts(site)), f"services have failed: {failed}")
-        timers = [site.sh(one, f"systemctl is-active {BACKUP_UNIT}.timer", status=None).strip() for one in (*AMS, FRA)]
+        timers = [
+            site.sh(machine, f"systemctl is-active {BACKUP_UNIT}.timer", status=None).strip() for machine in (*AMS, FRA)
+        ]
         self._require(timers == ["active", "inactive", "inactive", "active"], f"the timers are {timers}")
-        self._timer(FRA)
+        self._check_timer(FRA)
 
-    def _timer(self, machine: str, *more_options: str) -> None:
+    def _check_timer(self, machine: str, *more_options: str) -> None:
         """Fire the timer. There is no Nova, so the command must get as far as to ask Keystone for it."""
-        site, unit = self._site, BACKUP_UNIT
+        site = self._site
+        unit = BACKUP_UNIT
         soon = r"[Timer]\nOnActiveSec=1\nAccuracySec=1\nRandomizedDelaySec=0\n"
         site.sh(
             machine,
@@ -256,12 +273,13 @@ class _Cloud:
         login = "OS_CLIENT_CONFIG_FILE=/etc/raftreg/clouds.yaml"
         site.sh(machine, f'env {login} /{deb.ENVIRONMENT}/bin/python -c "{listing}" | grep first')
         options = {file.name for file in site.path(machine, "/run/systemd/system").glob("--*")}
-        expected = {"--volumes", "--keep=7", f"--tag={AWKWARD[2:]}", *more_options}
+        expected = {"--volumes", "--keep=7", f"--tag={SPECIAL_CHARACTERS[2:]}", *more_options}
         self._require(options == expected, f"the backups got the options {options}")
 
     def guards(self) -> None:
-        control, site = self._control, self._site
-        before = control.processes(*AMS, FRA)
+        control = self._control
+        site = self._site
+        before = control.invocation_ids(*AMS, FRA)
         lost = control.play("deploy", "-e raftreg_secrets=lost", fails_with="lacks ca.pem or ca.key")
         lost += control.play("deploy", "-e raftreg_secrets=lost --limit fra1", fails_with="without --limit")
         control.sh(f"[ ! -e lost ] && raftreg init other/registry --declared --peer a={AMS[0]}:9590,{AMS[0]}:9591")
@@ -273,25 +291,26 @@ class _Cloud:
             control.play("deploy", f"--limit ams2,ams3 -e {given}", fails_with=reason)
 
         with_settings({"cach": {"size": 1}}, "cach")
-        self._require(control.processes(*AMS, FRA) == before, "a run that was refused has restarted a service")
+        self._require(control.invocation_ids(*AMS, FRA) == before, "a run that was refused has restarted a service")
         # While a gateway runs, `zonegw config check` takes a port in use for its own.
         stores = [{"name": "images", "type": "filesystem", "directory": "/srv/images", "deduplicate": True}]
         with_settings({"stores": stores, "monitoring": {"listen": "127.0.0.1:9592"}}, "journalctl -u zonegw")
-        after = control.processes(*AMS, FRA)
+        after = control.invocation_ids(*AMS, FRA)
         self._require([*map(str.__eq__, before, after)] == [True, False, True, True], "it went on after a failure")
         self._download("ams")
         control.play("deploy", "--limit ams2,ams3")
         site.sh(AMS[1], "systemctl is-active zonegw")
 
     def wipe(self) -> None:
-        control, site = self._control, self._site
+        control = self._control
+        site = self._site
         for machine in (AMS[0], FRA):
             site.wipe(machine)
             boot(site, machine)
-        before = control.processes(*AMS[1:])
+        before = control.invocation_ids(*AMS[1:])
         control.play("deploy")
         self._require("zone fra began anew" in control.output, "nothing warns that the single gateway has lost data")
-        self._require(control.processes(*AMS[1:]) == before, "a wiped machine has caused restarts of others")
+        self._require(control.invocation_ids(*AMS[1:]) == before, "a wiped machine has caused restarts of others")
         control.sh(f"raftreg verify --config {SECRETS}/registry")
         self._download("ams")
         self._download("fra")
@@ -305,20 +324,21 @@ class _Cloud:
         control.sh(f"raftreg image list --name first --config {SECRETS}/registry --json | grep '\"first\"'")
 
     def grow(self) -> None:
-        control, site = self._control, self._site
+        control = self._control
+        site = self._site
         boot(site, *ADDED.values())
         for name, address in ADDED.items():
             line = f"    {name}: {{ansible_host: {address}, raftreg_zone: {name[:3]}}}\n"
             control.edit("  vars:\n    raftreg_keystone_url", f"{line}  vars:\n    raftreg_keystone_url")
         control.edit("every_s: 3600", "every_s: 7200")
-        before = control.processes(*AMS)
+        before = control.invocation_ids(*AMS)
         tls = site.path(CONTROL, f"{SECRETS}/registry/clients/operator/tls")
         with _load(control, "restarts", f"https://{AMS[0]}:9292", self._keystones["ams"], AMS, tls) as failures:
             control.play("deploy")
         self._require(not failures, f"requests failed during the restarts: {failures[:3]}")
-        kept = set("".join(before).split()) & set("".join(control.processes(*AMS)).split())
+        kept = set("".join(before).split()) & set("".join(control.invocation_ids(*AMS)).split())
         self._require(not kept, "a service with a changed configuration was not restarted")
-        voters = [json.loads(site.sh(one, "zonegw status --json"))["group"]["voters"] for one in ADDED.values()]
+        voters = [json.loads(site.sh(machine, "zonegw status --json"))["group"]["voters"] for machine in ADDED.values()]
         self._require(voters == [4, 2], f"the groups have {voters} voters")
         self._download("fra")
         control.sh(f"grep -x '{FRA} {ADDED['fra2']}' {SECRETS}/zones/fra/machines")
@@ -328,8 +348,10 @@ class _Cloud:
 
     def edge(self) -> None:
         """Add the restricted zone *lon*, and move the backups of *fra* to a new machine."""
-        control, site = self._control, self._site
-        private, public = "private-of-another-project", "public-for-all-projects"
+        control = self._control
+        site = self._site
+        private = "private-of-another-project"
+        public = "public-for-all-projects"
         self._openstack("ams", "image", "create", "--file", self._image, "--private", private)
         self._openstack("ams", "image", "create", "--file", self._image, "--public", public)
         site.sh(FRA, "grep -q password: /etc/raftreg/clouds.yaml")
@@ -353,7 +375,7 @@ class _Cloud:
         changed = control.play("deploy", f"--limit 'lon1,fra*,safe' {restricting}")
         self._require(changed == 0, f"the second run with an edge has {changed} changes")
         self._require(control.play("upgrade", "--limit lon1,safe") == 0, "an upgrade to the same release has changes")
-        self._timer(BACKUP_HOST, "--omit-free-text")
+        self._check_timer(BACKUP_HOST, "--omit-free-text")
 
         lifting = _restrictions(lon="unrestricted")
         for options, expected in (("", ["shop"]), (f"--check {lifting}", ["shop"]), (lifting, None)):
@@ -371,7 +393,7 @@ def _restrictions(**zones: list[str] | str) -> str:
     return f"-e {shlex.quote(json.dumps({'raftreg_restrictions': zones}))}"
 
 
-def _by_hand(site: Machines, package: Path, pages: Path, servers: dict[str, keystone.Keystone]) -> None:
+def _set_up_by_hand(site: Machines, package: Path, pages: Path, servers: dict[str, keystone.Keystone]) -> None:
     """Follow the first cluster of the previous release, and make *ams* a group. Its further machines are the peers'."""
     values = {"PASSWORD": "pa55word"}
     reader = Reader(site, values, {first_hour.KEYSTONES["fra"]: servers["fra"]})
@@ -398,16 +420,18 @@ def _by_hand(site: Machines, package: Path, pages: Path, servers: dict[str, keys
 
 
 def _upgrade(control: Control, servers: dict[str, keystone.Keystone]) -> None:
-    site, require, peers = control.site, control.outcome.require, PEERS_BY_HAND
+    site = control.site
+    require = control.outcome.require
+    peers = PEERS_BY_HAND
 
     def upgraded() -> list[str]:
-        return [one for one in (*peers, AMS[0], FRA) if site.sh(one, "raftreg --version") != previous]
+        return [machine for machine in (*peers, AMS[0], FRA) if site.sh(machine, "raftreg --version") != previous]
 
     previous = site.sh(FRA, "raftreg --version")
     groups = {"raftreg_peers": peers, "raftreg_gateways": (*peers[1:], AMS[0], FRA)}
     lists = json.dumps({name: {"hosts": dict.fromkeys(hosts)} for name, hosts in groups.items()})
     site.path(CONTROL, "/root/inventory.yml").write_text(lists)
-    (block,) = [one for one in blocks_of("ansible.md") if one.language == "sh" and "Upgrade" in one.headings]
+    (block,) = [block for block in blocks_of("ansible.md") if block.language == "sh" and "Upgrade" in block.headings]
     install, upgrade = commands_of(block.text)
     control.sh(install)
 

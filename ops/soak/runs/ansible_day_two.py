@@ -22,10 +22,12 @@ _STORE = {"name": "images", "type": "filesystem", "directory": "/srv/images"}
 
 
 class Cloud:
-    """`peers` and `gateways` are the lines of the inventory. Methods raise ProcessError."""
+    """A cloud that the playbooks manage. `peers` and `gateways` are its inventory. Methods raise ProcessError."""
 
     def __init__(self, control: Control) -> None:
-        self.control, self.site, self.require = control, control.site, control.outcome.require
+        self.control = control
+        self.site = control.site
+        self.require = control.outcome.require
         control.sh(f"{_APT} install ./raftreg_*.deb ansible-core curl")
         control.sh("TOKEN=$(zonegw token create --file tokens.json --user alice --project demo --role member)")
         self.peers: dict[str, Any] = dict.fromkeys(AMS)
@@ -66,20 +68,21 @@ class Cloud:
         return json.loads(self.control.sh(f"raftreg {command} --config {SECRETS}/registry --json"))
 
     def registry(self) -> tuple[str, int]:
-        """The cluster's ID and epoch. Its voters must be those of the inventory."""
+        """Return the cluster's ID and epoch, and check that its voters are those of the inventory."""
         status = next(iter(self.raftreg("status").values()))
         self.require(status["voters"]["names"] == sorted(self.peers), f"the voters are {status['voters']}")
         return status["cluster_id"], status["epoch"]
 
     def require_idle_run(self) -> None:
-        before = self.control.processes(*HOSTS.values())
-        is_idle = self.play() == 0 and self.control.processes(*HOSTS.values()) == before
+        before = self.control.invocation_ids(*HOSTS.values())
+        is_idle = self.play() == 0 and self.control.invocation_ids(*HOSTS.values()) == before
         self.require(is_idle, "a repeated run has changes")
 
 
 def systems(control: Control) -> None:
-    """ams1 and fra1 have Debian 12, ams2 has Debian 13, and ams3 has the wheel."""
-    cloud, site = Cloud(control), control.site
+    """Deploy and upgrade a mixed cloud: ams1 and fra1 have Debian 12, ams2 has Debian 13, and ams3 has the wheel."""
+    cloud = Cloud(control)
+    site = control.site
     site.boot(HOSTS["ams2"], "trixie")
     boot(site, *HOSTS.values())
     cloud.require(cloud.play(fails_with="built on debian13") == 0, "a run without a fitting package has changes")
@@ -98,10 +101,10 @@ def systems(control: Control) -> None:
     cloud.sh("fra1", "cp /etc/haproxy/haproxy.cfg{.kept,}")
     cloud.play("--limit fra1")
 
-    before = control.processes(HOSTS["ams3"])
+    before = control.invocation_ids(HOSTS["ams3"])
     cloud.sh("ams3", r"sed -i 's/-[0-9]*+/-0+/' /opt/raftreg/version")
     cloud.play(playbook="upgrade")
-    cloud.require(control.processes(HOSTS["ams3"]) != before, "the upgrade of the wheel has restarted nothing")
+    cloud.require(control.invocation_ids(HOSTS["ams3"]) != before, "the upgrade of the wheel has restarted nothing")
     cloud.sh("ams3", '[ /opt/raftreg-* = "$(readlink /opt/raftreg)" ]')
 
     cloud.sh("ams1", "sed -i s/bookworm/trixie/ /etc/apt/sources.list")
@@ -114,18 +117,18 @@ def systems(control: Control) -> None:
     cloud.download(cloud.upload("ams1"), *AMS)
 
 
-def _give_index(cloud: Cloud, address: str) -> None:
+def _configure_pip(cloud: Cloud, address: str) -> None:
     """Let pip on a machine reach the package index as it does here."""
     for file in filter(Path.exists, map(Path, ("/etc/pip.conf", "/etc/ssl/certs/ca-certificates.crt"))):
         shutil.copyfile(file, cloud.site.path(address, str(file)))
 
 
 def _build_on_debian_13(cloud: Cloud) -> None:
-    """The package and the wheel archive of the last commit."""
+    """Build the package and the wheel archive of the last commit, and copy them to the control machine."""
     site = cloud.site
     site.boot(BUILDER, "trixie")
     site.sh(BUILDER, f"{_APT} install python3-venv make git")
-    _give_index(cloud, BUILDER)
+    _configure_pip(cloud, BUILDER)
     release.run("sh", "-c", 'git bundle create -q - HEAD >"$0"', site.path(BUILDER, "/root/source.bundle"), cwd=ROOT)
     site.sh(BUILDER, "git clone -q source.bundle source; TMPDIR=/var/tmp make -C source package ARGS=deb", outside=True)
     site.sh(BUILDER, f"scp -r source/dist {CONTROL}:packages")
@@ -133,9 +136,9 @@ def _build_on_debian_13(cloud: Cloud) -> None:
 
 
 def _fetch_dependencies(cloud: Cloud, address: str) -> None:
-    """The playbook's pip can't leave the private network, so it gets a directory in place of the index."""
+    """Download the wheel's dependencies to a machine, because the playbook's pip can't leave the private network."""
     cloud.site.sh(address, f"{_APT} install python3-venv")
-    _give_index(cloud, address)
+    _configure_pip(cloud, address)
     cloud.site.sh(address, f"scp {CONTROL}:packages/*.tar.gz .; tar -xzf *.tar.gz; python3 -m venv pip")
     for lock in ("build.txt", "requirements.txt"):
         cloud.site.sh(address, f"pip/bin/pip download -q --no-deps -d /srv/wheels -r raftreg/{lock}", outside=True)
@@ -143,11 +146,12 @@ def _fetch_dependencies(cloud: Cloud, address: str) -> None:
 
 
 def day_two(control: Control, package: Path) -> None:
-    """The control machine has the previous release, whose playbook deploys the cloud."""
+    """Deploy a cloud with the previous release's playbook, upgrade it to `package`, and then change and repair it."""
     cloud = Cloud(control)
     boot(cloud.site, *HOSTS.values())
     cloud.play()
-    of_ams, of_fra = cloud.upload("ams1"), cloud.upload("fra1")
+    of_ams = cloud.upload("ams1")
+    of_fra = cloud.upload("fra1")
     control.sh("rm raftreg_*.deb")
     shutil.copy(package, cloud.site.path(CONTROL, "/root"))
     control.sh(f"{_APT} install ./raftreg_*.deb")
@@ -162,11 +166,11 @@ def day_two(control: Control, package: Path) -> None:
 
 
 def _refuse_changes(cloud: Cloud, image: str) -> None:
-    before = cloud.control.processes(HOSTS["fra1"])
+    before = cloud.control.invocation_ids(HOSTS["fra1"])
     for settings in ({"log": {"format": "json"}}, {"stores": [_STORE | {"directory": "/srv/image"}]}):
         cloud.gateways["fra1"]["raftreg_gateway_settings"] = settings
         cloud.play("--limit fra1", fails_with="zonegw.toml.ansible")
-    cloud.require(cloud.control.processes(HOSTS["fra1"]) == before, "a gateway was restarted without its store")
+    cloud.require(cloud.control.invocation_ids(HOSTS["fra1"]) == before, "a gateway was restarted without its store")
     cloud.download(image, "fra1")
     cloud.sh("fra1", "systemctl daemon-reload; systemctl show -P ReadWritePaths zonegw | grep /srv/images")
     # A valid configuration with which uploads are refused. A repeated run must not accept that either.
@@ -177,7 +181,7 @@ def _refuse_changes(cloud: Cloud, image: str) -> None:
 
 
 def _replace_peer(cloud: Cloud) -> None:
-    """fra1 takes the place of ams3, and then loses its disk."""
+    """Replace the peer ams3 by fra1, and then erase the new peer's disk."""
     before = cloud.registry()
     cloud.peers = dict.fromkeys(("ams1", "ams2", "fra1"))
     cloud.play("--check", fails_with="add the peer fra1; remove the peer ams3")
@@ -190,13 +194,17 @@ def _replace_peer(cloud: Cloud) -> None:
 
 
 def _lose_registry(cloud: Cloud) -> None:
-    """An empty registry takes a variable, and the zones refuse it. The backup is restored onto other peers."""
+    """Erase the registry, and restore its backup onto other peers.
+
+    Before that, check that an empty registry starts only on request, and that the zones refuse it.
+    """
 
     def lose_disks() -> None:
         for host in HOSTS:
             cloud.sh(host, "systemctl stop 'raftreg@*'; rm -rf /var/lib/raftreg/*")
 
-    (cluster, epoch), restoring = cloud.registry(), "-e raftreg_restore=saved"
+    cluster, epoch = cloud.registry()
+    restoring = "-e raftreg_restore=saved"
     cloud.sh("ams1", f"raftreg backup create saved --config /var/lib/raftreg/ams1; scp saved {CONTROL}:")
     cloud.play(restoring, fails_with="these peers have data")
     lose_disks()
@@ -215,7 +223,8 @@ def _lose_registry(cloud: Cloud) -> None:
 
 
 def _retire_zone(cloud: Cloud) -> None:
-    line, retiring = cloud.gateways.pop("fra1"), "-e raftreg_retire=fra -e raftreg_new_home=ams"
+    line = cloud.gateways.pop("fra1")
+    retiring = "-e raftreg_retire=fra -e raftreg_new_home=ams"
     cloud.play("--limit ams1")
     cloud.require("The zone fra is not in the inventory" in cloud.control.output, "an unlisted zone causes no warning")
     cloud.gateways["fra1"] = line
@@ -239,7 +248,8 @@ def _retire_zone(cloud: Cloud) -> None:
 
 
 def _lose_group(cloud: Cloud) -> None:
-    emptying, anew = "find /var/lib/zonegw /srv/images -mindepth 1 -delete", "-e raftreg_bootstrap_zones=ams"
+    emptying = "find /var/lib/zonegw /srv/images -mindepth 1 -delete"
+    anew = "-e raftreg_bootstrap_zones=ams"
     cloud.sh("ams1", f"systemctl stop zonegw; {emptying}")
     left_out = {host: cloud.gateways.pop(host) for host in AMS[1:]}
     cloud.play("--limit ams1", fails_with="No gateway of the zone ams in this run has data")

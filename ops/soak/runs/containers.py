@@ -41,12 +41,12 @@ async def run() -> Outcome:
     DIRECTORY.mkdir(parents=True)
     outcome = Outcome("containers", {"transcripts": str(DIRECTORY.relative_to(ROOT))})
     with node.started(DIRECTORY) as shell:
-        builds.bases(shell)
+        builds.build_bases(shell)
         kubernetes = (node.SCRIPTS / "kubernetes.sh").read_text() + _WATCH
-        building = (asyncio.to_thread(build, shell) for build in (builds.current, builds.earlier))
+        building = (asyncio.to_thread(build, shell) for build in (builds.build_current, builds.build_earlier))
         await asyncio.gather(*building, asyncio.to_thread(shell.sh, kubernetes))
         await asyncio.gather(
-            *(asyncio.to_thread(_follow, shell.another(name), steps, outcome) for name, steps in SEQUENCES.items())
+            *(asyncio.to_thread(_follow, shell.open_another(name), steps, outcome) for name, steps in SEQUENCES.items())
         )
         exits = {*shell.sh("grep ' [0-9]' /var/log/exits.log").splitlines()}
         failed = sorted(line for line in exits if not _EXPECTED_EXIT.search(line))

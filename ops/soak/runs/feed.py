@@ -34,12 +34,14 @@ from raftreg.protocol.http_once import send_once
 
 CONSUMERS = 1000
 RATE = 12.0  # creates per second
-ROUNDS, PHASE_S = 3, 25.0
+ROUNDS = 3
+PHASE_S = 25.0
 P99_RATIO_MAX = 1.5
 IMAGES = 8_000
 """Their changes are more than all buffers between a peer and a consumer that does not read."""
 _SETTLE_S = 2.0
-_STALLED_GRACE_S, _LOOK_S = 5.0, 0.2
+_STALLED_GRACE_S = 5.0
+_POLL_S = 0.2
 _CUT_OFF = re.compile(r"^raftreg_feed_cut_off_total (\S+)", re.MULTILINE)
 
 Span = tuple[float, float]
@@ -53,30 +55,30 @@ async def run(consumers: int = CONSUMERS) -> Outcome:
         await load(registry, IMAGES)
         writes = Writes(RATE)
         async with writes.running(registry):
-            await _rounds(outcome, cluster, registry, writes)
+            await _run_rounds(outcome, cluster, registry, writes)
     return outcome
 
 
-async def _rounds(outcome: Outcome, cluster: Cluster, registry: Client, writes: Writes) -> None:
+async def _run_rounds(outcome: Outcome, cluster: Cluster, registry: Client, writes: Writes) -> None:
     without: list[Span] = []
     with_all: list[Span] = []
     followed: list[dict[str, Any]] = []
     stalled = None
     for _ in range(ROUNDS):
-        without.append(await _phase())
-        workers = _consumers(cluster, await registry.status(), outcome.figures["consumers"])
+        without.append(await _wait_phase())
+        workers = _start_consumers(cluster, await registry.status(), outcome.figures["consumers"])
         async with ready(workers):
             stalled = stalled or asyncio.create_task(_cut_off_after_s(cluster))
-            with_all.append(await _phase())
+            with_all.append(await _wait_phase())
             took_s = await stalled
             end = (await registry.status())["revision"]
-            followed += await asyncio.gather(*(asyncio.to_thread(worker.ask, end) for worker in workers))
+            followed += await asyncio.gather(*(asyncio.to_thread(worker.request, end) for worker in workers))
     outcome.figures["stalled_cut_off_s"] = None if took_s is None else round(took_s, 1)
     outcome.require(took_s is not None, "a consumer that reads nothing was not cut off")
     _check(outcome, writes, without, with_all, followed)
 
 
-async def _phase() -> Span:
+async def _wait_phase() -> Span:
     await asyncio.sleep(_SETTLE_S)
     began = time.monotonic()
     await asyncio.sleep(PHASE_S)
@@ -104,9 +106,10 @@ def _check(
     outcome.within(p99[1] <= P99_RATIO_MAX * p99[0], f"p99 of a create beyond {P99_RATIO_MAX} times that without")
 
 
-def _consumers(cluster: Cluster, status: PeerStatus, consumers: int) -> list[Worker]:
-    """Consumers of all peers, one process for each peer. They start at the registry's present revision."""
-    cursor, tls_dir = f"{status['epoch']}.{status['revision']}", cluster.wiring.operator_tls().ca.parent
+def _start_consumers(cluster: Cluster, status: PeerStatus, consumers: int) -> list[Worker]:
+    """Start one process of consumers for each peer. They begin at the registry's present revision."""
+    cursor = f"{status['epoch']}.{status['revision']}"
+    tls_dir = cluster.wiring.operator_tls().ca.parent
     urls = cluster.registry_urls
     shares = [consumers // len(urls) + (place < consumers % len(urls)) for place in range(len(urls))]
     module = "ops.soak.load.feed_consumers"
@@ -114,7 +117,7 @@ def _consumers(cluster: Cluster, status: PeerStatus, consumers: int) -> list[Wor
 
 
 async def _cut_off_after_s(cluster: Cluster) -> float | None:
-    """Seconds until the first peer has disconnected a consumer that reads nothing; None after the timeout."""
+    """Return the seconds until a peer disconnects a consumer that reads nothing, or None after the timeout."""
     host, port = cluster.wiring.listen(f"api-{cluster.peers[0]}").rsplit(":", 1)
     context = certificates.api_client_context(cluster.wiring.operator_tls())
     raw = socket.socket()
@@ -123,12 +126,13 @@ async def _cut_off_after_s(cluster: Cluster) -> float | None:
     await asyncio.get_running_loop().sock_connect(raw, (host, int(port)))
     _, writer = await asyncio.open_connection(sock=raw, ssl=context, server_hostname=host, limit=4096)
     writer.write(f"GET {wire.PREFIX}/changes?after=1.0 HTTP/1.1\r\nHost: registry\r\n\r\n".encode())
-    began, took_s = time.monotonic(), None
+    began = time.monotonic()
+    took_s = None
     async with aiohttp.ClientSession(middlewares=(send_once,)) as session:
         while took_s is None and time.monotonic() - began < Limits().feed_stall_max_s + _STALLED_GRACE_S:
-            await asyncio.sleep(_LOOK_S)
-            async with session.get(f"{cluster.registry_urls[0]}/metrics", ssl=context) as answer:
-                found = _CUT_OFF.search(await answer.text())
+            await asyncio.sleep(_POLL_S)
+            async with session.get(f"{cluster.registry_urls[0]}/metrics", ssl=context) as response:
+                found = _CUT_OFF.search(await response.text())
             if found is not None and float(found[1]) > 0:
                 took_s = time.monotonic() - began
     writer.transport.abort()

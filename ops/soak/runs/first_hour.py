@@ -25,13 +25,20 @@ from ops.soak.machines import Machines
 from ops.soak.outcome import Outcome
 
 DIRECTORY = RUN_DIR / "soak" / "first-hour"
-FIRST, SPARE, AMS, FRA = "10.0.0.1", "10.0.0.4", "10.0.1.1", "10.0.2.1"
+FIRST = "10.0.0.1"
+SPARE = "10.0.0.4"
+AMS = "10.0.1.1"
+FRA = "10.0.2.1"
 KEYSTONES = {"ams": "10.0.1.2", "fra": "10.0.2.2"}
 BACKUP_SERVER = "10.0.0.8"
 # The words that a reader replaces with something from the output.
-_CARRIED = {"TOKEN": r"(?:--join|zonegw join) (\S+)", "ORIGIN": r"--after (\S+)", "DEMO_ID": r"(?m)^([0-9a-f]{32})$"}
+_PLACEHOLDERS = {
+    "TOKEN": r"(?:--join|zonegw join) (\S+)",
+    "ORIGIN": r"--after (\S+)",
+    "DEMO_ID": r"(?m)^([0-9a-f]{32})$",
+}
 # A reader types these some seconds after the command before: a leader is elected by then, and a change has spread.
-_PATIENT = re.compile(r"raftreg (status|level|verify|image list)|zonegw status|openstack .* image save")
+_MAY_BE_REPEATED = re.compile(r"raftreg (status|level|verify|image list)|zonegw status|openstack .* image save")
 _INSTALL = "apt install -y ./raftreg_*.deb"
 
 
@@ -39,12 +46,15 @@ class Reader:
     """Types the commands of the guide's pages. `repeated` has those that succeeded only when they were typed again."""
 
     def __init__(self, site: Machines, values: dict[str, str], keystones: dict[str, keystone.Keystone]) -> None:
-        self._site, self._values, self._keystones = site, values, keystones
-        self._output, self._machines = "", [FIRST]
+        self._site = site
+        self._values = values
+        self._keystones = keystones
+        self._output = ""
+        self._machines = [FIRST]
         self.repeated: list[str] = []
 
     def follow(self, page: str, *headings: str) -> int:
-        """Type all blocks, or those below `headings`. Returns the number of commands, counted once for each machine."""
+        """Type all blocks, or those below `headings`. Return the number of commands, counted once for each machine."""
         typed = 0
         for block in blocks_of(page):
             if block.language == "sh" and (not headings or set(headings) & set(block.headings)):
@@ -56,7 +66,7 @@ class Reader:
         return typed
 
     def _type(self, machine: str, command: str) -> None:
-        copied = {word: found[-1] for word, form in _CARRIED.items() if (found := re.findall(form, self._output))}
+        copied = {word: found[-1] for word, form in _PLACEHOLDERS.items() if (found := re.findall(form, self._output))}
         for word, value in (self._values | copied).items():
             command = command.replace(word, value)
         if machine in self._keystones:
@@ -65,7 +75,7 @@ class Reader:
         try:
             self._output += self._site.sh(machine, command)
         except ProcessError:
-            if not _PATIENT.match(command):
+            if not _MAY_BE_REPEATED.match(command):
                 raise
             self.repeated.append(command)
             self._site.until(machine, command)
@@ -84,15 +94,17 @@ def _run() -> Outcome:
     package = deb.build(release.build_wheel(ROOT, DIRECTORY), DIRECTORY)
     setup.prepare(setup.OPENSTACK)
     outcome = Outcome("first-hour", {"transcript": str((DIRECTORY / "transcript").relative_to(ROOT))})
-    with contextlib.closing(Machines(DIRECTORY, [package])) as site, contextlib.ExitStack() as ending:
-        values, keystones = {"PASSWORD": "pa55word"}, {}
+    with contextlib.closing(Machines(DIRECTORY, [package])) as site, contextlib.ExitStack() as stack:
+        values = {"PASSWORD": "pa55word"}
+        keystones = {}
         for zone, address in KEYSTONES.items():
-            server = keystones[address] = ending.enter_context(keystone_at(site, address, DIRECTORY / zone, zone))
+            server = keystones[address] = stack.enter_context(keystone_at(site, address, DIRECTORY / zone, zone))
             values[f"https://keystone.{zone}.example:5000/v3"] = server.auth_url
             site.sh(FIRST, f"echo {openrc(server, zone)} >{zone}-openrc")
         reader = Reader(site, values, keystones)
         try:
-            began, commands = time.monotonic(), reader.follow("first-cluster.md")
+            began = time.monotonic()
+            commands = reader.follow("first-cluster.md")
             failed = failed_starts(site)
             outcome.figures |= {
                 "machines": len(site.started), "commands": commands, "repeated": len(reader.repeated),
@@ -103,10 +115,10 @@ def _run() -> Outcome:
                 site.sh(machine, _INSTALL)
             later = sum(map(reader.follow, ("install.md", "upgrade.md", "backup.md")))
             outcome.figures |= {"later_commands": later, "all_repeated": reader.repeated}
-            for check in (_group_with_witness, _observer, _scheduled_backup):
+            for check in (_check_group_with_witness, _check_observer, _check_scheduled_backup):
                 check(site)
             outcome.require(failed_starts(site) == failed, f"services have failed later: {failed_starts(site)}")
-            _restarts(site)
+            _check_restarts(site)
             outcome.require(failed_starts(site) != failed, "starts that failed on purpose were not counted")
             _upgrade_and_purge(site)
         except ProcessError as error:
@@ -119,12 +131,12 @@ def _run() -> Outcome:
 @contextlib.contextmanager
 def keystone_at(site: Machines, address: str, directory: Path, region: str) -> Iterator[keystone.Keystone]:
     """Run a Keystone at an address of the machines' network."""
-    with contextlib.ExitStack() as ending, site.thread(address) as thread:
-        yield thread.submit(ending.enter_context, keystone.keystone(directory, region=region, host=address)).result()
+    with contextlib.ExitStack() as stack, site.thread(address) as thread:
+        yield thread.submit(stack.enter_context, keystone.keystone(directory, region=region, host=address)).result()
 
 
 def openrc(server: keystone.Keystone, region: str) -> str:
-    """The command that sets the variables of its administrator."""
+    """Return the shell command that sets the login variables of a Keystone's administrator."""
     login = f"OS_USERNAME={keystone.USER} OS_PASSWORD={keystone.PASSWORD} OS_PROJECT_NAME={keystone.PROJECT}"
     domains = "OS_USER_DOMAIN_ID=default OS_PROJECT_DOMAIN_ID=default"
     return f"export OS_AUTH_URL={server.auth_url} OS_REGION_NAME={region} {login} {domains}"
@@ -135,8 +147,8 @@ def failed_starts(site: Machines) -> list[str]:
     return [line for log in logs for line in log.splitlines() if "Failed with result" in line]
 
 
-def _group_with_witness(site: Machines) -> None:
-    """Root creates all files of the group, and the services must still be able to use them."""
+def _check_group_with_witness(site: Machines) -> None:
+    """Turn *fra* into a group with a witness. Root creates all its files, and the services must be able to use them."""
     table = r"""printf '[group]\ndirectory = "group"\nraft_listen = "0.0.0.0:9390"\n'"""
     config = "/etc/zonegw/zonegw.toml"
     site.sh(FRA, f"""systemctl stop zonegw; {{ {table}; echo 'api_listen = "0.0.0.0:9391"'; }} >>{config}""")
@@ -151,20 +163,20 @@ def _group_with_witness(site: Machines) -> None:
     site.until(FIRST, "openstack $ALICE image save --file copy.raw second && cmp first.raw copy.raw")
 
 
-def _observer(site: Machines) -> None:
+def _check_observer(site: Machines) -> None:
     site.sh(FIRST, f"raftreg observer add /etc/raftreg near={SPARE}:9591")
     site.sh(FIRST, f"scp -r /etc/raftreg/near {SPARE}:/var/lib/raftreg/")
     site.sh(SPARE, "systemctl enable --now raftreg-observer@near")
     site.until(FIRST, f"raftreg image list --json --endpoint https://{SPARE}:9591 | grep second")
 
 
-def _scheduled_backup(site: Machines) -> None:
-    """It is made by a second process, inside the sandbox."""
+def _check_scheduled_backup(site: Machines) -> None:
+    """Wait for a scheduled backup, which a second process makes inside the unit's sandbox."""
     site.until("10.0.0.2", "ls /var/backups/raftreg/*-b-*.backup")
 
 
-def _restarts(site: Machines) -> None:
-    """After a crash a service is started again, after a mistake in its configuration it is not."""
+def _check_restarts(site: Machines) -> None:
+    """Check that systemd restarts a service after a crash, but not after a mistake in its configuration."""
     for machine, unit, config in (
         ("10.0.0.3", "raftreg@c", "/var/lib/raftreg/c/raftreg.toml"), (AMS, "zonegw", "/etc/zonegw/zonegw.toml"),
     ):  # fmt: skip
@@ -178,7 +190,7 @@ def _restarts(site: Machines) -> None:
 
 
 def _upgrade_and_purge(site: Machines) -> None:
-    """Installing the package again restarts what runs; purging it stops that, and keeps the data."""
+    """Check that a reinstallation restarts the services, and that a purge stops them and keeps the data."""
     for machine, unit, data in (
         ("10.0.0.3", "raftreg@c", "/var/lib/raftreg/c/store"), (AMS, "zonegw", "/var/lib/zonegw/store"),
     ):  # fmt: skip

@@ -39,7 +39,11 @@ from zonegw.identity import static_tokens as auth
 
 INPUTS = 100_000
 # Shares of the inputs. Those for listeners take most of the time.
-REGISTRY, IMAGES, INTERZONES, SESSIONS, RAW = 0.12, 0.12, 0.02, 0.02, 0.02
+REGISTRY = 0.12
+IMAGES = 0.12
+INTERZONES = 0.02
+SESSIONS = 0.02
+RAW = 0.02
 PARTS = {"apply": 0.2, "feed": 0.15, "frames": 0.2, "snapshots": 0.05, "backups": 0.1}
 # What a problem's command repeats.
 PART_INPUTS_MAX = 5000
@@ -48,8 +52,9 @@ PROGRESS_S = 30.0
 ROUND = 100_000
 DRAINED_MAX_S = 120.0
 LOGGED_CHARS_MAX = 2500
-GATEWAY, ZONE = "ams-1", "ams"
-# These answers have no end.
+GATEWAY = "ams-1"
+ZONE = "ams"
+# These responses have no end.
 FEED = "GET /registry/v1/changes"
 # The listener for other gateways has no document of its own.
 DATA_KEYS = {"enum": [f"{number:032x}" for number in range(20)]}
@@ -79,62 +84,65 @@ COMPACT = "POST /registry/v1/compact"
 async def run(count: int = INPUTS) -> Outcome:
     seed = int(os.environ.get("SEED") or secrets.randbelow(10**9))
     print(f"fuzz: seed {seed}", flush=True)
-    findings, chance = Findings(), random.Random(seed)
-    progress = asyncio.create_task(_progress(findings, count))
+    findings = Findings()
+    chance = random.Random(seed)
+    progress = asyncio.create_task(_report_progress(findings, count))
     # Processes of lower priority use what the listeners leave.
     pool = ProcessPoolExecutor(os.cpu_count(), get_context("spawn"), os.nice, (5,))
     try:
-        parts = asyncio.create_task(_parts(pool, count, findings, random.Random(seed)))
-        await _listeners(count, findings, chance)
+        parts = asyncio.create_task(_fuzz_parts(pool, count, findings, random.Random(seed)))
+        await _fuzz_listeners(count, findings, chance)
         await parts
     finally:
         progress.cancel()
         pool.shutdown(wait=False, cancel_futures=True)
     figures: dict[str, Any] = {"seed": seed, "inputs": sum(findings.inputs.values()), **dict(findings.inputs)}
-    answers = {one: times for one, times in findings.statuses.items() if one.split()[1].isdecimal()}
-    figures["accepted"] = sum(times for one, times in answers.items() if one.split()[1] < "300")
-    figures["server_errors"] = [f"{one} {times}" for one, times in answers.items() if one.split()[1] >= "500"]
+    responses = {key: times for key, times in findings.statuses.items() if key.split()[1].isdecimal()}
+    figures["accepted"] = sum(times for key, times in responses.items() if key.split()[1] < "300")
+    figures["server_errors"] = [f"{key} {times}" for key, times in responses.items() if key.split()[1] >= "500"]
     return Outcome("fuzz", figures, list(findings.problems.values()))
 
 
-async def _progress(findings: Findings, count: int) -> None:
+async def _report_progress(findings: Findings, count: int) -> None:
     """Say how far the run is, and name each new problem, so that a run that is interrupted doesn't lose it."""
-    began, named = time.monotonic(), 0
+    began = time.monotonic()
+    named = 0
     while True:
         await asyncio.sleep(PROGRESS_S)
-        done, problems = sum(findings.inputs.values()), len(findings.problems)
+        done = sum(findings.inputs.values())
+        problems = len(findings.problems)
         for problem in list(findings.problems.values())[named:]:
             print(f"fuzz: {problem}", flush=True)
         named = problems
         print(f"fuzz: {done} of {count} inputs, {problems} problems, {time.monotonic() - began:.0f} s", flush=True)
 
 
-async def _parts(pool: Executor, count: int, findings: Findings, chance: random.Random) -> None:
+async def _fuzz_parts(pool: Executor, count: int, findings: Findings, chance: random.Random) -> None:
     """Try the parts that need no listener, in other processes."""
 
-    async def some(part: str, seed: int, inputs: int) -> None:
+    async def check_part(part: str, seed: int, inputs: int) -> None:
         findings.add(await asyncio.get_running_loop().run_in_executor(pool, parts.check, part, seed, inputs))
 
     async with asyncio.TaskGroup() as group:
         for part, share in PARTS.items():
             for left in range(round(count * share), 0, -PART_INPUTS_MAX):
-                group.create_task(some(part, chance.getrandbits(32), min(left, PART_INPUTS_MAX)))
+                group.create_task(check_part(part, chance.getrandbits(32), min(left, PART_INPUTS_MAX)))
 
 
-async def _listeners(count: int, findings: Findings, chance: random.Random) -> None:
-    async with _watched(findings, gateways_run=False) as cluster:
+async def _fuzz_listeners(count: int, findings: Findings, chance: random.Random) -> None:
+    async with _watched_cluster(findings, gateways_run=False) as cluster:
         async with cluster.client() as client:  # before a generated request puts the gateway into another zone
             await client.register_zone(ZONE)
             await client.register_gateway(ZONE, GATEWAY, "")
         for share in _rounds(count):
-            await _registry(cluster, round(share * REGISTRY), findings, chance)
-            await _sessions(cluster, round(share * SESSIONS), findings, chance)
+            await _fuzz_registry(cluster, round(share * REGISTRY), findings, chance)
+            await _fuzz_sessions(cluster, round(share * SESSIONS), findings, chance)
     # Another registry: the operator's requests above seal the blocks of gateways.
-    async with _watched(findings, gateways_run=True) as cluster:
+    async with _watched_cluster(findings, gateways_run=True) as cluster:
         for share in _rounds(count):
-            await _images(cluster, round(share * IMAGES), findings, chance)
-            await _interzone(cluster, round(share * INTERZONES), findings, chance)
-            await _raw(cluster, round(share * RAW), findings, chance)
+            await _fuzz_images(cluster, round(share * IMAGES), findings, chance)
+            await _fuzz_interzone(cluster, round(share * INTERZONES), findings, chance)
+            await _fuzz_raw_bytes(cluster, round(share * RAW), findings, chance)
 
 
 def _rounds(count: int) -> Iterator[int]:
@@ -143,8 +151,8 @@ def _rounds(count: int) -> Iterator[int]:
 
 
 @contextlib.asynccontextmanager
-async def _watched(findings: Findings, *, gateways_run: bool) -> AsyncIterator[Cluster]:
-    """A cluster of one peer and one gateway. Afterwards all processes must still run, without an exception in a log."""
+async def _watched_cluster(findings: Findings, *, gateways_run: bool) -> AsyncIterator[Cluster]:
+    """Run one peer and one gateway. After the block, report each process that has ended or logged an exception."""
     async with running(gateways={GATEWAY: ZONE}, peers=("a",), gateways_run=gateways_run) as cluster:
         started = [process for process in cluster.processes.values() if process.running]
         yield cluster
@@ -158,8 +166,8 @@ async def _watched(findings: Findings, *, gateways_run: bool) -> AsyncIterator[C
                 findings.report(f"{name} traceback", f"{name} logged {log[max(0, at - 300) : at + LOGGED_CHARS_MAX]}")
 
 
-async def _registry(cluster: Cluster, count: int, findings: Findings, chance: random.Random) -> None:
-    """Requests to the registry's API by an operator, a gateway, and without a certificate's rights."""
+async def _fuzz_registry(cluster: Cluster, count: int, findings: Findings, chance: random.Random) -> None:
+    """Send requests to the registry's API as an operator and as a gateway."""
     registry = cluster.wiring.registry
     async with contextlib.AsyncExitStack() as stack:
         callers = {
@@ -167,17 +175,17 @@ async def _registry(cluster: Cluster, count: int, findings: Findings, chance: ra
             for name, place in (("operator", "clients/operator"), ("gateway", f"gateways/{GATEWAY}"))
         }
         url = cluster.url("a")
-        async with callers["operator"].get(f"{url}/registry/v1/openapi.json") as answer:
-            requests = Requests(await answer.json(), chance, (COMPACT,))
+        async with callers["operator"].get(f"{url}/registry/v1/openapi.json") as response:
+            requests = Requests(await response.json(), chance, (COMPACT,))
         listener = HttpListener("registry", url, callers, requests, findings, chance, endless=(FEED,))
         async with cluster.client() as client:
             began = (await client.status())["revision"]
             await listener.send(count)
-            await _unchanged(client, began, listener.refused, findings)
+            await _check_refusals(client, began, listener.refused, findings)
 
 
-async def _unchanged(client: Client, after: int, refused: Mapping[str, str], findings: Findings) -> None:
-    """No change in the feed may be that of a refused request."""
+async def _check_refusals(client: Client, after: int, refused: Mapping[str, str], findings: Findings) -> None:
+    """Report each change in the feed that a refused request has made."""
     status = await client.status()
     async with contextlib.aclosing(client.changes(f"{status['epoch']}.{after}")) as messages:
         async for message in messages:
@@ -189,8 +197,8 @@ async def _unchanged(client: Client, after: int, refused: Mapping[str, str], fin
                 return
 
 
-async def _images(cluster: Cluster, count: int, findings: Findings, chance: random.Random) -> None:
-    """Requests to the Images API by a member, an administrator, and without a token."""
+async def _fuzz_images(cluster: Cluster, count: int, findings: Findings, chance: random.Random) -> None:
+    """Send requests to the Images API by a member, an administrator, and without a token."""
     zone = cluster.zones[ZONE]
     file = cluster.wiring.gateway_dir(GATEWAY)
     if not (file / "admin").exists():
@@ -203,27 +211,27 @@ async def _images(cluster: Cluster, count: int, findings: Findings, chance: rand
             name: await stack.enter_async_context(aiohttp.ClientSession(headers={"X-Auth-Token": token}))
             for name, token in tokens.items()
         }
-        async with callers["member"].get(f"{zone.url}/zonegw/v1/openapi.json") as answer:
-            requests = Requests(await answer.json(), chance)
+        async with callers["member"].get(f"{zone.url}/zonegw/v1/openapi.json") as response:
+            requests = Requests(await response.json(), chance)
         listener = HttpListener("images", zone.url, callers, requests, findings, chance)
         async with cluster.client() as client, ImagesApi(zone) as api:
             began = (await client.status())["revision"]
             await listener.send(count)
-            status = await _drained(api)
+            status = await _wait_drained(api)
             if status["parked"]:
                 findings.report("parked", f"{status['parked']} accepted writes were refused by the registry")
-            await _unchanged(client, began, listener.refused, findings)
+            await _check_refusals(client, began, listener.refused, findings)
 
 
-async def _interzone(cluster: Cluster, count: int, findings: Findings, chance: random.Random) -> None:
-    """Requests with a gateway's certificate to the listener for other zones."""
+async def _fuzz_interzone(cluster: Cluster, count: int, findings: Findings, chance: random.Random) -> None:
+    """Send requests with a gateway's certificate to the listener for other zones."""
     async with _session(cluster.wiring.registry / "gateways" / GATEWAY / "tls") as session:
         url = f"https://{cluster.wiring.listen(f'interzone-{GATEWAY}')}"
         requests = Requests(INTERZONE, chance)
         await HttpListener("interzone", url, {"gateway": session}, requests, findings, chance).send(count)
 
 
-async def _drained(api: ImagesApi) -> Mapping[str, Any]:
+async def _wait_drained(api: ImagesApi) -> Mapping[str, Any]:
     async with asyncio.timeout(DRAINED_MAX_S):
         while True:
             status = await api.status()
@@ -232,18 +240,18 @@ async def _drained(api: ImagesApi) -> Mapping[str, Any]:
             await asyncio.sleep(0.1)
 
 
-async def _sessions(cluster: Cluster, count: int, findings: Findings, chance: random.Random) -> None:
-    """Operations in a session of the gateway, which does not run."""
+async def _fuzz_sessions(cluster: Cluster, count: int, findings: Findings, chance: random.Random) -> None:
+    """Send operations in a session of the gateway, which does not run."""
     directory = cluster.wiring.registry / "gateways" / GATEWAY / "tls"
     async with Client([cluster.url("a")], ssl=api_client_context(_files(directory))) as client:
         await session_operations.send(client, GATEWAY, ZONE, count, findings, chance)
 
 
-async def _raw(cluster: Cluster, count: int, findings: Findings, chance: random.Random) -> None:
-    """Bytes on every listener, with and without a certificate."""
+async def _fuzz_raw_bytes(cluster: Cluster, count: int, findings: Findings, chance: random.Random) -> None:
+    """Send raw bytes to every listener, with and without a certificate."""
     wiring = cluster.wiring
     gateway = client_context(_files(wiring.registry / "gateways" / GATEWAY / "tls"))
-    observer = client_context(_observer(cluster))
+    observer = client_context(_observer_tls(cluster))
     identity = read_identity(wiring.peer_dir("a"))
     hello = {
         "type": "hello", "protocol": PROTOCOL, "cluster_id": identity.cluster_id, "epoch": identity.epoch, "level": 1,
@@ -258,8 +266,8 @@ async def _raw(cluster: Cluster, count: int, findings: Findings, chance: random.
         await raw_bytes.send(name, wiring.listen(name), chosen, hello, count // len(contexts), findings, chance)
 
 
-def _observer(cluster: Cluster) -> TlsFiles:
-    """The certificate of an observer that does not exist. A peer handles its messages."""
+def _observer_tls(cluster: Cluster) -> TlsFiles:
+    """Return the certificate of an observer that does not exist. A peer handles its messages."""
     directory = cluster.base / "observer"
     if directory.exists():
         return _files(directory)

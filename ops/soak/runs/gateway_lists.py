@@ -32,7 +32,8 @@ from zonegw.database.local_store import LocalStore
 from zonegw.identity.static_tokens import create_token
 from zonegw.records import Image
 
-IMAGES, SMALL = 1_000_000, 10_000
+IMAGES = 1_000_000
+SMALL = 10_000
 PAGE = 20
 MEMORY_MAX_BYTES = 300_000_000
 _BATCH = 2000
@@ -49,52 +50,52 @@ class Served(Side):
     tokens: dict[str, str] = field(default_factory=dict)
     http: aiohttp.ClientSession = field(default_factory=aiohttp.ClientSession)
 
-    async def ask(self, query: str, user: str) -> list[dict[str, Any]]:
+    async def list_images(self, query: str, user: str) -> list[dict[str, Any]]:
         headers = {"X-Auth-Token": self.tokens[user]}
-        async with self.http.get(f"{self.url}/v2/images?{query}", headers=headers) as answer:
-            answer.raise_for_status()
-            images: list[dict[str, Any]] = (await answer.json())["images"]
+        async with self.http.get(f"{self.url}/v2/images?{query}", headers=headers) as response:
+            response.raise_for_status()
+            images: list[dict[str, Any]] = (await response.json())["images"]
             return images
 
     def marker(self) -> str:
         return f"&marker={self.chance.choice(self.uuids)}"
 
 
-def _by(sort: str, direction: str = "desc") -> Query:
-    """A page in this order, from a random position."""
+def _sorted_page(sort: str, direction: str = "desc") -> Query:
+    """Return a query for a page in this order, from a random position."""
     return lambda side: f"limit={PAGE}&sort_key={sort}&sort_dir={direction}{side.marker()}"
 
 
-def _first(more: str = "") -> Query:
+def _first_page(more: str = "") -> Query:
     return lambda side: f"limit={PAGE}{more}"
 
 
-ASKED: dict[str, tuple[str, Query]] = {
-    "first page": ("tenant", _first()),
-    "page of own": ("tenant", _first("&visibility=private")),
-    "page of public": ("tenant", _first("&visibility=public")),
-    "page of public by name": ("tenant", _first("&visibility=public&sort_key=name&sort_dir=asc")),
-    "page of public of a format": ("tenant", _first("&visibility=public&disk_format=raw")),
-    "page of a name": ("tenant", _first("&name=backup%20of%20server%2017%20of%20project%2017")),
-    "page by two keys": ("tenant", _first("&sort=created_at:desc,name:asc")),
-    "page of a size and status": ("tenant", _first("&size_min=1000&status=queued")),
-    "page of a property": ("tenant", _first("&os_distro=debian")),
-    "first page of all": ("admin", _first()),
+QUERIES: dict[str, tuple[str, Query]] = {
+    "first page": ("tenant", _first_page()),
+    "page of own": ("tenant", _first_page("&visibility=private")),
+    "page of public": ("tenant", _first_page("&visibility=public")),
+    "page of public by name": ("tenant", _first_page("&visibility=public&sort_key=name&sort_dir=asc")),
+    "page of public of a format": ("tenant", _first_page("&visibility=public&disk_format=raw")),
+    "page of a name": ("tenant", _first_page("&name=backup%20of%20server%2017%20of%20project%2017")),
+    "page by two keys": ("tenant", _first_page("&sort=created_at:desc,name:asc")),
+    "page of a size and status": ("tenant", _first_page("&size_min=1000&status=queued")),
+    "page of a property": ("tenant", _first_page("&os_distro=debian")),
+    "first page of all": ("admin", _first_page()),
     "page of an owner": ("admin", lambda side: f"limit={PAGE}&owner={owner(side.chance.randrange(400))}"),
-    "page of a home zone": ("admin", _first(f"&os_glance_home_zone={ZONES[3]}")),
-    **{f"page by {key}": ("admin", _by(key)) for key in SORT_CODES},
-    "page by name, ascending": ("admin", _by("name", "asc")),
+    "page of a home zone": ("admin", _first_page(f"&os_glance_home_zone={ZONES[3]}")),
+    **{f"page by {key}": ("admin", _sorted_page(key)) for key in SORT_CODES},
+    "page by name, ascending": ("admin", _sorted_page("name", "asc")),
 }
 
 
 async def run(images: int = IMAGES) -> Outcome:
-    """The whole run; fills the catalogues if necessary."""
+    """Compare lists among `images` images with those among SMALL. The first run fills the catalogues."""
     outcome = Outcome("gateway-lists", {"images": images, "beside": SMALL})
     async with contextlib.AsyncExitStack() as stack:
         (small, _), (large, process) = [await stack.enter_async_context(_serving(count)) for count in (SMALL, images)]
         for side in (small, large):
             side.uuids = await _read_through(side)
-        requests = {name: partial(_list, user=user, query=query) for name, (user, query) in ASKED.items()}
+        requests = {name: partial(_list, user=user, query=query) for name, (user, query) in QUERIES.items()}
         await compare(small, large, requests, outcome)
         memory = anonymous_bytes(process)
         outcome.figures["memory_mib"] = memory >> 20
@@ -103,17 +104,17 @@ async def run(images: int = IMAGES) -> Outcome:
 
 
 async def _list(side: Served, *, user: str, query: Query) -> None:
-    await side.ask(query(side), user)
+    await side.list_images(query(side), user)
 
 
 async def _read_through(side: Served) -> list[str]:
-    """Read all images once, which touches every page of the database. Returns the UUIDs of some of them."""
-    some: list[str] = []
+    """Read all images once, which touches every page of the database. Return the UUIDs of some of them."""
+    uuids: list[str] = []
     marker = ""
-    while page := await side.ask(f"limit=1000&sort_key=id&sort_dir=asc{marker}", "admin"):
+    while page := await side.list_images(f"limit=1000&sort_key=id&sort_dir=asc{marker}", "admin"):
         marker = f"&marker={page[-1]['id']}"
-        some += [image["id"] for image in page[:: max(1, len(page) // 5)]]
-    return some
+        uuids += [image["id"] for image in page[:: max(1, len(page) // 5)]]
+    return uuids
 
 
 # -- a gateway with a full catalogue ------------------------------------------------------------------------------
@@ -121,15 +122,15 @@ async def _read_through(side: Served) -> list[str]:
 
 @contextlib.asynccontextmanager
 async def _serving(count: int) -> AsyncIterator[tuple[Served, Process]]:
-    base = await asyncio.to_thread(made_once, f"gateway-with-{count}", lambda base: _make(base, count))
+    base = await asyncio.to_thread(made_once, f"gateway-with-{count}", lambda base: _create_gateway(base, count))
     tokens = {name: (base / f"{name}.token").read_text() for name in ("tenant", "admin")}
     with servers.gateway(base, tokens_file="tokens.json") as (url, process):
         async with aiohttp.ClientSession() as http:
             yield Served(count, url=url, tokens=tokens, http=http), process
 
 
-def _make(base: Path, count: int) -> None:
-    """A gateway's directory whose catalogue holds `count` images."""
+def _create_gateway(base: Path, count: int) -> None:
+    """Create a gateway's directory whose catalogue holds `count` images."""
     for user, project, roles in (("tenant", owner(17), ["member"]), ("admin", "admin", ["admin"])):
         token = create_token(base / "tokens.json", user=user, project=project, roles=roles)
         (base / f"{user}.token").write_text(token)
@@ -139,7 +140,8 @@ def _make(base: Path, count: int) -> None:
 
 def _fill(base: Path, count: int) -> None:
     chosen = config.load(base / servers.CONFIG)
-    store, catalogue = LocalStore(chosen.data_dir / "store", chosen.limits), Catalogue()
+    store = LocalStore(chosen.data_dir / "store", chosen.limits)
+    catalogue = Catalogue()
     began = time.monotonic()
     try:
         with store.transaction() as txn:
@@ -154,7 +156,7 @@ def _fill(base: Path, count: int) -> None:
 
 
 def _registered(number: int) -> dict[str, Any]:
-    """An image as the registry sends it. The UUID follows from the number."""
+    """Return an image as the registry sends it. The UUID follows from the number."""
     given = image(number)
     attributes = DEFAULTS | given.pop("attributes")
     at = _BEGAN_US + number * 1_000_000

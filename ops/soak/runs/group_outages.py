@@ -40,24 +40,28 @@ async def run(count: int = KILLS) -> Outcome:
         group = cluster.groups[ZONE]
         outcome.figures["balancer"] = group.balancer.kind
         async with _loaded(api, QUARTER_WRITES) as load:
-            per_s = await _restarts(cluster, group, load, outcome, "restart")
+            per_s = await _restart_gateways(cluster, group, load, outcome, "restart")
             outcome.within(per_s >= 0.95 * REQUESTS_PER_S, f"only {per_s:.0f} requests per second were sent")
         async with _loaded(api, HALF_WRITES) as load:
-            await _restarts(cluster, group, load, outcome, "heavy")
-            await _kills(cluster, group, load, outcome, count)
+            await _restart_gateways(cluster, group, load, outcome, "heavy")
+            await _kill_leaders(cluster, group, load, outcome, count)
     return outcome
 
 
 @contextlib.asynccontextmanager
 async def _loaded(api: ImagesApi, life: Life) -> AsyncIterator[ImageLives]:
     load = ImageLives(api, REQUESTS_PER_S, life)
-    async with meanwhile(pace(Pace(REQUESTS_PER_S, chance=random.Random(1)), load.ask)):
+    async with meanwhile(pace(Pace(REQUESTS_PER_S, chance=random.Random(1)), load.send)):
         yield load
 
 
-async def _restarts(cluster: Cluster, group: Group, load: ImageLives, outcome: Outcome, name: str) -> float:
-    """The leader is restarted first, and then each successor that has not been: the worst order. Returns the rate."""
-    began, left = time.monotonic(), list(group.peers)
+async def _restart_gateways(cluster: Cluster, group: Group, load: ImageLives, outcome: Outcome, name: str) -> float:
+    """Restart each gateway, and return the requests per second meanwhile.
+
+    The leader is restarted first, and then each successor that has not been restarted: the worst order.
+    """
+    began = time.monotonic()
+    left = list(group.peers)
     await load.progress()
     while left:
         leader = await asyncio.to_thread(group.wait_leader)
@@ -77,8 +81,9 @@ async def _restarts(cluster: Cluster, group: Group, load: ImageLives, outcome: O
     return per_s
 
 
-async def _kills(cluster: Cluster, group: Group, load: ImageLives, outcome: Outcome, count: int) -> None:
-    pauses, failed_before = [], load.errors
+async def _kill_leaders(cluster: Cluster, group: Group, load: ImageLives, outcome: Outcome, count: int) -> None:
+    pauses = []
+    failed_before = load.errors
     for _ in range(count):
         leader = await asyncio.to_thread(group.wait_leader)
         killed_at = time.monotonic()

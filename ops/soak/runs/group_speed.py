@@ -1,7 +1,7 @@
 """`group-speed`: a zone of three gateways against a zone of one, in turns in the same run, without a balancer.
 
 Reads: each gateway gets the same number of busy connections. With a core for each gateway, a zone serves as many reads
-as its busiest process allows, so the ratio is computed from processor time per request. Target: 2.5 times.
+as its busiest process allows, so the ratio is computed from CPU time per request. Target: 2.5 times.
 Three busy processes that share fewer cores need more time for the same work, whether they are a group or not. So three
 single gateways are loaded at once too: `reads_ratio_computed` compares with them, `reads_ratio_against_lone` with one
 that has the machine to itself.
@@ -27,14 +27,17 @@ from ops.soak import peers
 from ops.soak.outcome import Outcome
 
 CREATES = 300
-READS_RATIO_MIN, CREATE_RATIO_MAX = 2.5, 2.0
+READS_RATIO_MIN = 2.5
+CREATE_RATIO_MAX = 2.0
 CONNECTIONS = 64
+ROUNDS = 3
 # Long enough that opening the connections doesn't count.
-ROUNDS, ROUND_S = 3, 8.0
+ROUND_S = 8.0
 # Between two creates, in which the first one is sent to the registry.
 _GAP_S = 0.025
 SINGLES = {"ams-1": "ams", "lon-1": "lon", "par-1": "par"}
-SINGLE, GROUP = "ams-1", "fra"
+SINGLE = "ams-1"
+GROUP = "fra"
 
 
 async def run(count: int = CREATES) -> Outcome:
@@ -43,14 +46,15 @@ async def run(count: int = CREATES) -> Outcome:
         peers.running(peers=("a",), gateways=SINGLES | {"fra-1": GROUP}, groups={GROUP: 3}) as cluster,
         AsyncExitStack() as clients,
     ):
-        group, token = cluster.groups[GROUP], cluster.zones[GROUP].token
+        group = cluster.groups[GROUP]
+        token = cluster.zones[GROUP].token
         zones = {name: cluster.zones[zone] for name, zone in SINGLES.items()}
         zones |= {peer: Zone(group.url(peer), token) for peer in group.peers}
         apis = {name: await clients.enter_async_context(ImagesApi(zone)) for name, zone in zones.items()}
         leader = await asyncio.to_thread(group.wait_leader)
-        await _creates({name: apis[name] for name in (SINGLE, *group.peers)}, leader, count, outcome)
+        await _compare_creates({name: apis[name] for name in (SINGLE, *group.peers)}, leader, count, outcome)
         images = {name: await _create(api) for name, api in apis.items()}
-        await _reads(cluster, zones, images, outcome)
+        await _compare_reads(cluster, zones, images, outcome)
     return outcome
 
 
@@ -58,7 +62,7 @@ async def _create(api: ImagesApi) -> str:
     return str((await api.expect(201, "POST", "/v2/images", json={"name": "backup"})).document()["id"])
 
 
-async def _creates(apis: dict[str, ImagesApi], leader: str, count: int, outcome: Outcome) -> None:
+async def _compare_creates(apis: dict[str, ImagesApi], leader: str, count: int, outcome: Outcome) -> None:
     took = await in_turns({name: partial(_create, api) for name, api in apis.items()}, count, _GAP_S)
     followers = [seconds for name in apis if name not in (SINGLE, leader) for seconds in took[name]]
     sides = {"single": took[SINGLE], "leader": took[leader], "follower": followers, "group": took[leader] + followers}
@@ -70,7 +74,7 @@ async def _creates(apis: dict[str, ImagesApi], leader: str, count: int, outcome:
     outcome.within(ratio <= CREATE_RATIO_MAX, f"a create in the group took {ratio:.2f} times as long")
 
 
-async def _reads(cluster: Cluster, zones: dict[str, Zone], images: dict[str, str], outcome: Outcome) -> None:
+async def _compare_reads(cluster: Cluster, zones: dict[str, Zone], images: dict[str, str], outcome: Outcome) -> None:
     sides = {"lone": [SINGLE], "singles": list(SINGLES), "group": list(cluster.groups[GROUP].peers)}
     answered: Counter[str] = Counter()
     cpu_s: dict[str, dict[str, float]] = {side: dict.fromkeys(names, 0.0) for side, names in sides.items()}
@@ -92,11 +96,14 @@ async def _reads(cluster: Cluster, zones: dict[str, Zone], images: dict[str, str
 
 
 async def _read(zone: Zone, uuid: str) -> int:
-    """Read one image again and again; returns how often. A library's client would need more time than the gateway."""
+    """Read one image again and again, and return how often.
+
+    A library's client would need more time than the gateway.
+    """
     request = http_request("GET", f"/v2/images/{uuid}", {"X-Auth-Token": zone.token})
     connections = await connect(Http, urlsplit(zone.url).netloc, None, CONNECTIONS)
     try:
-        return await drive([connection.ask for connection in connections], (request for _ in lasting(ROUND_S)))
+        return await drive([connection.request for connection in connections], (request for _ in lasting(ROUND_S)))
     finally:
         for connection in connections:
             connection.close()

@@ -2,7 +2,7 @@
 
 The attackers of the zone have no token, beside one hostile tenant; those of the registry have no certificate. The p99
 of other clients may be three times that of the quiet phases before and after the attack. Real attackers have their own
-machines, so these run at the lowest priority and leave the processors to the servers and the measured clients.
+machines, so these run at the lowest priority and leave the CPUs to the servers and the measured clients.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 from chaos.cluster.cluster import Cluster
 from chaos.workloads.images_api import ImagesApi
-from ops.measure.driver import Answers, Pace, pace
+from ops.measure.driver import Pace, Responses, pace
 from ops.measure.latencies import quantiles_ms
 from ops.measure.worker import Worker, ready
 from ops.soak import peers
@@ -24,12 +24,16 @@ from ops.soak.outcome import Outcome
 from ops.soak.runs.uplink import SEED, Clients
 from zonegw.identity.static_tokens import create_token
 
+CONNECTIONS = 1000
 # Long enough that single pauses of a disk are less than the slowest hundredth.
-CONNECTIONS, PHASE_S = 1000, 30.0
+PHASE_S = 30.0
 RATIO_MAX = 3.0
 COMMANDS_PER_S = 50.0
-ZONE, GATEWAY = "fra", "fra-1"
-BEFORE, ATTACKED, AFTER = "before", "attacked", "after"
+ZONE = "fra"
+GATEWAY = "fra-1"
+BEFORE = "before"
+ATTACKED = "attacked"
+AFTER = "after"
 
 Phase = Callable[[str, float], Awaitable[None]]
 
@@ -37,41 +41,43 @@ Phase = Callable[[str, float], Awaitable[None]]
 async def run(connections: int = CONNECTIONS) -> Outcome:
     outcome = Outcome("hostile", {"connections": connections})
     async with peers.running(gateways={GATEWAY: ZONE}) as cluster:
-        zone, tokens = cluster.zones[ZONE], cluster.wiring.gateway_dir(GATEWAY) / "tokens.json"
+        zone = cluster.zones[ZONE]
+        tokens = cluster.wiring.gateway_dir(GATEWAY) / "tokens.json"
         token = create_token(tokens, user="mallory", project="hostile", roles=["member"])
         async with ImagesApi(zone) as api:
             clients = Clients(api)
             arguments = (connections, zone.url.removeprefix("http://"), "--tenant", zone.url, token)
-            await _phases(clients.phase, arguments)
+            await _run_phases(clients.phase, arguments)
             metrics = str((await api.request("GET", "/metrics")).body, "utf-8")
             outcome.figures["wrong_tokens_answered"] = _total(metrics, 'zonegw_requests_total{.*status="401"}')
             outcome.figures["connections_closed"] = _total(metrics, "zonegw_connections_closed_total{.*}")
             outcome.problems += clients.problems()
             for method, what in (("GET", "zone reads"), ("POST", "zone creates")):
                 _compare(
-                    outcome, what, {phase: clients.answers[phase, method].took for phase in (BEFORE, ATTACKED, AFTER)}
+                    outcome, what, {phase: clients.responses[phase, method].took for phase in (BEFORE, ATTACKED, AFTER)}
                 )
-        await _registry(cluster, connections, outcome)
+        await _measure_registry(cluster, connections, outcome)
     return outcome
 
 
-async def _registry(cluster: Cluster, connections: int, outcome: Outcome) -> None:
+async def _measure_registry(cluster: Cluster, connections: int, outcome: Outcome) -> None:
     took: dict[str, list[float]] = defaultdict(list)
     chance = random.Random(SEED)
     async with cluster.client() as client:
 
         async def phase(name: str, seconds: float) -> None:
-            answers, wanted = Answers(counted=()), Pace(COMMANDS_PER_S, time.monotonic() + seconds, chance)
-            await pace(wanted, lambda _: answers.record(client.allocate_ids(1)))
-            took[name] = answers.took
+            responses = Responses(counted=())
+            wanted = Pace(COMMANDS_PER_S, time.monotonic() + seconds, chance)
+            await pace(wanted, lambda _: responses.record(client.allocate_ids(1)))
+            took[name] = responses.took
 
         wiring = cluster.wiring
         addresses = [wiring.listen(f"{port}-{peer}") for peer in cluster.peers for port in ("api", "raft")]
-        await _phases(phase, (connections, *addresses))
+        await _run_phases(phase, (connections, *addresses))
     _compare(outcome, "registry writes", took)
 
 
-async def _phases(phase: Phase, arguments: tuple[object, ...]) -> None:
+async def _run_phases(phase: Phase, arguments: tuple[object, ...]) -> None:
     await phase("warm-up", PHASE_S / 3)
     await phase(BEFORE, PHASE_S)
     async with _attacked(arguments):
@@ -87,7 +93,7 @@ async def _attacked(arguments: tuple[object, ...]) -> AsyncIterator[None]:
 
 
 def _total(metrics: str, pattern: str) -> int:
-    """How hard the attack was: the sum of the counters that match."""
+    """Return the sum of the counters that match `pattern`."""
     return int(sum(float(value) for value in re.findall(f"^{pattern} (.*)$", metrics, re.MULTILINE)))
 
 

@@ -17,7 +17,8 @@ from ops.measure.latencies import spread_ms
 from ops.soak import peers
 from ops.soak.outcome import Outcome
 
-KILLS, RESTARTS = 40, 10
+KILLS = 40
+RESTARTS = 10
 CLIENTS = 4
 PAUSE_MEDIAN_MAX_S = 0.5
 UNTIL_WRITE_MAX_S = 2.0
@@ -27,7 +28,7 @@ TIME_MAX_S = 190.0
 
 async def run(count: int = KILLS) -> Outcome:
     outcome = Outcome("kills")
-    pauses = [outage.since_kill_s for outage in await _outages(outcome, count, leader_only=True)]
+    pauses = [outage.since_kill_s for outage in await _cause_outages(outcome, count, leader_only=True)]
     outcome.figures |= {**spread_ms("pause", pauses), "pauses": pauses}
     outcome.within(statistics.median(pauses) <= PAUSE_MEDIAN_MAX_S, f"median pause above {PAUSE_MEDIAN_MAX_S} s")
     return outcome
@@ -35,14 +36,15 @@ async def run(count: int = KILLS) -> Outcome:
 
 async def run_restarts(count: int = RESTARTS) -> Outcome:
     outcome = Outcome("restart")
-    took = [outage.since_start_s for outage in await _outages(outcome, count, leader_only=False)]
+    took = [outage.since_start_s for outage in await _cause_outages(outcome, count, leader_only=False)]
     outcome.figures |= {**spread_ms("until_write", took), "each_s": [round(seconds, 3) for seconds in took]}
     outcome.within(max(took) <= UNTIL_WRITE_MAX_S, f"a write took more than {UNTIL_WRITE_MAX_S} s after the start")
     return outcome
 
 
-async def _outages(outcome: Outcome, count: int, *, leader_only: bool) -> list[Outage]:
-    outages, end = list[Outage](), time.monotonic() + TIME_MAX_S
+async def _cause_outages(outcome: Outcome, count: int, *, leader_only: bool) -> list[Outage]:
+    outages = list[Outage]()
+    end = time.monotonic() + TIME_MAX_S
     async with peers.running() as cluster:
         async with RegistryLoad(cluster, seed=int.from_bytes(os.urandom(4)), clients=CLIENTS) as load:
             while len(outages) < count and time.monotonic() < end:

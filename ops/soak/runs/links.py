@@ -1,4 +1,4 @@
-"""P13 over its whole range: zones drain their buffered backups on random links, the worst, and an intermittent one.
+"""Zones drain their buffered backups on random links, the worst link and an intermittent link (guarantee P13).
 
 Each link has a zone and a registry of its own, so that no zone adds to the backlog of another. SEED repeats a run.
 """

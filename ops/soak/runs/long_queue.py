@@ -1,7 +1,7 @@
 """`queue`: a gateway with N pending writes (a million) is started without a registry, and then reaches it.
 
 The queue is filled once, with the gateway's own code; each run works on a copy. The run measures the time to the first
-answers, the latencies while the gateway is isolated and while its queue drains, its memory, and the drain rate.
+responses, the latencies while the gateway is isolated and while its queue drains, its memory, and the drain rate.
 """
 
 from __future__ import annotations
@@ -34,17 +34,21 @@ from zonegw.records import Attributes
 from zonegw.sync.uplink import Uplink
 
 WRITES = 1_000_000
-FIRST_ANSWER_MAX_S = 5.0
+FIRST_RESPONSE_MAX_S = 5.0
 MEMORY_MAX_BYTES = 400_000_000
-ZONE, GATEWAY = "fra", "fra-1"
-CUT_OFF_S, DRAINING_S = 10.0, 60.0
+ZONE = "fra"
+GATEWAY = "fra-1"
+PARTITIONED_S = 10.0
+DRAINING_S = 60.0
 _BATCH = 1000
-_READY_MAX_S, _DRAIN_MAX_S, _LOOK_S = 120.0, 180.0, 0.1
+_READY_MAX_S = 120.0
+_DRAIN_MAX_S = 180.0
+_POLL_S = 0.1
 _MIB = 1 << 20
 
 
 async def run(writes: int = WRITES) -> Outcome:
-    """The whole run; fills the queue where that was not done before."""
+    """Measure a gateway with `writes` pending writes. The first run fills the queue."""
     outcome = Outcome("queue", {"writes": writes})
     limits: dict[str, int | float] = {"queue_depth_max": 2 * writes}
     filled = await asyncio.to_thread(
@@ -66,35 +70,36 @@ async def _measure(outcome: Outcome, cluster: Cluster) -> None:
         began = time.monotonic()
         await asyncio.to_thread(cluster.start_process, GATEWAY)
         for name, request in (("read", ("GET", "/v2/images?limit=20")), ("create", ("POST", "/v2/images"))):
-            await _first_answer(api, *request)
+            await _wait_first_response(api, *request)
             took = time.monotonic() - began
             outcome.figures[f"first_{name}_s"] = round(took, 2)
-            outcome.within(took <= FIRST_ANSWER_MAX_S, f"the first {name} was answered after {took:.1f} s")
+            outcome.within(took <= FIRST_RESPONSE_MAX_S, f"the first {name} was answered after {took:.1f} s")
         clients = Clients(api)
-        await clients.phase("cut off", CUT_OFF_S)
+        await clients.phase("cut off", PARTITIONED_S)
         await asyncio.to_thread(cluster.start_processes, cluster.peers)
-        draining = asyncio.create_task(_drain(outcome, api))
+        draining = asyncio.create_task(_measure_drain(outcome, api))
         await clients.phase("draining", DRAINING_S)
         await draining
     _report(outcome, clients, max(memory))
 
 
-async def _first_answer(api: ImagesApi, method: str, path: str) -> None:
+async def _wait_first_response(api: ImagesApi, method: str, path: str) -> None:
     async with asyncio.timeout(_READY_MAX_S):
         while True:
             with contextlib.suppress(aiohttp.ClientConnectionError, TimeoutError):
                 body = {"json": {"name": "first"}} if method == "POST" else {}
                 if (await api.request(method, path, **body)).status < 300:
                     return
-            await asyncio.sleep(_LOOK_S / 10)
+            await asyncio.sleep(_POLL_S / 10)
 
 
-async def _drain(outcome: Outcome, api: ImagesApi) -> None:
+async def _measure_drain(outcome: Outcome, api: ImagesApi) -> None:
     """Measure the drain rate from the first acknowledged write until the clients end."""
-    began, before = time.monotonic(), await peers.status_of(api)
+    began = time.monotonic()
+    before = await peers.status_of(api)
     async with asyncio.timeout(_DRAIN_MAX_S):
         while (started := await peers.status_of(api))["acked_sequence"] == before["acked_sequence"]:  # noqa: ASYNC110
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
     outcome.figures["drain_starts_s"] = round(time.monotonic() - began, 1)
     watched = time.monotonic()
     await asyncio.sleep(max(1.0, began + DRAINING_S - watched))
@@ -125,7 +130,8 @@ def _fill(base: Path, writes: int, limits: Limits) -> None:
         auth=Auth(("none",)), limits=limits,
     )  # fmt: skip
     role = Role(config, Uplink(config), Machine(config, open_store(config)))
-    store, images = role.machine.store, role.images
+    store = role.machine.store
+    images = role.images
     request = Request(Identity(USER, PROJECT, with_implied(["member"])))
     began = time.monotonic()
     try:
@@ -139,7 +145,7 @@ def _fill(base: Path, writes: int, limits: Limits) -> None:
 
 
 def _backup(images: Images, request: Request, number: int) -> tuple[Attributes, dict[str, str], list[str]]:
-    """Attributes, properties and tags of an instance snapshot."""
+    """Return attributes, properties and tags of an instance snapshot."""
     properties = {"image_type": "backup", "instance_uuid": str(uuid.UUID(int=number)), "os_type": "linux"}
     given = {"name": f"backup {number}", "disk_format": "qcow2", "container_format": "bare", "visibility": "private"}
     return images.check_create(request.who, given, properties, []), properties, []

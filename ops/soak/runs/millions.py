@@ -34,8 +34,12 @@ from raftreg.state.encoding import tables
 from raftreg.storage.durable import replace_file
 from raftreg.storage.identity import store_path
 
-IMAGES, SMALL_MIN, RATIO_MAX = 7_000_000, 1000, 1.5
-_COMMAND_MAX_S, _REQUEST_MAX_S, _SAY_EVERY_S = 7200.0, 60.0, 30.0
+IMAGES = 7_000_000
+SMALL_MIN = 1000
+RATIO_MAX = 1.5
+_COMMAND_MAX_S = 7200.0
+_REQUEST_MAX_S = 60.0
+_SAY_EVERY_S = 30.0
 _SAMPLED_IMAGES = 1000
 
 Figures = dict[str, Any]
@@ -55,7 +59,8 @@ async def run(images: int = IMAGES, directory: Path = RUN_DIR / "soak") -> Outco
     async def phase(name: str, work: Callable[..., Awaitable[Figures]], *pairs: Pair) -> None:
         if name not in done:
             _say(f"{name} begins")
-            began, used_s = time.monotonic(), sum(os.times()[:4])  # with the children that have ended
+            began = time.monotonic()
+            used_s = sum(os.times()[:4])  # with the children that have ended
             found = await work(*pairs)
             done[name] = {"s": round(time.monotonic() - began), "cpu_s": round(sum(os.times()[:4]) - used_s), **found}
             replace_file(file, json.dumps(done, indent=1))
@@ -67,7 +72,7 @@ async def run(images: int = IMAGES, directory: Path = RUN_DIR / "soak") -> Outco
 
     await phase("small load", _load, small)
     await phase("load", _load, large)
-    if "costs" not in done or _misses(done["costs"]):
+    if "costs" not in done or _missed_targets(done["costs"]):
         done.pop("costs", None)
         async with started(small.cluster, gateways_run=False), started(large.cluster, gateways_run=False):
             copies = phase("small copy", _copy, small), phase("copy", _copy, large)
@@ -77,7 +82,7 @@ async def run(images: int = IMAGES, directory: Path = RUN_DIR / "soak") -> Outco
             await phase("costs", _compare, small, large)
     _backup_file(large).unlink(missing_ok=True)
     outcome = Outcome("millions", {"images": large.cloud.images, "beside": small.cloud.images, "phases": done})
-    outcome.slow += _misses(done["costs"])
+    outcome.slow += _missed_targets(done["costs"])
     if outcome.slow:
         _say(f"the stores are kept for another run; remove {base} to free the disk")
     else:
@@ -86,7 +91,7 @@ async def run(images: int = IMAGES, directory: Path = RUN_DIR / "soak") -> Outco
     return outcome
 
 
-def _misses(costs: Figures) -> list[str]:
+def _missed_targets(costs: Figures) -> list[str]:
     ratios = {name: cost["ratio"] for name, cost in costs["requests"].items()}
     return [f"{name} costs {ratio} times as much" for name, ratio in ratios.items() if ratio > RATIO_MAX]
 
@@ -110,12 +115,12 @@ async def _load(pair: Pair) -> Figures:
         for zone in ZONES:
             await registry.register_zone(zone)
     gc_tuning.freeze_loaded_objects()  # as a peer does
-    said = time.monotonic()
+    reported_at = time.monotonic()
     with contextlib.closing(kept_backups.load(pair.cloud, config.load(cluster.wiring.peer_dir(PEER)))) as commits:
         for images, used_bytes in commits:
             await asyncio.sleep(0)  # lets a signal end the run
-            if time.monotonic() - said > _SAY_EVERY_S:
-                said = time.monotonic()
+            if time.monotonic() - reported_at > _SAY_EVERY_S:
+                reported_at = time.monotonic()
                 _say(f"{images:,} images, {used_bytes >> 20:,} MiB, {time.process_time():.0f} s of processor time")
     async with started(cluster, gateways_run=False), cluster.client(_REQUEST_MAX_S) as registry:
         database = (await registry.status())["db"]
@@ -130,23 +135,24 @@ async def _back_up(pair: Pair) -> Figures:
     return {"bytes": file.stat().st_size}
 
 
-async def _online(cluster: Cluster) -> Figures:
-    """Start the gateway unless it has been, and return its status once it is online."""
+async def _wait_online(cluster: Cluster) -> Figures:
+    """Start the gateway unless it was started before, and return its status once it is online."""
     if cluster.processes[GATEWAY].identity is None:
         cluster.start_process(GATEWAY)
-    said = time.monotonic()
+    reported_at = time.monotonic()
     while (status := await asyncio.to_thread(cluster.gateway_status, GATEWAY) or {}).get("state") != "online":
         if ended := [process for process in cluster.processes.values() if not process.running]:
             raise ProcessError(ended[0].ending())
-        if time.monotonic() - said > _SAY_EVERY_S:
-            said = time.monotonic()
+        if time.monotonic() - reported_at > _SAY_EVERY_S:
+            reported_at = time.monotonic()
             _say(", ".join(f"{name} {status.get(name)}" for name in ("bulk_copy", "store_used_bytes", "errors")))
         await asyncio.sleep(1)
     return status
 
 
 async def _copy(pair: Pair) -> Figures:
-    status, processes = await _online(pair.cluster), pair.cluster.processes
+    status = await _wait_online(pair.cluster)
+    processes = pair.cluster.processes
     if status["catalogue_images"] != pair.cloud.images or status["quarantined"]:
         raise RuntimeError(f"the gateway lacks some of {pair.cloud.images} images: {status}")
     times = {"cpu_s": processes[GATEWAY].cpu_s, "peer_cpu_s": processes[PEER].cpu_s}
@@ -155,15 +161,16 @@ async def _copy(pair: Pair) -> Figures:
 
 async def _compare(small: Pair, large: Pair) -> Figures:
     for pair in (small, large):
-        await _online(pair.cluster)
+        await _wait_online(pair.cluster)
     costs = await request_costs.compare(small, large, _say)
     memory = {name: anonymous_bytes(process) >> 20 for name, process in large.cluster.processes.items()}
     return {"requests": costs, "memory_mib": memory}
 
 
 async def _restore(original: Pair, pair: Pair) -> Figures:
-    """Into a peer with the certificates of the original, at other addresses."""
-    cloud, cluster = pair.cloud, pair.cluster
+    """Restore the original's backup into a peer with the same certificates at other addresses, and verify it."""
+    cloud = pair.cloud
+    cluster = pair.cluster
     shutil.rmtree(cluster.base, ignore_errors=True)
     left_out = shutil.ignore_patterns("store", "data", "logs", "cluster.json", "*.backup")
     shutil.copytree(original.cluster.base, cluster.base, ignore=left_out)
@@ -174,7 +181,8 @@ async def _restore(original: Pair, pair: Pair) -> Figures:
         images = tables.read_head(store.view()).images
     async with started(cluster, gateways_run=False), cluster.client(_REQUEST_MAX_S) as registry:
         for place in range(cloud.images - 1, -1, -cloud.images // _SAMPLED_IMAGES):
-            sent, image = cloud.create(place, 0), dict(await registry.get_image(cloud.uuid(place)))
+            sent = cloud.create(place, 0)
+            image = dict(await registry.get_image(cloud.uuid(place)))
             locations = [{**location, "status": "active"} for location in sent["locations"]]
             if image != image | sent["attributes"] | {"properties": sent["properties"], "locations": locations}:
                 raise RuntimeError(f"the restored {image} is not what {sent} has created")

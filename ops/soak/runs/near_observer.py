@@ -49,7 +49,7 @@ async def run(reads: int = READS) -> Outcome:
 
 
 def _delay(cluster: Cluster) -> list[str]:
-    """Delay the links from the voters to the observer and the clients; returns the URLs of the voters."""
+    """Delay the links from the voters to the observer and the clients, and return the URLs of the voters."""
     for name in cluster.links.addresses():
         if OBSERVER in name.split("-")[1:]:
             cluster.links.latency(name, ONE_WAY_MS)

@@ -1,8 +1,7 @@
 """`no-quorum`: all links between the peers are cut, N times (8).
 
 The leader and a follower must refuse writes and linearizable reads with 503 within a second. Writes accepted before
-have
-an unknown outcome.
+have an unknown outcome.
 """
 
 from __future__ import annotations
@@ -23,27 +22,28 @@ from raftreg.protocol import wire
 ROUNDS = 8
 REFUSED_MAX_S = 1.0
 # Long enough for several refusals.
-_LOOK_S = 4.0
-_ASKS = (("POST", "ids", {"count": 1}), ("GET", "images?limit=1", None))
+_PROBE_S = 4.0
+_REQUESTS = (("POST", "ids", {"count": 1}), ("GET", "images?limit=1", None))
 
 
 async def run(count: int = ROUNDS) -> Outcome:
-    outcome, statuses = Outcome("no-quorum"), Counter[str]()
+    outcome = Outcome("no-quorum")
+    statuses = Counter[str]()
     took: dict[str, list[float]] = {"at_leader": [], "at_follower": []}
     first: list[float] = []
-    async with peers.running(proxied=True) as cluster, _plain(cluster) as session:
+    async with peers.running(proxied=True) as cluster, _plain_session(cluster) as session:
         for _ in range(count):
             leader = await asyncio.to_thread(cluster.wait_leader)
             follower = next(peer for peer in cluster.peers if peer != leader)
             for peer in cluster.peers:
                 await asyncio.to_thread(cluster.isolate, peer)
             cut = time.monotonic()
-            looks = [
-                _look(session, cluster, peer, ask, took[where], statuses)
+            probes = [
+                _probe(session, cluster, peer, request, took[where], statuses)
                 for where, peer in (("at_leader", leader), ("at_follower", follower))
-                for ask in _ASKS
+                for request in _REQUESTS
             ]
-            first += [moment - cut for moment in await asyncio.gather(*looks)]
+            first += [moment - cut for moment in await asyncio.gather(*probes)]
             for peer in cluster.peers:
                 await asyncio.to_thread(cluster.reconnect, peer)
             await asyncio.to_thread(cluster.wait_ready, cluster.peers)
@@ -58,29 +58,30 @@ async def run(count: int = ROUNDS) -> Outcome:
     return outcome
 
 
-async def _look(
+async def _probe(
     session: aiohttp.ClientSession,
     cluster: Cluster,
     peer: str,
-    ask: tuple[str, str, object],
+    request: tuple[str, str, object],
     took: list[float],
     statuses: Counter[str],
 ) -> float:
-    """Send requests to one peer, and record the duration of each 503. Returns the time of the first one."""
+    """Send requests to one peer, and record the duration of each 503. Return the time of the first one."""
     url = cluster.registry_urls[cluster.peers.index(peer)]
-    method, path, body = ask
-    end, first = time.monotonic() + _LOOK_S, 0.0
+    method, path, body = request
+    end = time.monotonic() + _PROBE_S
+    first = 0.0
     while time.monotonic() < end:
         began = time.monotonic()
-        async with session.request(method, f"{url}{wire.PREFIX}/{path}", json=body) as answer:
-            await answer.read()
-        statuses[f"{method}_{answer.status}"] += 1
-        if answer.status == 503:
+        async with session.request(method, f"{url}{wire.PREFIX}/{path}", json=body) as response:
+            await response.read()
+        statuses[f"{method}_{response.status}"] += 1
+        if response.status == 503:
             took.append(time.monotonic() - began)
             first = first or time.monotonic()
     return first or time.monotonic()
 
 
-def _plain(cluster: Cluster) -> aiohttp.ClientSession:
+def _plain_session(cluster: Cluster) -> aiohttp.ClientSession:
     tls = certificates.api_client_context(cluster.wiring.operator_tls())
     return aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=tls), timeout=aiohttp.ClientTimeout(total=30))

@@ -21,16 +21,19 @@ from ops.soak.watch import Watch
 from raftreg.storage.identity import store_path
 
 IMAGES = 1_000_000
-BACK_MAX_S, GROWTH_MAX = 60.0, 1.5
+REJOIN_MAX_S = 60.0
+GROWTH_MAX = 1.5
 RATE = 100.0  # creates per second meanwhile
 LOG_KEEP_ENTRIES = 1000  # so that a small registry sends a snapshot too
-_BEFORE_S, _AFTER_S = 8.0, 5.0
-_GIVE_UP_S, _LOOK_S = 600.0, 0.1
+_BEFORE_S = 8.0
+_AFTER_S = 5.0
+_GIVE_UP_S = 600.0
+_POLL_S = 0.1
 _MIB = 1 << 20
 
 
 async def run(images: int = IMAGES) -> Outcome:
-    """The whole run; loads the images where that was not done before."""
+    """Measure a rejoin with `images` images. The first run creates them."""
     async with filled(images, "rejoin") as base:
         cluster = Cluster(base, gateways={}, peer_limits={"log_keep_entries": LOG_KEEP_ENTRIES})
         async with started(cluster):
@@ -53,18 +56,18 @@ async def _measure(cluster: Cluster, writes: Writes, images: int) -> Outcome:
         config = cluster.wiring.peer_dir(wiped) / "raftreg.toml"
         await asyncio.to_thread(cluster.raftreg, "rejoin", "--config", config)
         cluster.start_process(wiped)
-        back = await asyncio.to_thread(wait_until, lambda: _is_back(cluster, wiped), _GIVE_UP_S, _LOOK_S)
+        back = await asyncio.to_thread(wait_until, lambda: _has_rejoined(cluster, wiped), _GIVE_UP_S, _POLL_S)
         ended = time.monotonic()
         await asyncio.sleep(_AFTER_S)
-    same = await asyncio.to_thread(wait_until, lambda: _all_the_same(cluster), _GIVE_UP_S, _LOOK_S)
+    same = await asyncio.to_thread(wait_until, lambda: _peers_agree(cluster), _GIVE_UP_S, _POLL_S)
     growth = max(max(watch.file[peer]) / before[peer] for peer in cluster.peers)
     outcome = Outcome("rejoin")
     outcome.figures = {
         "images": images,
         "back_s": round(ended - began, 1) if back else None,
         "growth": round(growth, 2),
-        "writes_before": writes.described(started, began),
-        "writes_meanwhile": writes.described(began, ended),
+        "writes_before": writes.describe(started, began),
+        "writes_meanwhile": writes.describe(began, ended),
         "writes_refused": writes.errors,
         "file_mib": max(before.values()) // _MIB,
         "receiver_memory_mib": max(watch.memory[wiped]) // _MIB,
@@ -72,14 +75,14 @@ async def _measure(cluster: Cluster, writes: Writes, images: int) -> Outcome:
         "copier_memory_mib": max(watch.copier) // _MIB,
         "oldest_reader_s": round(max(watch.reader_s), 1),
     }
-    outcome.within(back and ended - began <= BACK_MAX_S, f"not back within {BACK_MAX_S:.0f} s")
+    outcome.within(back and ended - began <= REJOIN_MAX_S, f"not back within {REJOIN_MAX_S:.0f} s")
     outcome.require(growth <= GROWTH_MAX, f"a database grew beyond {GROWTH_MAX} times its size")
     outcome.require(same, "the peers do not hold the same in the end")
     return outcome
 
 
-def _is_back(cluster: Cluster, peer: str) -> bool:
-    """Whether the peer votes again and holds almost the whole log of the leader."""
+def _has_rejoined(cluster: Cluster, peer: str) -> bool:
+    """Return whether the peer votes again and holds almost the whole log of the leader."""
     leader = cluster.leader()
     own = cluster.query_peer(peer)
     if leader is None or own is None or own["role"] != "follower":
@@ -89,6 +92,6 @@ def _is_back(cluster: Cluster, peer: str) -> bool:
     return theirs is not None and own is not None and (theirs["peers"][peer]["match"] or 0) >= theirs["commit"] - 100
 
 
-def _all_the_same(cluster: Cluster) -> bool:
+def _peers_agree(cluster: Cluster) -> bool:
     statuses = [cluster.query_peer(peer) for peer in cluster.peers]
     return len({(s["applied"], s["revision"]) if s is not None else None for s in statuses}) == 1

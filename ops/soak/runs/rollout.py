@@ -21,7 +21,7 @@ from raftreg.state.schema import Image
 
 TRANSFER_MAX_S = 20.0
 GROWTH_MAX = 1.05
-"""Of the bytes per zone. More zones have longer names."""
+"""The most that the changefeed's bytes per zone may grow. More zones have longer names."""
 _WAIT_S = 240
 _NAME = "Debian 13"
 
@@ -38,24 +38,29 @@ async def run(zones: int = ZONES) -> Outcome:
 
 
 async def _roll_out(outcome: Outcome, zones: int) -> int:
-    """Return the bytes of the changefeed per zone."""
+    """Publish a base image to `zones` simulated zones, and return the bytes of the changefeed per zone."""
     async with simulated(Outcome("start"), zones) as steps, client(steps.cluster) as registry:
-        await steps.ask("expect_rollout", transfer_max_s=TRANSFER_MAX_S)
-        began, image = time.monotonic(), await _publish(registry)
+        await steps.request("expect_rollout", transfer_max_s=TRANSFER_MAX_S)
+        began = time.monotonic()
+        image = await _publish(registry)
         options = ("--wait", _WAIT_S, "--json", "--config", steps.cluster.wiring.registry)
         printed = await asyncio.to_thread(
             steps.cluster.raftreg, "image", "distribution", _NAME, *options, timeout_s=_WAIT_S + 60
         )
-        took_s, held = time.monotonic() - began, json.loads(printed)["images"][0]["held"]["count"]
+        took_s = time.monotonic() - began
+        held = json.loads(printed)["images"][0]["held"]["count"]
         changes = (await registry.get_image(image["uuid"]))["version"]
-        feed_bytes: int = (await steps.ask("settle", changes=changes))["feed_bytes"]
+        feed_bytes: int = (await steps.request("settle", changes=changes))["feed_bytes"]
     outcome.require(held == zones, f"the wait has ended with {held} of {zones} zones")
     outcome.figures[f"zones_{zones}"] = {"seconds": round(took_s, 1), "changes": changes, "feed_bytes": feed_bytes}
     return feed_bytes // zones
 
 
 async def _publish(registry: Client) -> Image:
-    home, size, md5, sha512 = names_of(0)[0], 1 << 30, "5" * 32, "5" * 128
+    home = names_of(0)[0]
+    size = 1 << 30
+    md5 = "5" * 32
+    sha512 = "5" * 128
     return await registry.create_image(
         attributes={"name": _NAME, "visibility": "public", "status": "active", "size": size, "checksum": md5},
         home_zone=home,

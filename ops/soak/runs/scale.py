@@ -29,9 +29,11 @@ from ops.soak.watch import Watch
 from raftreg.client.client import Client
 from raftreg.state.images.listing import SORT_KEYS
 
-IMAGES, SMALL = 1_000_000, 10_000
+IMAGES = 1_000_000
+SMALL = 10_000
 GROWTH_MAX = 1.5
-RESTART_MAX_S, RESTARTS = 2.0, 5
+RESTART_MAX_S = 2.0
+RESTARTS = 5
 MEMORY_MAX_BYTES = 300_000_000
 PAGE = 20
 RATE = 50.0  # creates per second beside a backup
@@ -39,7 +41,7 @@ _BEFORE_S = 8.0
 _COMMAND_MAX_S = 600.0
 _MIB = 1 << 20
 
-Ask = Callable[["Served"], Awaitable[Any]]
+Request = Callable[["Served"], Awaitable[Any]]
 
 
 @dataclass
@@ -48,22 +50,22 @@ class Served(Side):
 
     registry: Client = field(kw_only=True)
 
-    def number(self) -> int:
-        """The number of a random image."""
+    def random_number(self) -> int:
+        """Return the number of a random image."""
         return self.chance.randint(1, self.images)
 
-    def anyone(self) -> str:
+    def random_owner(self) -> str:
         return owner(self.chance.randint(1, self.images))
 
 
-def _page(**fixed: Any) -> Ask:
-    """A page from a random position. Reads are stale, because linearizable ones add a round between the peers."""
+def _page(**fixed: Any) -> Request:
+    """Return a request for a page with these filters. It is stale, because a linearizable read adds a round trip."""
 
-    async def ask(side: Served) -> None:
+    async def request(side: Served) -> None:
         wanted = {name: value(side) if callable(value) else value for name, value in fixed.items()}
         await side.registry.list_images(limit=PAGE, consistency="stale", **wanted)
 
-    return ask
+    return request
 
 
 async def _create(side: Served) -> None:
@@ -71,31 +73,31 @@ async def _create(side: Served) -> None:
 
 
 async def _by_number(side: Served) -> None:
-    await side.registry.get_image(side.number())
+    await side.registry.get_image(side.random_number())
 
 
 async def _by_uuid(side: Served) -> None:
     await side.registry.get_image(side.chance.choice(side.uuids))
 
 
-ASKED: dict[str, Ask] = {
+REQUESTS: dict[str, Request] = {
     "create": _create,
     "read by number": _by_number,
     "read by UUID": _by_uuid,
-    **{f"page by {key}": _page(sort=f"{key}:desc", marker=Served.number) for key in SORT_KEYS},
-    "page by name, ascending": _page(sort="name:asc", marker=Served.number),
+    **{f"page by {key}": _page(sort=f"{key}:desc", marker=Served.random_number) for key in SORT_KEYS},
+    "page by name, ascending": _page(sort="name:asc", marker=Served.random_number),
     "first page": _page(),
-    "page of an owner": _page(owner=Served.anyone),
-    "page of an owner by name": _page(owner=Served.anyone, sort="name:asc"),
-    "page of an owner by size": _page(owner=Served.anyone, sort="size:desc"),
-    "page of an owner by updated_at": _page(owner=Served.anyone, sort="updated_at:desc"),
-    "page of an owner, status, format": _page(owner=Served.anyone, status="queued", disk_format="qcow2"),
-    "page of an owner with a property": _page(owner=Served.anyone, **{"properties.os_distro": "debian"}),
-    "page of public": _page(visibility="public", marker=Served.number),
+    "page of an owner": _page(owner=Served.random_owner),
+    "page of an owner by name": _page(owner=Served.random_owner, sort="name:asc"),
+    "page of an owner by size": _page(owner=Served.random_owner, sort="size:desc"),
+    "page of an owner by updated_at": _page(owner=Served.random_owner, sort="updated_at:desc"),
+    "page of an owner, status, format": _page(owner=Served.random_owner, status="queued", disk_format="qcow2"),
+    "page of an owner with a property": _page(owner=Served.random_owner, **{"properties.os_distro": "debian"}),
+    "page of public": _page(visibility="public", marker=Served.random_number),
     "page of public by name": _page(visibility="public", sort="name:asc"),
     "page of public, one format, by size": _page(visibility="public", disk_format="raw", sort="size:desc"),
-    "page of a format": _page(disk_format="iso", marker=Served.number),
-    "page of a status by size": _page(status="queued", sort="size:desc", marker=Served.number),
+    "page of a format": _page(disk_format="iso", marker=Served.random_number),
+    "page of a status by size": _page(status="queued", sort="size:desc", marker=Served.random_number),
     "page of a home zone": _page(home_zone=ZONES[3]),
     "page of a home zone by name": _page(home_zone=ZONES[3], sort="name:desc"),
     "page of a tag": _page(tag="tag4"),
@@ -105,7 +107,7 @@ ASKED: dict[str, Ask] = {
 
 
 async def run(images: int = IMAGES) -> Outcome:
-    """The whole run; loads the images where that was not done before."""
+    """Compare a registry of `images` images with one of SMALL. The first run creates the images."""
     outcome = Outcome("scale", {"images": images, "beside": SMALL})
     async with filled(images, "scale") as base:
         large = Cluster(base, gateways={})
@@ -115,8 +117,8 @@ async def run(images: int = IMAGES) -> Outcome:
             async with started(large), started(small), watch.running():
                 await _compare(small, large, images, outcome)
         async with started(large), watch.running():
-            await _restarts(large, outcome)
-            await _backup(large, base / "registry.backup", watch, outcome)
+            await _measure_restarts(large, outcome)
+            await _measure_backup(large, base / "registry.backup", watch, outcome)
     most = max(max(samples) for samples in watch.memory.values())
     outcome.figures["memory_mib"] = most // _MIB
     outcome.require(most <= MEMORY_MAX_BYTES, f"a peer took more than {MEMORY_MAX_BYTES // 10**6} MB of memory")
@@ -130,9 +132,9 @@ async def _compare(small: Cluster, large: Cluster, images: int, outcome: Outcome
     async with small.client(at=small.wait_leader()) as at_small, large.client(at=large.wait_leader()) as at_large:
         sides = [Served(SMALL, registry=at_small), Served(images, registry=at_large)]
         for side in sides:
-            side.uuids = [(await side.registry.get_image(side.number()))["uuid"] for _ in range(200)]
+            side.uuids = [(await side.registry.get_image(side.random_number()))["uuid"] for _ in range(200)]
             await _read_through(side)
-        await compare(sides[0], sides[1], ASKED, outcome)
+        await compare(sides[0], sides[1], REQUESTS, outcome)
 
 
 async def _read_through(side: Served) -> None:
@@ -148,7 +150,7 @@ async def _read_through(side: Served) -> None:
 # -- restart ------------------------------------------------------------------------------------------------------
 
 
-async def _restarts(cluster: Cluster, outcome: Outcome) -> None:
+async def _measure_restarts(cluster: Cluster, outcome: Outcome) -> None:
     async with RegistryLoad(cluster, seed=1, clients=1, kinds=("allocate",)) as load:
         took = [(await kill_and_restart(cluster, load, cluster.peers)).since_start_s for _ in range(RESTARTS)]
     outcome.problems += disordered_ids(history.read(load.history.path))
@@ -159,10 +161,11 @@ async def _restarts(cluster: Cluster, outcome: Outcome) -> None:
 # -- backup and verification while writes go on -------------------------------------------------------------------
 
 
-async def _backup(cluster: Cluster, file: Path, watch: Watch, outcome: Outcome) -> None:
+async def _measure_backup(cluster: Cluster, file: Path, watch: Watch, outcome: Outcome) -> None:
     leader = await asyncio.to_thread(cluster.wait_leader)
     config = cluster.wiring.peer_dir(next(peer for peer in cluster.peers if peer != leader)) / "raftreg.toml"
-    writes, moments = Writes(RATE), [time.monotonic()]
+    writes = Writes(RATE)
+    moments = [time.monotonic()]
     async with client(cluster) as registry, writes.running(registry):
         await asyncio.sleep(_BEFORE_S)
         before = {peer: watch.file[peer][-1] for peer in cluster.peers}
@@ -186,8 +189,8 @@ async def _backup(cluster: Cluster, file: Path, watch: Watch, outcome: Outcome) 
         "backup_mib": size // _MIB,
         **dict(zip(("backup_s", "backup_verify_s", "verify_s"), taken, strict=True)),
         "growth": round(growth, 2),
-        "writes_before": writes.described(moments[0], moments[1]),
-        "writes_meanwhile": writes.described(moments[1], moments[-1]),
+        "writes_before": writes.describe(moments[0], moments[1]),
+        "writes_meanwhile": writes.describe(moments[1], moments[-1]),
         "writes_refused": writes.errors,
     }
     outcome.require(growth <= GROWTH_MAX, f"a database grew beyond {GROWTH_MAX} times its size")

@@ -2,9 +2,9 @@
 
 One gateway runs without a registry on the real disk. Each round compares three ways: a loop writes, syncs and reads
 files; a minimal HTTP server drops and sends the same bytes; the gateway stores and sends them as an image. The target
-is
-a share of the slower one of the first two. Files are removed from the page cache before they are read. At the end, one
-large image shows the memory use. The processor time per GiB is reported too, because it depends less on the machine.
+is a share of the slower one of the first two. Files are removed from the page cache before they are read. At the end,
+one large image shows the memory use. The CPU time per GiB is reported too, because it depends less on the
+machine.
 """
 
 from __future__ import annotations
@@ -27,17 +27,24 @@ from ops.soak import servers
 from ops.soak.outcome import Outcome
 
 LARGE_GB = 10
-ROUNDS, ROUND_MIB = 5, 512
+ROUNDS = 5
+ROUND_MIB = 512
 SHARE_MIN = 0.7
 GROWTH_MAX_MIB = 64
 _SINKS = ("upload", "download")
 
 
-class Place:
-    """The servers and files that are measured."""
+class Testbed:
+    """The three things that are compared: the file system, a bare HTTP server and a gateway.
+
+    Transfers return seconds.
+    """
 
     def __init__(self, base: Path, known: KnownBytes, gateway: str, bare: str) -> None:
-        self.base, self.known, self.gateway, self.bare = base, known, Server(gateway), Server(bare)
+        self.base = base
+        self.known = known
+        self.gateway = Server(gateway)
+        self.bare = Server(bare)
         self.file = base / bare_server.FILE
 
     # The file system alone.
@@ -51,7 +58,7 @@ class Place:
         return time.monotonic() - began
 
     def read(self, mib: int) -> float:
-        forget(self.file)
+        evict_from_cache(self.file)
         began = time.monotonic()
         with self.file.open("rb", buffering=0) as file:
             for chunk in self.known.chunks(mib):
@@ -65,13 +72,13 @@ class Place:
         return self.bare.upload("/", self.known, mib)
 
     def send(self, mib: int) -> float:
-        forget(self.file)
+        evict_from_cache(self.file)
         return self.bare.download("/", self.known, mib)
 
     # The gateway.
 
     def store(self, mib: int) -> tuple[str, float]:
-        """Create and upload an image; returns its path and the seconds."""
+        """Create and upload an image, and return its path and the seconds."""
         image = self.gateway.create()
         took = self.gateway.upload(f"{image}/file", self.known, mib)
         self.gateway.check(image, self.known, mib)
@@ -79,14 +86,14 @@ class Place:
 
     def fetch(self, image: str, mib: int) -> float:
         for file in (self.base / "data" / "data").glob("??/*"):
-            forget(file)
+            evict_from_cache(file)
         return self.gateway.download(f"{image}/file", self.known, mib)
 
     def delete(self, image: str) -> None:
-        self.gateway.ask("DELETE", image)
+        self.gateway.request("DELETE", image)
 
 
-def forget(path: Path) -> None:
+def evict_from_cache(path: Path) -> None:
     """Remove a file from the page cache."""
     handle = os.open(path, os.O_RDONLY)
     try:
@@ -106,45 +113,46 @@ def _run(large_gb: int) -> Outcome:
     shutil.rmtree(base, ignore_errors=True)
     base.mkdir(parents=True)
     try:
-        with _processes(base) as (place, gateway, bare):
-            _rounds(outcome, place, gateway, bare)
-            _large(outcome, place, gateway, large_gb * 1024)
+        with _processes(base) as (testbed, gateway, bare):
+            _measure_rounds(outcome, testbed, gateway, bare)
+            _measure_large_image(outcome, testbed, gateway, large_gb * 1024)
     finally:
         shutil.rmtree(base)
     return outcome
 
 
 @contextmanager
-def _processes(base: Path) -> Iterator[tuple[Place, Process, Process]]:
-    known, port = KnownBytes(base), Reservation()
+def _processes(base: Path) -> Iterator[tuple[Testbed, Process, Process]]:
+    known = KnownBytes(base)
+    port = Reservation()
     serving = servers.serving(base, "bare", port, bare_server.__name__, port.port, base)
     with servers.gateway(base) as (gateway_url, gateway), serving as (bare_url, bare):
-        yield Place(base, known, gateway_url, bare_url), gateway, bare
+        yield Testbed(base, known, gateway_url, bare_url), gateway, bare
 
 
-def _rounds(outcome: Outcome, place: Place, gateway: Process, bare: Process) -> None:
-    """Shares refer to the same round, because the speed of disk and machine varies."""
+def _measure_rounds(outcome: Outcome, testbed: Testbed, gateway: Process, bare: Process) -> None:
+    """Measure all transfers ROUNDS times. Each is compared within its round, because disk and machine vary in speed."""
     took: dict[str, list[float]] = {name: [] for name in ("write", "read", "drop", "send", "upload", "download")}
     spent: dict[str, list[float]] = {name: [] for name in ("drop", "send", "upload", "download")}
     for _ in range(ROUNDS):
-        took["write"].append(place.write(ROUND_MIB))
-        with _spent(bare, spent["drop"]):
-            took["drop"].append(place.drop(ROUND_MIB))
-        with _spent(gateway, spent["upload"]):
-            image, seconds = place.store(ROUND_MIB)
+        took["write"].append(testbed.write(ROUND_MIB))
+        with _recording_cpu(bare, spent["drop"]):
+            took["drop"].append(testbed.drop(ROUND_MIB))
+        with _recording_cpu(gateway, spent["upload"]):
+            image, seconds = testbed.store(ROUND_MIB)
         took["upload"].append(seconds)
-        took["read"].append(place.read(ROUND_MIB))
-        with _spent(bare, spent["send"]):
-            took["send"].append(place.send(ROUND_MIB))
-        with _spent(gateway, spent["download"]):
-            took["download"].append(place.fetch(image, ROUND_MIB))
-        place.delete(image)
+        took["read"].append(testbed.read(ROUND_MIB))
+        with _recording_cpu(bare, spent["send"]):
+            took["send"].append(testbed.send(ROUND_MIB))
+        with _recording_cpu(gateway, spent["download"]):
+            took["download"].append(testbed.fetch(image, ROUND_MIB))
+        testbed.delete(image)
     _report(outcome, took, spent)
 
 
 @contextmanager
-def _spent(process: Process, seconds: list[float]) -> Iterator[None]:
-    """Record the processor time of a process during the block."""
+def _recording_cpu(process: Process, seconds: list[float]) -> Iterator[None]:
+    """Record the CPU time of a process during the block."""
     before = process.cpu_s
     yield
     seconds.append(process.cpu_s - before)
@@ -162,19 +170,19 @@ def _report(outcome: Outcome, took: dict[str, list[float]], spent: dict[str, lis
         outcome.within(share >= SHARE_MIN, f"the {name} reaches {share:.2f} of the slower of {' and '.join(bare)}")
 
 
-def _large(outcome: Outcome, place: Place, gateway: Process, mib: int) -> None:
-    image, _ = place.store(64)  # buffers that the first transfer allocates
-    place.fetch(image, 64)
-    place.delete(image)
+def _measure_large_image(outcome: Outcome, testbed: Testbed, gateway: Process, mib: int) -> None:
+    image, _ = testbed.store(64)  # buffers that the first transfer allocates
+    testbed.fetch(image, 64)
+    testbed.delete(image)
     memory = Memory(gateway)
-    image, took = place.store(mib)
+    image, took = testbed.store(mib)
     outcome.figures["large_upload_mib_per_s"] = round(mib / took)
     outcome.figures["large_upload_growth_mib"] = memory.grown_mib()
     memory = Memory(gateway)
-    took = place.fetch(image, mib)
+    took = testbed.fetch(image, mib)
     outcome.figures["large_download_mib_per_s"] = round(mib / took)
     outcome.figures["large_download_growth_mib"] = memory.grown_mib()
-    place.delete(image)
+    testbed.delete(image)
     for name in _SINKS:
         grown = outcome.figures[f"large_{name}_growth_mib"]
         outcome.require(grown < GROWTH_MAX_MIB, f"the gateway grew by {grown} MiB in a large {name}")

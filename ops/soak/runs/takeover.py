@@ -30,8 +30,11 @@ from ops.soak.outcome import Outcome
 from ops.soak.watch import anonymous_bytes
 from zonegw.takeover.glance import REQUESTS_MAX
 
-IMAGES, RATIO_MAX, MEMORY_MAX_MIB = 10_000, 2.0, 300
-ZONE, GATEWAY = "fra", "fra-1"
+IMAGES = 10_000
+RATIO_MAX = 2.0
+MEMORY_MAX_MIB = 300
+ZONE = "fra"
+GATEWAY = "fra-1"
 _DATA_BYTES = 4096
 _SAMPLE_S = 0.05
 
@@ -61,7 +64,7 @@ async def run_memory(images: int = 10 * IMAGES) -> Outcome:
 
 @contextlib.asynccontextmanager
 async def _site(images: int) -> AsyncIterator[tuple[Glance, Cluster]]:
-    """A full Glance, and three peers with a gateway whose store is Glance's directory."""
+    """Run a Glance with `images` images, and three peers with a gateway whose store is Glance's directory."""
     await asyncio.to_thread(setup.prepare, setup.GLANCE)
     with tempfile.TemporaryDirectory(prefix="soak-") as base, glance(Path(base)) as server:
         await asyncio.to_thread(_fill, server, images)
@@ -80,11 +83,13 @@ def _fill(server: Glance, images: int) -> None:
     }  # fmt: skip
     with server.database() as rows:
         for n in range(images):
-            image, visibility = str(uuid.uuid5(uuid.NAMESPACE_OID, str(n))), "private" if n % 10 else "shared"
+            image = str(uuid.uuid5(uuid.NAMESPACE_OID, str(n)))
+            visibility = "private" if n % 10 else "shared"
             with (server.files / image).open("wb") as file:
                 file.truncate(len(data))
             _insert(rows, "images", id=image, name=f"backup {n}", owner=f"{n % 400:032}", visibility=visibility, **same)
-            url, store = (server.files / image).as_uri(), '{"store": "local"}'
+            url = (server.files / image).as_uri()
+            store = '{"store": "local"}'
             _insert(rows, "image_locations", image_id=image, value=url, meta_data=store, status="active")
             _insert(rows, "image_tags", image_id=image, value="daily")
             for name in ("instance_uuid", "base_image_ref", "user_id", "description"):
@@ -102,31 +107,36 @@ def _insert(rows: sqlite3.Connection, table: str, **values: Any) -> None:
 
 
 async def _read(server: Glance) -> int:
-    """Read the largest pages and all members, with as many requests at once as the import; returns the count."""
-    connector, headers = aiohttp.TCPConnector(limit=REQUESTS_MAX), {"X-Auth-Token": server.token}
+    """Read the largest pages and all members, with as many requests at once as the import, and return the count."""
+    connector = aiohttp.TCPConnector(limit=REQUESTS_MAX)
+    headers = {"X-Auth-Token": server.token}
     async with aiohttp.ClientSession(server.url, connector=connector, headers=headers, raise_for_status=True) as http:
 
         async def get(path: str) -> Any:
-            async with http.get(path) as answer:
-                return await answer.json()
+            async with http.get(path) as response:
+                return await response.json()
 
-        count, path = 0, "/v2/images?visibility=all&limit=1000&sort_key=id&sort_dir=asc"
+        count = 0
+        path = "/v2/images?visibility=all&limit=1000&sort_key=id&sort_dir=asc"
         while path:
             page = await get(path)
             shared = [image for image in page["images"] if image["visibility"] == "shared"]
             await asyncio.gather(*(get(f"{image['self']}/members") for image in shared))
-            count, path = count + len(page["images"]), page.get("next")
+            count = count + len(page["images"])
+            path = page.get("next")
         return count
 
 
 async def _import(outcome: Outcome, server: Glance, cluster: Cluster, images: int) -> float:
-    """Run the command, which ends when the gateway shows all images; returns its seconds."""
-    clouds, config = cluster.base / "clouds.yaml", cluster.wiring.gateway_dir(GATEWAY) / "zonegw.toml"
+    """Run the command, which ends when the gateway shows all images, and return its seconds."""
+    clouds = cluster.base / "clouds.yaml"
+    config = cluster.wiring.gateway_dir(GATEWAY) / "zonegw.toml"
     clouds.write_text(json.dumps({"clouds": {ZONE: server.cloud()}}))
     words = python_command("zonegw.cli.main", "glance", "import", "--os-cloud", ZONE, "--config", config)
     command = Process("import", words, log=cluster.base / "import.log")
     watched = {"command": command, "gateway": cluster.processes[GATEWAY], "peer": cluster.processes[cluster.peers[0]]}
-    most, began = dict.fromkeys(watched, 0), time.monotonic()
+    most = dict.fromkeys(watched, 0)
+    began = time.monotonic()
     servers = {name: process for name, process in watched.items() if process is not command}
     before = {name: process.cpu_s for name, process in servers.items()}
     command_s = 0.0

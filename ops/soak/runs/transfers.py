@@ -15,17 +15,20 @@ from ops.soak.load.plain_clients import PlainClients
 from ops.soak.outcome import Outcome
 from raftreg.client.client import Client
 
-TRANSFERS, STOPS = 20, 10
-# The load shares two processors with three peers, so a single transfer may take longer.
+TRANSFERS = 20
+STOPS = 10
+# The load shares two CPUs with three peers, so a single transfer may take longer.
 PAUSE_MEDIAN_MAX_S = 0.1
-_BETWEEN = 60
+_WRITES_BETWEEN = 60
 # Time after a transfer in which an interruption would show.
 _MARGIN_S = 0.3
 
 
 async def run(transfers: int = TRANSFERS) -> Outcome:
     stops = -(-transfers * STOPS // TRANSFERS)
-    outcome, by_command, took = Outcome("transfer"), [], []
+    outcome = Outcome("transfer")
+    by_command = []
+    took = []
     async with peers.running() as cluster, cluster.client() as operator, PlainClients(cluster) as clients:
         term = (await operator.status())["term"]
         for _ in range(transfers):
@@ -51,7 +54,8 @@ async def run(transfers: int = TRANSFERS) -> Outcome:
 
 
 async def _transfer(clients: PlainClients, operator: Client) -> tuple[float, float]:
-    await clients.progress(_BETWEEN)
+    """Transfer leadership, and return the pause of writes and the transfer's duration, in seconds."""
+    await clients.progress(_WRITES_BETWEEN)
     began = time.monotonic()
     done = await operator.transfer_leadership()
     await asyncio.sleep(_MARGIN_S)
@@ -59,7 +63,8 @@ async def _transfer(clients: PlainClients, operator: Client) -> tuple[float, flo
 
 
 async def _stop(cluster: Cluster, clients: PlainClients) -> float:
-    await clients.progress(_BETWEEN)
+    """Stop and restart the leader, and return the pause of writes during its stop, in seconds."""
+    await clients.progress(_WRITES_BETWEEN)
     leader = await asyncio.to_thread(cluster.wait_leader)
     began = time.monotonic()
     await asyncio.to_thread(cluster.stop_process, leader)

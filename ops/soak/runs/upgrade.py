@@ -42,14 +42,15 @@ from raftreg.storage.identity import WRITE_AHEAD, store_path
 REQUESTS_PER_S = 100
 # It stays until the next run, for its logs.
 DIRECTORY = RUN_DIR / "soak" / "upgrade"
-# For so many requests, one more image is uploaded in the zone to stay, and one is created at the registry.
+# Once per this many requests, an image that is never deleted is uploaded in the zone, and one created at the registry.
 _KEPT_EVERY = 20
 _KEPT_BYTES = 4096
-# One in so many of these uploads takes so long, so that some are under way at a restart. They begin when one gateway
+# One in this many of these uploads takes _SLOW_S, so that some are under way at a restart. They begin when one gateway
 # of the previous release is left: if 922449c hands over to 922449c, it refuses the uploads that have waited meanwhile.
-_SLOW_EVERY, _SLOW_S = 5, 5.0
-# Each look asks all gateways for their status, which must not become a load of its own.
-_LOOK_S = 0.5
+_SLOW_EVERY = 5
+_SLOW_S = 5.0
+# Each poll asks all gateways for their status, which must not become a load of its own.
+_POLL_S = 0.5
 
 
 async def _slowly(data: bytes) -> AsyncIterator[bytes]:
@@ -59,17 +60,19 @@ async def _slowly(data: bytes) -> AsyncIterator[bytes]:
 
 
 class Kept:
-    """Images that stay: what was acknowledged, and the requests that failed."""
+    """A load of images that are never deleted. It records the acknowledged images and the failed requests."""
 
     def __init__(self, api: ImagesApi, registry: Client) -> None:
-        self._api, self._registry = api, registry
+        self._api = api
+        self._registry = registry
         self.uploaded: dict[str, bytes] = {}
         self.created: list[str] = []
         self.failures: list[str] = []
         self.has_slow_uploads = False
 
     async def upload(self, number: int) -> None:
-        data, new = os.urandom(_KEPT_BYTES), {"name": "kept", "disk_format": "raw", "container_format": "bare"}
+        data = os.urandom(_KEPT_BYTES)
+        new = {"name": "kept", "disk_format": "raw", "container_format": "bare"}
         try:
             uuid = (await self._api.expect(201, "POST", "/v2/images", json=new)).document()["id"]
             body = _slowly(data) if self.has_slow_uploads and not number % _SLOW_EVERY else data
@@ -85,8 +88,10 @@ class Kept:
         except errors.RegistryError as error:
             self.failures.append(f"create at the registry: {error!r}")
 
-    async def lost(self) -> list[str]:
-        """The images that the registry lacks once the zone's queue is empty, or whose data the zone does not return."""
+    async def find_lost(self) -> list[str]:
+        """Return the images that the registry lacks once the zone's queue is empty, or whose data the zone does not
+        return.
+        """
 
         async def drained() -> bool:
             return bool((await peers.status_of(self._api))["queue_depth"] == 0)
@@ -95,8 +100,8 @@ class Kept:
         found = {row["uuid"]: row["status"] for row in await registry_images(self._registry)}
         lost = [uuid for uuid in self.created if uuid not in found]
         for uuid, data in self.uploaded.items():
-            answer = await self._api.request("GET", f"/v2/images/{uuid}/file")
-            if answer.body != data or found.get(uuid) != "active":
+            response = await self._api.request("GET", f"/v2/images/{uuid}/file")
+            if response.body != data or found.get(uuid) != "active":
                 lost.append(uuid)
         return lost
 
@@ -106,12 +111,17 @@ class _Operator:
 
     def __init__(self, cluster: InstalledCluster, new: Release, load: ImageLives, kept: Kept) -> None:
         self._kept = kept
-        self._cluster, self._group, self._new, self._load = cluster, cluster.groups[ZONE], new, load
+        self._cluster = cluster
+        self._group = cluster.groups[ZONE]
+        self._new = new
+        self._load = load
         self.restarts = 0
 
     async def upgrade(self) -> dict[str, int]:
-        """Returns the feature levels before and after."""
-        cluster, group, old = self._cluster, self._group, self._cluster.first
+        """Upgrade all processes, roll two back and forward again, and return the feature levels before and after."""
+        cluster = self._cluster
+        group = self._group
+        old = self._cluster.first
         before = json.loads(await self._raftreg(old, "level", "show"))["in_force"]
         await self._load.progress()
         killed = await asyncio.to_thread(cluster.wait_leader)
@@ -123,7 +133,8 @@ class _Operator:
             await self._expect_refusal(killed, old)
         await self._roll(group.peers, group.wait_leader)
 
-        peer, gateway = await asyncio.to_thread(cluster.wait_leader), await asyncio.to_thread(group.wait_leader)
+        peer = await asyncio.to_thread(cluster.wait_leader)
+        gateway = await asyncio.to_thread(group.wait_leader)
         for name in (peer, gateway):
             await self._restart(name, old)
         await self._raftreg(old, "leader", "transfer", "--to", peer)
@@ -141,7 +152,7 @@ class _Operator:
         return {"level_before": before, "level_after": after}
 
     async def _roll(self, names: Sequence[str], wait_leader: Callable[[], str]) -> None:
-        """The leader first, and then each successor that still runs the previous release: the worst order."""
+        """Upgrade the leader first, and then each successor that still runs the previous release: the worst order."""
         left = list(names)
         while left:
             if len(left) == 1 and left[0] in self._group.peers:
@@ -151,7 +162,8 @@ class _Operator:
             await self._restart(left.pop(left.index(leader) if leader in left else 0), self._new)
 
     async def _restart(self, name: str, release: Release) -> None:
-        cluster, process = self._cluster, self._cluster.processes[name]
+        cluster = self._cluster
+        process = self._cluster.processes[name]
         await asyncio.to_thread(cluster.stop_process, name)
         if process.exit_status != 0:
             raise ProcessError(process.ending())
@@ -159,7 +171,8 @@ class _Operator:
 
     async def _expect_refusal(self, name: str, release: Release) -> None:
         """Kill a peer, and check that a release without the write-ahead file doesn't start on its store."""
-        cluster, process = self._cluster, self._cluster.processes[name]
+        cluster = self._cluster
+        process = self._cluster.processes[name]
         await asyncio.to_thread(cluster.kill, name)
         cluster.install(name, release)
         await asyncio.to_thread(cluster.start_process, name)
@@ -173,7 +186,7 @@ class _Operator:
         cluster.install(name, release)
         await asyncio.to_thread(cluster.start_process, name)
 
-        def is_back() -> bool:
+        def is_ready() -> bool:
             if name in cluster.peers:
                 return cluster.is_ready(name) and self._group.is_healthy()
             # As the guide has it: a gateway is ready while its zone still drains a long queue.
@@ -181,7 +194,7 @@ class _Operator:
                 get(cluster.wiring.listen(f"images-{name}"), "/readyz", None) is not None and self._group.is_healthy()
             )
 
-        if not await asyncio.to_thread(wait_until, is_back, READY_TIMEOUT_S, _LOOK_S):
+        if not await asyncio.to_thread(wait_until, is_ready, READY_TIMEOUT_S, _POLL_S):
             raise ProcessError(f"not ready after {READY_TIMEOUT_S:.0f} s: {cluster.processes[name].ending()}")
         self.restarts += 1
         await self._load.progress()
@@ -194,18 +207,20 @@ class _Operator:
 async def run(count: int = REQUESTS_PER_S, previous: str | None = None) -> Outcome:
     with tempfile.TemporaryDirectory(prefix="soak-") as base:
         try:
-            old = await asyncio.to_thread(releases.earlier, Path(base, "previous"), previous)
+            old = await asyncio.to_thread(releases.install_earlier, Path(base, "previous"), previous)
         except Skipped as reason:
             return Outcome("upgrade", skipped=str(reason))
-        new = await asyncio.to_thread(releases.current, Path(base, "current"))
+        new = await asyncio.to_thread(releases.install_current, Path(base, "current"))
         shutil.rmtree(DIRECTORY, ignore_errors=True)
         cluster = InstalledCluster(DIRECTORY, old)
         async with started(cluster), ImagesApi(cluster.zones[ZONE]) as api, cluster.client() as registry:
             outcome = Outcome("upgrade", {"from": old.name, "to": new.name})
             outcome.figures["balancer"] = cluster.groups[ZONE].balancer.kind
-            load, kept = ImageLives(api, count), Kept(api, registry)
+            load = ImageLives(api, count)
+            kept = Kept(api, registry)
             await _under_load(_Operator(cluster, new, load, kept), load, kept, count, outcome)
-            lost, status = await kept.lost(), await peers.status_of(api)
+            lost = await kept.find_lost()
+            status = await peers.status_of(api)
             outcome.figures |= {"kept_images": len(kept.uploaded) + len(kept.created), "lost": len(lost)}
             outcome.require(not lost, f"acknowledged images are lost: {lost[:3]}")
             for trouble in ("parked", "quarantined", "sessions_lost"):
@@ -216,10 +231,11 @@ async def run(count: int = REQUESTS_PER_S, previous: str | None = None) -> Outco
 
 async def _under_load(operator: _Operator, load: ImageLives, kept: Kept, per_s: int, outcome: Outcome) -> None:
     began = time.monotonic()
-    streams = ((per_s, load.ask), (per_s / _KEPT_EVERY, kept.upload), (per_s / _KEPT_EVERY, kept.create))
-    async with meanwhile(*(pace(Pace(rate, chance=random.Random(1)), ask) for rate, ask in streams)):
+    streams = ((per_s, load.send), (per_s / _KEPT_EVERY, kept.upload), (per_s / _KEPT_EVERY, kept.create))
+    async with meanwhile(*(pace(Pace(rate, chance=random.Random(1)), send) for rate, send in streams)):
         outcome.figures |= await operator.upgrade()
-    failures, failed = load.failures + kept.failures, load.errors + len(kept.failures)
+    failures = load.failures + kept.failures
+    failed = load.errors + len(kept.failures)
     requests = len(load.took) + 2 * len(kept.uploaded) + len(kept.created) + failed
     outcome.figures |= {
         "restarts": operator.restarts, "requests": requests,

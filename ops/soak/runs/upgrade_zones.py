@@ -46,7 +46,11 @@ _WAY_MAX_S = 30.0
 
 
 class _Backups:
-    """`changes` has what distinguishes each acknowledged backup, `done` the successes by home zone and way."""
+    """Uploads backups, and transfers each to the other zone.
+
+    `changes` has the bytes that distinguish each acknowledged backup, and `done` counts the successes by home zone and
+    way.
+    """
 
     def __init__(self, apis: dict[str, ImagesApi]) -> None:
         self._apis = apis
@@ -60,45 +64,46 @@ class _Backups:
             done = self.done  # of the releases with which this attempt begins
             with suppress(ImagesApiError, aiohttp.ClientError, OSError):
                 async with asyncio.timeout(_WAY_MAX_S):
-                    await self._bring(await self._upload(home, way), home, way)
+                    await self._transfer(await self._upload(home, way), home, way)
                 done[home, way] += 1
             await asyncio.sleep(0.1)
 
     async def _upload(self, home: str, way: str) -> str:
         new = {"disk_format": "raw", "container_format": "bare", "instance_uuid": home, "way": way}
-        api, change = self._apis[home], os.urandom(4096)
+        api = self._apis[home]
+        change = os.urandom(4096)
         uuid: str = (await api.expect(201, "POST", "/v2/images", json=new)).document()["id"]
         await api.expect(204, "PUT", f"/v2/images/{uuid}/file", data=_DISK + change, headers=OCTETS)
         self.changes[uuid] = change
         self.held.add((home, uuid))
         return uuid
 
-    async def _bring(self, uuid: str, home: str, way: str) -> None:
+    async def _transfer(self, uuid: str, home: str, way: str) -> None:
         far = OTHER[home]
         store = f"{far}.chunks" if way in ("push to chunks", "rule") else far
-        await self._until_in(far, uuid, home)
+        await self._wait_in_store(far, uuid, home)
         if way not in ("download", "rule"):
             wanted = {"method": {"name": "copy-image"}, "stores": [store]}
             await self._apis[home if "push" in way else far].expect(
                 202, "POST", f"/v2/images/{uuid}/import", json=wanted
             )
         if way != "download":
-            await self._until_in(far, uuid, store)
+            await self._wait_in_store(far, uuid, store)
             self.held.add((far, uuid))
         if way == "repair":
             await self._lose(far, uuid)
         await self.read(far, uuid)
 
-    async def _until_in(self, zone: str, uuid: str, store: str) -> None:
+    async def _wait_in_store(self, zone: str, uuid: str, store: str) -> None:
         async def is_there() -> bool:
-            answer = await self._apis[zone].request("GET", f"/v2/images/{uuid}")
-            image: dict[str, Any] = answer.document() if answer.status == 200 else {}
+            response = await self._apis[zone].request("GET", f"/v2/images/{uuid}")
+            image: dict[str, Any] = response.document() if response.status == 200 else {}
             return store in image.get("stores", "").split(",")
 
         await until(is_there, _WAY_MAX_S)
 
     async def _lose(self, zone: str, uuid: str) -> None:
-        """Delete the zone's file, and wait until it is back."""
+        """Delete the zone's file of an image, and wait until the gateway has repaired it."""
         files = (
             file for file in DIRECTORY.glob(f"**/{zone}-1/data/data/**/{'?' * 32}") if "incoming" not in file.parts
         )
@@ -107,18 +112,18 @@ class _Backups:
         await until(lambda: asyncio.to_thread(lost.exists), _WAY_MAX_S)
 
     async def read(self, zone: str, uuid: str) -> None:
-        answer = await self._apis[zone].expect(200, "GET", f"/v2/images/{uuid}/file")
-        if answer.body != _DISK + self.changes[uuid]:
+        response = await self._apis[zone].expect(200, "GET", f"/v2/images/{uuid}/file")
+        if response.body != _DISK + self.changes[uuid]:
             self.wrong.append(f"zone {zone} returned other data for {uuid}")
 
 
 async def run(count: int = 3, previous: str | None = None) -> Outcome:
     with tempfile.TemporaryDirectory(prefix="soak-") as base:
         try:
-            old = await asyncio.to_thread(releases.earlier, Path(base, "previous"), previous)
+            old = await asyncio.to_thread(releases.install_earlier, Path(base, "previous"), previous)
         except Skipped as reason:
             return Outcome("upgrade-zones", skipped=str(reason))
-        new = await asyncio.to_thread(releases.current, Path(base, "current"))
+        new = await asyncio.to_thread(releases.install_current, Path(base, "current"))
         shutil.rmtree(DIRECTORY, ignore_errors=True)
         cluster = releases.InstalledCluster(DIRECTORY, old, has_group=False, zones=tuple(OTHER), settings=_SETTINGS)
         outcome = Outcome("upgrade-zones", {"from": old.name, "to": new.name})
@@ -150,12 +155,15 @@ def _restart(cluster: releases.InstalledCluster, name: str, release: releases.Re
 
 
 async def _check_each_alone(cluster: releases.InstalledCluster, backups: _Backups, outcome: Outcome) -> None:
-    async def is_whole() -> bool:
+    async def is_settled() -> bool:
         found = await asyncio.to_thread(lambda: [cluster.gateway_status(name) or {} for name in cluster.gateways])
-        return all(one.get("images_lacking_data") == one.get("queue_depth") == one.get("parked") == 0 for one in found)
+        return all(
+            status.get("images_lacking_data") == status.get("queue_depth") == status.get("parked") == 0
+            for status in found
+        )
 
     await asyncio.sleep(3)  # the next check for lost data
-    await until(is_whole, READY_TIMEOUT_S)
+    await until(is_settled, READY_TIMEOUT_S)
     for zone, other in OTHER.items():
         await asyncio.to_thread(cluster.stop_process, f"{other}-1")
         for uuid in [uuid for holder, uuid in backups.held if holder == zone]:

@@ -23,7 +23,8 @@ BETWEEN = 200
 
 
 async def run(_count: int = 1) -> Outcome:
-    outcome, pauses = Outcome("voters"), dict[str, float]()
+    outcome = Outcome("voters")
+    pauses = dict[str, float]()
     async with peers.running() as cluster:
         async with RegistryLoad(cluster, seed=int.from_bytes(os.urandom(4)), clients=CLIENTS) as load:
 

@@ -184,7 +184,7 @@ _RENAMED_AFTER_0_4_0 = {
     "database.level:Registry": "database.level:LevelSource",
     "database.listing:of_all_zones": "database.listing:with_unlisted",
     "database.listing:place": "database.listing:sort_position",
-    "database.listing:successor": "database.listing:prefix_end",
+    "database.listing:successor": "database.table:prefix_end",
     "database.local_store:GATHER_LOOKS": "database.local_store:COMMIT_DEFERRALS_MAX",
     "database.overlay:written": "database.overlay:written_attributes",
     "database.prefetched:arriving": "database.prefetched:record_and_merge",
@@ -367,7 +367,19 @@ _SERVERS_AFTER_0_4_0 = {
     "servers.work:looks": "servers.jobs:poll",
     "servers.work:worked_off": "servers.jobs:run_jobs",
 }
+_MOVED_AFTER_0_5_0 = {
+    "blobs.addresses:Address": "records:StoreAddress",
+    "blobs.ledger.attempts:Attempt": "records:UploadAttempt",
+    "blobs.ledger.manifests:Row": "records:ManifestRow",
+    "blobs.ledger.manifests:Usage": "records:DedupUsage",
+    "copies.findings:Row": "records:FindingRow",
+    "copies.findings:ServerId": "records:ServerId",
+    "database.prefetched:Row": "records:PrefetchedRow",
+    "database.store_identity:Identity": "records:FileIdentity",
+    "notifications.outbox:Totals": "records:OutboxTotals",
+}
 MOVED = {
+    **_MOVED_AFTER_0_5_0,
     **_SERVERS_AFTER_0_4_0,
     **_MOVED_AFTER_32406E3,
     **_MOVED_AFTER_0_2_0,

@@ -355,8 +355,8 @@ _ALL = (
         "feed",
         "a gateway shows the position of the changefeed's unsynced rows, but not their images",
         "zonegw/database/unsynced.py",
-        right="        if rows is not None and key in rows:\n",
-        wrong='        if rows is not None and key in rows and table == "meta":\n',
+        right="        if rows is not None and prefix + key in rows:\n",
+        wrong='        if rows is not None and prefix + key in rows and name == "meta":\n',
         run=QUIET_ZONES,
     ),
     Defect(

@@ -15,7 +15,7 @@ from tests.harness.group import group
 from tests.harness.release_archives import downloads, for_each_release, start_first_gateway
 from zonegw.config import gateway
 from zonegw.config.limits import Limits
-from zonegw.database import adoption
+from zonegw.database import adoption, schema
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.local_store import LocalStore
 from zonegw.identity.static_tokens import TokenFile
@@ -69,7 +69,7 @@ def test_data_that_the_first_release_stored_after_a_downgrade_get_their_owners_t
     for _ in range(3):
         with closing(LocalStore(directory, Limits(), sync=False)) as store, store.transaction() as txn:
             adoption.step(txn, Catalogue(), "fra")
-            adopted.append({key: txn.row("owners", key)["uuid"] for key, _ in txn.scan("owners")})
+            adopted.append({key: txn.row(schema.OWNERS, key)["uuid"] for key, _ in txn.scan("owners")})
         with lmdb.open(str(directory), max_dbs=2) as env, env.begin(write=True) as txn:
             for table in (b"owners", b"undeleted"):
                 txn.drop(env.open_db(table, txn), delete=False)

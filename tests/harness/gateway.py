@@ -17,7 +17,7 @@ import aiohttp
 from raftreg.config import TlsFiles
 from tests.harness.registry import free_ports
 from zonegw.config import gateway as config
-from zonegw.database import store_identity
+from zonegw.database import schema, store_identity
 from zonegw.database.id_pool import IdPool
 from zonegw.database.local_store import LocalStore
 from zonegw.database.store import Txn
@@ -301,7 +301,7 @@ def seed(configuration: config.Config, more: Callable[[Txn], object] = lambda tx
     store = LocalStore(configuration.data_dir / "store", configuration.limits)
     with store.transaction() as txn:
         store_identity.unchanged(txn, store.directory)
-        if txn.row("meta", b"feed.position") is None:
+        if txn.row(schema.FEED_POSITION) is None:
             txn.put_row("meta", b"feed.position", [1, 0])
         more(txn)
     store.close()

@@ -11,14 +11,15 @@ from aiohttp import web
 from raftreg.model.findings import FINDINGS_MAX
 from zonegw.api.context import identity, json_body, json_response
 from zonegw.config.gateway import Config
-from zonegw.copies.findings import Findings, Row, RunEvent, ServerId
+from zonegw.copies.findings import Findings, RunEvent
 from zonegw.database import level, restrictions
 from zonegw.database.store import Store
 from zonegw.errors import BadRequest
+from zonegw.records import FindingRow, ServerId
 
 
 class _Body(msgspec.Struct, forbid_unknown_fields=True):
-    findings: Annotated[list[Row], msgspec.Meta(max_length=FINDINGS_MAX)]
+    findings: Annotated[list[FindingRow], msgspec.Meta(max_length=FINDINGS_MAX)]
     run: RunEvent | None = None
 
 

@@ -7,12 +7,12 @@ from typing import Any
 from aiohttp import web
 
 from zonegw.api.context import identity, json_response
-from zonegw.blobs.cache.cached_images import CachedImage, CachedImages
+from zonegw.blobs.cache.cached_images import CachedImages
 from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.copies.cache_management import CacheManagement
 from zonegw.errors import BadRequest, Conflict, NotFound
 from zonegw.images.images import Images
-from zonegw.records import Image
+from zonegw.records import CachedImage, Image
 
 # Header that chooses what is cleared.
 TARGET_HEADER = "x-image-cache-clear-target"

@@ -10,9 +10,10 @@ from zonegw.api.context import caller, client_tokens, identity, json_body, json_
 from zonegw.api.schema import timestamp
 from zonegw.api.v2_patch import parse_create
 from zonegw.config.imports import WEB_DOWNLOAD
+from zonegw.database.import_job import Job
 from zonegw.errors import BadRequest, GatewayError, NotFound
 from zonegw.images.images import Images
-from zonegw.images.import_jobs import HOUR_US, Job
+from zonegw.images.import_jobs import HOUR_US
 from zonegw.imports.imports import ImportRequest, Imports
 
 TYPE = "api_image_import"

@@ -7,17 +7,12 @@ from typing import NamedTuple
 
 from zonegw.config.gateway import Config
 from zonegw.config.stores import FilesystemConfig, RbdConfig, S3Config, StoreConfig, SwiftConfig
+from zonegw.database import schema
 from zonegw.database.store import Store, Txn
+from zonegw.records import StoreAddress, StoreAddresses
 from zonegw.stores.interface import DEFAULT_STORE
 
 DIRECTORY = "directory"
-# Rows with the prefix `data_store.` stay with their machine when it joins a group. No store's name has a dot.
-_ROW = b"data_store..addresses"
-
-Address = list[str]
-"""A data store's address: its kind (such as "bucket"), its name, and the other settings that select it, such as the
-endpoint or additional directories.
-"""
 
 
 class History(NamedTuple):
@@ -26,8 +21,8 @@ class History(NamedTuple):
     Releases up to 0.3.0 record none.
     """
 
-    last: dict[str, Address] | None = None
-    before: dict[str, Address] | None = None
+    last: StoreAddresses | None = None
+    before: StoreAddresses | None = None
 
 
 def entries(config: Config) -> dict[str, StoreConfig]:
@@ -36,11 +31,11 @@ def entries(config: Config) -> dict[str, StoreConfig]:
     return {entry.name: entry for entry in (implicit, *config.stores) if entry.zone is None}
 
 
-def configured(config: Config) -> dict[str, Address]:
+def configured(config: Config) -> StoreAddresses:
     return {name: _address(entry) for name, entry in entries(config).items()}
 
 
-def _address(entry: StoreConfig) -> Address:
+def _address(entry: StoreConfig) -> StoreAddress:
     match entry:
         case FilesystemConfig():
             return [DIRECTORY, *(str(path.absolute()) for path in (entry.directory, *entry.more_directories))]
@@ -54,13 +49,13 @@ def _address(entry: StoreConfig) -> Address:
     raise AssertionError(f"{type(entry).__name__} is not a known type of data store")
 
 
-def format_address(address: Address) -> str:
+def format_address(address: StoreAddress) -> str:
     kind, name, *more = filter(None, address)
     return f"{kind} {name} ({', '.join(more)})" if more else f"{kind} {name}"
 
 
 def history(txn: Txn) -> History:
-    return History(*txn.row("meta", _ROW) or ())
+    return History(*txn.row(schema.STORE_ADDRESSES) or ())
 
 
 def record(store: Store, config: Config) -> None:
@@ -69,4 +64,4 @@ def record(store: Store, config: Config) -> None:
     now = configured(config)
     if last != now:
         with store.transaction() as txn:
-            txn.put_row("meta", _ROW, [now, last])
+            txn.set_row(schema.STORE_ADDRESSES, (now, last))

@@ -15,15 +15,16 @@ import time
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from contextlib import aclosing
 from dataclasses import dataclass, replace
-from itertools import islice
 
 from zonegw.blobs.keys import is_adopted
-from zonegw.blobs.ledger import deletion_status, owners
+from zonegw.blobs.ledger import deletion_status
 from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.blobs.places import Places
 from zonegw.config.limits import Limits
+from zonegw.database import schema
 from zonegw.database.catalogue import Catalogue
-from zonegw.database.store import TABLES, Store, Txn, unpack
+from zonegw.database.store import Store, Txn
+from zonegw.database.table import AnyTable
 from zonegw.errors import BadRequest, Conflict, NotFound
 from zonegw.records import Image, UnseenRow
 from zonegw.stores.interface import Listing, is_key
@@ -31,17 +32,26 @@ from zonegw.stores.interface import Listing, is_key
 _KEY = re.compile(rb"[0-9a-f]{32}")
 # Tables whose rows mention no data keys, or mention them without owning them.
 _NO_OWNERS = {
-    "meta",
-    "numbers",
-    "listing",
-    "cache",
-    "far_garbage",
-    "deleted",
-    "confirmations",
-    "graves_due",
-    owners.TABLE,
+    schema.META,
+    schema.NUMBERS,
+    schema.LISTING,
+    schema.CACHE,
+    schema.FAR_GARBAGE,
+    schema.DELETED,
+    schema.CONFIRMATIONS,
+    schema.GRAVES_DUE,
+    schema.OWNERS,
 }
-_IN_ORDER = ("parked", "queue", "parked", "overlay", "catalogue", "unseen", "graves", "garbage")
+_IN_ORDER = (
+    schema.PARKED,
+    schema.QUEUE,
+    schema.PARKED,
+    schema.OVERLAY,
+    schema.CATALOGUE,
+    schema.UNSEEN,
+    schema.GRAVES,
+    schema.GARBAGE,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,7 +170,7 @@ class Audit:
             return []
         self._require_catalogue()
         begun = self._catalogue.epoch(self._store.read())
-        others = [name for name in TABLES if name not in _NO_OWNERS and name not in _IN_ORDER]
+        others = [table for table in schema.STORED if table not in _NO_OWNERS and table not in _IN_ORDER]
         for table in (*others, *_IN_ORDER):
             await self._drop_owned(candidates, table)
         if self._catalogue.epoch(self._store.read()) != begun:
@@ -171,24 +181,24 @@ class Audit:
         if self._catalogue.position(self._store.read()) is None:
             raise Conflict("the catalogue was never read from the registry: without it, all data would seem orphaned")
 
-    async def _drop_owned(self, candidates: dict[str, Orphan], table: str) -> None:
+    async def _drop_owned(self, candidates: dict[str, Orphan], table: AnyTable) -> None:
         after: bytes | None = b""
         while after is not None and candidates:
             after = self._drop_owned_in_batch(candidates, table, after)
             await asyncio.sleep(0)
 
-    def _drop_owned_in_batch(self, candidates: dict[str, Orphan], table: str, after: bytes) -> bytes | None:
+    def _drop_owned_in_batch(self, candidates: dict[str, Orphan], table: AnyTable, after: bytes) -> bytes | None:
         """Scan one batch of rows of `table`, and remove the `candidates` that they own.
 
-        Return the row key at which to continue, or None at the end of the table.
+        Return the row key after which to continue, or None at the end of the table.
         """
-        rows = list(islice(self._store.read().scan(table, after), self._limits.list_chunk_rows))
+        rows, next_key = self._store.read().page(table, after, self._limits.list_chunk_rows)
         for key, row in rows:
-            if table == "unseen":
-                self._drop_owned_by_unseen(candidates, unpack(row))
+            if table is schema.UNSEEN:
+                self._drop_owned_by_unseen(candidates, self._store.read().decode(schema.UNSEEN, key, row))
             else:
                 _drop(candidates, _mentioned(key, row))
-        return rows[-1][0] + b"\x00" if len(rows) == self._limits.list_chunk_rows else None
+        return next_key
 
     @staticmethod
     def _drop_owned_by_unseen(candidates: dict[str, Orphan], row: UnseenRow) -> None:
@@ -210,7 +220,7 @@ class Audit:
         return [orphan for orphan in candidates if not self._has_image(read, orphan.key)]
 
     def _has_image(self, txn: Txn, key: str) -> bool:
-        row = txn.row(owners.TABLE, key.encode())
+        row = txn.row(schema.OWNERS, key.encode())
         image = None if row is None else self._catalogue.get(txn, row["uuid"])
         if image is None:
             return False

@@ -21,13 +21,14 @@ from zonegw.blobs import retention
 from zonegw.blobs.deletions import DeletionLink, Deletions
 from zonegw.blobs.keys import is_adopted, is_borrowed, is_valid
 from zonegw.blobs.ledger import manifests
-from zonegw.blobs.ledger.garbage import Garbage
+from zonegw.blobs.ledger.garbage import Garbage, GarbageTable
 from zonegw.blobs.other_users import OtherUsers
 from zonegw.blobs.places import Places
 from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.blobs.retention import Evidence, Reason
 from zonegw.blobs.stores import OwnStores
-from zonegw.database import zone_end
+from zonegw.database import schema, zone_end
+from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.errors import DataUnavailable, GatewayError, RegistryAway, RegistryRefused
 from zonegw.records import CopyStanding, DataOwner, GarbageRow, Standing
@@ -75,16 +76,16 @@ class Collector:
         self._places = places
         self._users = users
         self._catalogue = db.catalogue
-        self._refused: dict[str, dict[str, _Refused]] = {"garbage": {}, "far_garbage": {}}
+        self._refused: dict[GarbageTable, dict[str, _Refused]] = {schema.GARBAGE: {}, schema.FAR_GARBAGE: {}}
 
     @property
     def refused(self) -> int:
         """The number of data keys in this zone whose deletion has failed or was postponed, and will be retried."""
-        return len(self._refused["garbage"])
+        return len(self._refused[schema.GARBAGE])
 
     @property
     def problem(self) -> str | None:
-        first = next(iter(self._refused["garbage"].values()), None)
+        first = next(iter(self._refused[schema.GARBAGE].values()), None)
         return None if first is None else f"{self.refused} data keys can't be deleted, such as {first.problem}"
 
     async def remove(self) -> None:
@@ -92,22 +93,22 @@ class Collector:
         while True:
             self._garbage.listed.clear()
             unreachable: Counter[str] = Counter()
-            async for key in self._removable("garbage", unreachable):
-                with self._quarantine.guard_row("garbage", key):
+            async for key in self._removable(schema.GARBAGE, unreachable):
+                with self._quarantine.guard_row(schema.GARBAGE, key):
                     await self._remove(key.decode(), unreachable)
-            await self._wait(self._garbage.listed, unreachable, "garbage")
+            await self._wait(self._garbage.listed, unreachable, schema.GARBAGE)
 
     async def withdraw(self) -> None:
         """Request that other zones delete the garbage that this zone has uploaded to them. Runs until cancelled."""
         while True:
             self._garbage.far_listed.clear()
             unreachable: Counter[str] = Counter()
-            async for key in self._removable("far_garbage", unreachable):
-                with self._quarantine.guard_row("far_garbage", key):
+            async for key in self._removable(schema.FAR_GARBAGE, unreachable):
+                with self._quarantine.guard_row(schema.FAR_GARBAGE, key):
                     await self._withdraw(key.decode(), unreachable)
-            await self._wait(self._garbage.far_listed, unreachable, "far_garbage")
+            await self._wait(self._garbage.far_listed, unreachable, schema.FAR_GARBAGE)
 
-    async def _wait(self, listed: asyncio.Event, unreachable: Counter[str], table: str) -> None:
+    async def _wait(self, listed: asyncio.Event, unreachable: Counter[str], table: GarbageTable) -> None:
         retry_s = (
             self._limits.retry_delay_max_s if set(unreachable) == {_REGISTRY} else self._limits.far_garbage_retry_s
         )
@@ -117,7 +118,7 @@ class Collector:
         except TimeoutError:
             return
 
-    async def _removable(self, table: str, unreachable: Counter[str]) -> AsyncIterator[bytes]:
+    async def _removable(self, table: GarbageTable, unreachable: Counter[str]) -> AsyncIterator[bytes]:
         """Yield the keys in the garbage `table` whose data may be deleted now, because nothing uses or retains them."""
         listed = {key.decode(errors="replace"): key for key, _ in self._store.read().scan(table)}
         refused = self._refused[table] = {key: retry for key, retry in self._refused[table].items() if key in listed}
@@ -130,7 +131,7 @@ class Collector:
             batch = keys[start : start + self._limits.deletions_batch_max]
             facts = await self._collect_evidence(table, batch, unreachable)
             unused = [key for key in batch if not retention.reasons(facts[key])]
-            if table == "garbage":
+            if table is schema.GARBAGE:
                 unshared = await self._unshared(unused, unreachable)
                 for key in {*unused} - {*unshared}:
                     facts[key] = facts[key]._replace(is_shared=True)
@@ -141,7 +142,7 @@ class Collector:
                     self._skip(key.decode(), "a restore may have lost its record; see `zonegw data orphan list`")
 
     async def _collect_evidence(
-        self, table: str, keys: list[bytes], unreachable: Counter[str]
+        self, table: GarbageTable, keys: list[bytes], unreachable: Counter[str]
     ) -> dict[bytes, Evidence]:
         """Query the registry about these garbage keys, and return the facts for each key's retention decision.
 
@@ -162,7 +163,7 @@ class Collector:
                 for text, image in owners.items():
                     if self._keep_if_owned(table, text, image):
                         standings[text] = "live"
-                if table == "garbage":
+                if table is schema.GARBAGE:
                     standings |= await self._query_standings(asked)
             except (RegistryAway, RegistryRefused) as error:
                 if isinstance(error, RegistryRefused):
@@ -181,8 +182,8 @@ class Collector:
         """
         rows: dict[str, GarbageRow] = {}
         for key in keys:
-            with self._quarantine.guard_row("garbage", key.encode()):
-                row = self._store.read().row("garbage", key.encode())
+            with self._quarantine.guard_row(schema.GARBAGE, key.encode()):
+                row = self._store.read().row(schema.GARBAGE, key.encode())
                 if row and "image" in row and ("keys" not in row or retention.is_revocable(row)):
                     rows[key] = row | {"image": str(UUID(row["image"]))}
         responses = await self._registry.standings([{"uuid": row["image"]} for row in rows.values()]) if rows else []
@@ -206,7 +207,7 @@ class Collector:
         try:  # only complete data can have had a record
             return "unknown" if await self._own.find_in(row.get("store", DEFAULT_STORE), key) else "deleted"
         except (OSError, GatewayError) as error:
-            self._postpone("garbage", key, f"{key}: {error}")
+            self._postpone(schema.GARBAGE, key, f"{key}: {error}")
             return "undecided"
 
     async def _unshared(self, keys: list[bytes], unreachable: Counter[str]) -> list[bytes]:
@@ -218,13 +219,14 @@ class Collector:
         adopted: dict[str, str] = {}
         orphans: dict[str, str] = {}
         for key in keys:
-            with self._quarantine.guard_row("garbage", key):
+            with self._quarantine.guard_row(schema.GARBAGE, key):
                 text = key.decode()
-                row = self._store.read().row("garbage", key) or {}
+                row = self._store.read().row(schema.GARBAGE, key)
+                store = row.get("store", DEFAULT_STORE) if row else DEFAULT_STORE
                 if is_adopted(text) and not is_borrowed(text):
-                    adopted[text] = row.get("store", DEFAULT_STORE)
-                elif row.get("is_orphan"):
-                    orphans[text] = row.get("store", DEFAULT_STORE)
+                    adopted[text] = store
+                elif row and row.get("is_orphan"):
+                    orphans[text] = store
         try:
             users = await self._users.find(adopted)
             if orphans:
@@ -247,42 +249,53 @@ class Collector:
                     self._skip(text, f"{conflict}, which is the same storage")
                 else:
                     self._postpone(
-                        "garbage", text, f"{text}: {conflict}, which may be the same storage. {_SHARING_ADVICE}"
+                        schema.GARBAGE, text, f"{text}: {conflict}, which may be the same storage. {_SHARING_ADVICE}"
                     )
         read = self._store.read()  # rows may have been quarantined
-        return [key for key in keys if key.decode(errors="replace") not in staying and read.get("garbage", key)]
+        return [key for key in keys if key.decode(errors="replace") not in staying and read.get(schema.GARBAGE, key)]
 
     def _skip(self, key: str, why: str) -> None:
         """Remove the key from the garbage list without deleting its data, and log the reason."""
         with self._store.transaction() as txn:
-            if (row := txn.row("garbage", key.encode())) is not None:
-                self._garbage.note_removed(txn, "garbage", key)
+            if (row := txn.row(schema.GARBAGE, key.encode())) is not None:
+                self._garbage.note_removed(txn, schema.GARBAGE, key)
                 self._deletions.data_removed(txn, key, row)
-        self._refused["garbage"].pop(key, None)
+        self._refused[schema.GARBAGE].pop(key, None)
         logger.warning("garbage collection skips data key %s: %s", key, why)
 
-    def _keep_if_owned(self, table: str, key: str, image: DataOwner) -> bool:
+    def _keep_if_owned(self, table: GarbageTable, key: str, image: DataOwner) -> bool:
         """Remove the key from the garbage `table` if `image` really owns the data; return whether it does.
 
         The registry's claim is checked, because another zone may register only the data that it has uploaded here.
         """
+        keep = self._keep_own if table is schema.GARBAGE else self._keep_far
         with self._store.transaction() as txn:
-            row = txn.row(table, key.encode())
-            if row is None:
+            if not keep(txn, key, image):
                 return False
-            if table == "garbage" and not self._is_owner(image, row):
-                return False
-            if table == "far_garbage" and (image["zone"], image["placed_by"]) != (row["zone"], self._own.zone):
-                return False
-            if table == "garbage" and image["zone"] != self._own.zone:  # two zones use one container
-                self._garbage.note_removed(txn, table, key)
-            else:
-                self._garbage.keep(txn, table, key, image["uuid"])
-            if table == "garbage" and row.get("number") != image["number"]:
-                self._deletions.data_removed(txn, key, row)  # the deleted image no longer has these data
         logger.warning(
             "garbage collection skips data key %s: the registry reports that image %s uses it", key, image["uuid"]
         )
+        return True
+
+    def _keep_own(self, txn: Txn, key: str, image: DataOwner) -> bool:
+        """Remove the key from this zone's garbage if `image` owns the data; return whether it does."""
+        row = txn.row(schema.GARBAGE, key.encode())
+        if row is None or not self._is_owner(image, row):
+            return False
+        if image["zone"] != self._own.zone:  # two zones use one container
+            self._garbage.note_removed(txn, schema.GARBAGE, key)
+        else:
+            self._garbage.keep(txn, schema.GARBAGE, key, image["uuid"])
+        if row.get("number") != image["number"]:
+            self._deletions.data_removed(txn, key, row)  # the deleted image no longer has these data
+        return True
+
+    def _keep_far(self, txn: Txn, key: str, image: DataOwner) -> bool:
+        """Remove the key from the garbage in other zones if `image` owns the data; return whether it does."""
+        row = txn.row(schema.FAR_GARBAGE, key.encode())
+        if row is None or (image["zone"], image["placed_by"]) != (row["zone"], self._own.zone):
+            return False
+        self._garbage.keep(txn, schema.FAR_GARBAGE, key, image["uuid"])
         return True
 
     def _is_owner(self, image: DataOwner, row: GarbageRow) -> bool:
@@ -290,7 +303,7 @@ class Collector:
         is_ours = image["zone"] == self._own.zone and image["placed_by"] in (None, row.get("placed_by"))
         return is_ours or row.get("is_orphan", False)
 
-    def _postpone(self, table: str, key: str, problem: str) -> None:
+    def _postpone(self, table: GarbageTable, key: str, problem: str) -> None:
         """Record a failed deletion, and schedule its retry: in the next pass at first, then with a growing delay.
 
         The key moves to the end of the retry order.
@@ -301,7 +314,7 @@ class Collector:
         self._refused[table][key] = _Refused(count + 1, asyncio.get_running_loop().time() + delay_s, problem)
 
     async def _remove(self, key: str, unreachable: Counter[str]) -> None:
-        row: GarbageRow = self._store.read().row("garbage", key.encode())
+        row = self._store.read().required_row(schema.GARBAGE, key.encode())
         name = row.get("store", DEFAULT_STORE)
         if unreachable[name] >= _FAILURES_MAX:
             return
@@ -314,25 +327,25 @@ class Collector:
                 logger.error("%r is listed as garbage but is not a data key: no store holds data under it", key)
         except (OSError, GatewayError) as error:
             logger.error("data key %s can't be removed from store %s now, will retry: %s", key, name, error)
-            self._postpone("garbage", key, f"{key} in store {name}: {error}")
+            self._postpone(schema.GARBAGE, key, f"{key} in store {name}: {error}")
             was_slow = asyncio.get_running_loop().time() > slow_at
             is_unreachable = was_slow or not await self._own.reaches(name)
             unreachable[name] += 1 if is_unreachable else 0  # an entry of 0 also selects the retry delay in `_wait`
             return
         with self._store.transaction() as txn:
-            row = txn.row("garbage", key.encode()) or row
-            self._garbage.note_removed(txn, "garbage", key)
+            row = txn.row(schema.GARBAGE, key.encode()) or row
+            self._garbage.note_removed(txn, schema.GARBAGE, key)
             self._garbage.add_copies(txn, key, name, left_at)
             if is_key(key) and self._own.may_have_manifests(name):
                 manifests.delete(txn, name, key, row.get("image", "") if retention.is_revocable(row) else "")
             self._deletions.data_removed(txn, key, row)
-        self._refused["garbage"].pop(key, None)
+        self._refused[schema.GARBAGE].pop(key, None)
         if "ground" in row:
             what = f"the copy of image {row['image']}" if "image" in row else "an object"
             logger.info("removed %s (key %s in store %s): %s", what, key, name, row["ground"], extra=STATE_CHANGE)
 
     async def _withdraw(self, key: str, unreachable: Counter[str]) -> None:
-        zone = self._store.read().row("far_garbage", key.encode())["zone"]
+        zone = self._store.read().required_row(schema.FAR_GARBAGE, key.encode())["zone"]
         if unreachable[zone] >= _FAILURES_MAX:
             return
         try:
@@ -340,8 +353,8 @@ class Collector:
                 await self._others.withdraw(zone, key)
         except DataUnavailable as error:
             logger.warning("data key %s can't be removed from zone %s now, will retry: %s", key, zone, error)
-            self._postpone("far_garbage", key, str(error))
+            self._postpone(schema.FAR_GARBAGE, key, str(error))
             unreachable[zone] += 1
             return
         with self._store.transaction() as txn:
-            self._garbage.note_removed(txn, "far_garbage", key)
+            self._garbage.note_removed(txn, schema.FAR_GARBAGE, key)

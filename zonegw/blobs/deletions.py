@@ -18,10 +18,11 @@ from zonegw.blobs.keys import is_valid
 from zonegw.blobs.ledger import Ledger, deletion_status, manifests, owners, trash
 from zonegw.blobs.retention import GROUNDS, Evidence, Reason
 from zonegw.blobs.stores import OwnStores
-from zonegw.database import prefetched, replicas
+from zonegw.database import prefetched, replicas, schema
 from zonegw.database.quarantine import is_caused_by_record
 from zonegw.database.store import Txn, uuid_text
 from zonegw.database.subsystem import Database
+from zonegw.database.table import Key, NumberKey
 from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.records import CopyRef, CopyStanding, DataOwner, GarbageRow, Image, Location, Standing, TrashRow
 
@@ -37,9 +38,9 @@ class DeletionLink(evidence.CopyStatusLink, Protocol):
 
 
 async def process_rows(
-    keys: list[bytes],
-    work: Callable[[list[bytes]], Awaitable[None]],
-    guard: Callable[[bytes], AbstractContextManager[None]],
+    keys: list[Key],
+    work: Callable[[list[Key]], Awaitable[None]],
+    guard: Callable[[Key], AbstractContextManager[None]],
 ) -> None:
     """Run `work` on a batch of row keys. If a bad row makes it fail, rerun it for each key within `guard(key)`."""
     try:
@@ -143,14 +144,14 @@ class Deletions:
         queue the confirmation to the registry.
         """
         others = (other for other in row.get("keys", ()) if other != key)
-        if not any(txn.get("garbage", other.encode()) is not None for other in others):
+        if not any(txn.get(schema.GARBAGE, other.encode()) is not None for other in others):
             self.confirm(txn, row.get("number"), row.get("image") if retention.is_revocable(row) else None)
 
     def keep(self, txn: Txn, key: str, row: GarbageRow) -> None:
         """Cancel the deletion of garbage that has turned out to be a retained copy, and request its return to the
         trash.
         """
-        self._garbage.keep(txn, "garbage", key, row["image"])
+        self._garbage.keep(txn, schema.GARBAGE, key, row["image"])
         self._trash.revoke_removal(txn)
 
     def keep_manifest(self, txn: Txn, key: str) -> None:
@@ -200,7 +201,7 @@ class Deletions:
         return self._registry.up and (self._feed.is_current or self._store.problem() is not None)
 
     async def _purge_expired(self) -> None:
-        if not self._store.read().count("graves"):
+        if not self._store.read().count(schema.GRAVES):
             return
         with self._store.transaction() as txn:
             self._trash.clock.save(txn)
@@ -208,14 +209,14 @@ class Deletions:
         if not self._is_confirmed():
             return
         if expired := self._trash.expired(self._store.read(), batch_max):
-            await process_rows(expired, self._review_due, partial(self._db.quarantine.guard_row, "graves_due"))
+            await process_rows(expired, self._review_due, partial(self._db.quarantine.guard_row, schema.GRAVES_DUE))
             await self._store.pause()
             self._wake.set()  # there may be more
 
     async def _review_due(self, keys: list[bytes]) -> None:
         read = self._store.read()
         await self.review(
-            [self._trash.get_by_due_key(read, due) for due in keys if read.get("graves_due", due) is not None]
+            [self._trash.get_by_due_key(read, due) for due in keys if read.get(schema.GRAVES_DUE, due) is not None]
         )
 
     async def review(self, rows: list[TrashRow]) -> None:
@@ -279,18 +280,18 @@ class Deletions:
     async def _confirm_all(self) -> None:
         batch_max = self._limits.deletions_batch_max
         while self._registry.up and (keys := list(islice(self._due_confirmations(), batch_max))):
-            await process_rows(keys, self._confirm, partial(self._db.quarantine.guard_row, "confirmations"))
+            await process_rows(keys, self._confirm, partial(self._db.quarantine.guard_row, schema.CONFIRMATIONS))
 
-    def _due_confirmations(self) -> Iterator[bytes]:
+    def _due_confirmations(self) -> Iterator[NumberKey]:
         read = self._store.read()
-        for key, _ in read.scan("confirmations"):
+        for key, _ in read.scan(schema.CONFIRMATIONS):
             undeleted = deletion_status.undeleted_as(read, key)
             if undeleted is None or self._catalogue.pending_create(read, undeleted) is None:
                 yield key
 
-    async def _confirm(self, keys: list[bytes]) -> None:
+    async def _confirm(self, keys: list[NumberKey]) -> None:
         await self._store.durable()
-        rows = {int.from_bytes(key, "big"): self._store.read().get("confirmations", key) for key in keys}
+        rows = {int.from_bytes(key, "big"): self._store.read().get(schema.CONFIRMATIONS, key) for key in keys}
         revocable: list[CopyRef] = [{"uuid": uuid_text(row), "number": number} for number, row in rows.items() if row]
         responses = await self._registry.standings(revocable) if revocable else []
         # A rolled-back store may have these copies again, and a confirmation would delete their only record.

@@ -23,14 +23,13 @@ from zonegw.blobs.dedup.steps import BeginManifest, FinishManifest, NoteCheckpoi
 from zonegw.blobs.dedup.trust import Trust
 from zonegw.blobs.dedup.writer import ChunkListSource, NotAsListed
 from zonegw.blobs.ledger.arrivals import Ticket, gateway_of
-from zonegw.blobs.ledger.attempts import Attempt
 from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.blobs.steps import Result, SendStep, Step
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, GatewayError, LeaseLost, QuotaExceeded
 from zonegw.fair_queue import FairQueue
-from zonegw.records import Location, Signature, StoredLocation
+from zonegw.records import Location, Signature, StoredLocation, UploadAttempt
 from zonegw.stores.interface import Stored, Target, gather, mint_key
 
 # Disk format and container format.
@@ -53,7 +52,7 @@ class Grant(msgspec.Struct):
     image: dict[str, Any]
     allowance: Allowance | None = None
     # An earlier, failed upload, of which this one may be a truncated retry.
-    earlier: Attempt | None = None
+    earlier: UploadAttempt | None = None
     # Whether the data are the backup of a volume.
     is_volume: bool = False
     # The signature that the data must match.

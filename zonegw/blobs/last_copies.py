@@ -18,11 +18,12 @@ from raftreg.model import recovery_points
 from zonegw.blobs.deletions import DeletionLink as DeletionsRegistry
 from zonegw.blobs.deletions import Deletions, process_rows
 from zonegw.blobs.ledger import owners, trash
-from zonegw.database import level, replicas
+from zonegw.database import level, replicas, schema
 from zonegw.database.catalogue import key_of
 from zonegw.database.quarantine import skip_bad_record
-from zonegw.database.store import Txn, u64
+from zonegw.database.store import Txn, pages, u64
 from zonegw.database.subsystem import Database
+from zonegw.database.table import UuidKey
 from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.records import Image, Location
 
@@ -31,7 +32,6 @@ logger = logging.getLogger(__name__)
 # Reviews take at most this fraction of the time, unless the pause would exceed `deletions_look_s`.
 _REVIEW_SHARE = 0.05
 _PAUSE_MIN_S = 0.1
-_RECOVERED = b"kept.recovered"  # the `_history` with which the trash was last compared with the registry
 
 
 class LastCopy(NamedTuple):
@@ -154,9 +154,9 @@ class LastCopies:
         self._homes = homes - {self._zone}
         self.unregistered = unregistered
 
-    async def _review(self, keys: list[bytes]) -> None:
-        async def review(batch: list[bytes]) -> None:
-            await self._deletions.review([row for key in batch if (row := self._store.read().row("graves", key))])
+    async def _review(self, keys: list[UuidKey]) -> None:
+        async def review(batch: list[UuidKey]) -> None:
+            await self._deletions.review([row for key in batch if (row := self._store.read().row(schema.GRAVES, key))])
 
         await process_rows(keys, review, lambda _key: skip_bad_record("a copy in the trash"))
 
@@ -185,7 +185,7 @@ class LastCopies:
         return [self._db.catalogue.present_pass(read), session.ordinal if session else 1, trash.revoked_removals(read)]
 
     def _is_compared(self, read: Txn) -> bool:
-        is_done = not self._is_resynced and read.row("meta", _RECOVERED) == self._history(read)
+        is_done = not self._is_resynced and read.row(schema.TRASH_RECONCILED) == self._history(read)
         return is_done or 0 < level.in_force(read) < replicas.SERVERS_LEVEL
 
     async def _reconcile(self) -> bool:
@@ -204,21 +204,19 @@ class LastCopies:
                 with skip_bad_record("a retained copy"), self._store.transaction() as txn:
                     self._restore_trash_row(txn, image)
             await self._store.pause()
-        after = b""
-        while rows := list(islice(self._store.read().scan("graves", after), self._limits.deletions_batch_max)):
+        for rows in pages(self._store.read, schema.GRAVES, self._limits.deletions_batch_max):
             await self._review([key for key, _ in rows])
-            after = rows[-1][0] + b"\x00"
             await self._store.pause()
         self._is_resynced = False
         with self._store.transaction() as txn:
-            txn.put_row("meta", _RECOVERED, present)
+            txn.set_row(schema.TRASH_RECONCILED, present)
         return True
 
     def _restore_trash_row(self, txn: Txn, image: Image) -> None:
         """Put a retained copy that the registry lists back into the trash, if this database lacks it."""
         uuid = image["uuid"]
         catalogue = self._db.catalogue
-        if catalogue.registered(txn, uuid) or txn.get("confirmations", u64(image["number"] or 0)) is not None:
+        if catalogue.registered(txn, uuid) or txn.get(schema.CONFIRMATIONS, u64(image["number"] or 0)) is not None:
             return
         known = catalogue.data_keys(txn, uuid)
         lacking = [
@@ -229,10 +227,7 @@ class LastCopies:
         if lacking:
             for location in lacking:
                 # An older database still has the transfer that made the copy.
-                if (
-                    owners.owns(txn, image, location)
-                    or (txn.row("uploads", location["key"].encode()) or {}).get("uuid") == uuid
-                ):
+                if owners.owns(txn, image, location) or _is_arriving_for(txn, uuid, location):
                     owners.claim(txn, uuid, location)
             self._deletions.image_deleted(txn, image)
             logger.info("restored the record of the retained copy of deleted image %s from the registry", uuid)
@@ -242,5 +237,10 @@ def _described(image: Image) -> LastCopy:
     return LastCopy(recovery_points.disk_of(image)[0], image["size"] or 0)
 
 
+def _is_arriving_for(txn: Txn, uuid: str, location: Location) -> bool:
+    row = txn.row(schema.UPLOADS, location["key"].encode())
+    return row is not None and row.get("uuid") == uuid
+
+
 def _is_purged(txn: Txn, location: Location) -> bool:
-    return "keys" in (txn.row("garbage", location["key"].encode()) or ())
+    return "keys" in (txn.row(schema.GARBAGE, location["key"].encode()) or ())

@@ -12,6 +12,7 @@ from pathlib import Path
 from uuid import uuid4
 
 from zonegw.config.limits import Limits
+from zonegw.database import schema
 from zonegw.database.store import Store, Txn
 from zonegw.stores.disk import DiskHangs
 from zonegw.stores.file_writer import fsync_directory
@@ -95,14 +96,13 @@ class Mounts:
             fsync_directory(file.parent)
             identity = identity_in(store.directory)
         with self._store.transaction() as txn:
-            txn.put_row("meta", f"data_store.{store.name}".encode(), identity)
+            txn.put_row(schema.STORE_IDS, store.name.encode(), identity)
         return True
 
 
 def recorded(txn: Txn, store: str) -> str | None:
     """Return the directory ID that is recorded for the data store, or None before its first use."""
-    identity: str | None = txn.row("meta", f"data_store.{store}".encode())
-    return identity
+    return txn.row(schema.STORE_IDS, store.encode())
 
 
 def identity_in(directory: Path) -> str | None:

@@ -7,16 +7,16 @@ object: keys of several images, and keys of several zones whose stores are the s
 import re
 from collections import defaultdict
 from collections.abc import Iterator
-from itertools import islice
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from zonegw.blobs import keys
 from zonegw.blobs.places import Places
-from zonegw.database import restrictions
+from zonegw.database import restrictions, schema
 from zonegw.database.catalogue import key_of
 from zonegw.database.quarantine import skip_bad_record
-from zonegw.database.store import Txn, uuid_text
+from zonegw.database.store import Txn, pages, uuid_text
 from zonegw.database.subsystem import Database
+from zonegw.database.table import StoredTable, UuidKey
 from zonegw.records import CopyRef, CopyStanding, Image
 from zonegw.stores.interface import NAME_PATTERN, split_place
 
@@ -63,7 +63,7 @@ class OtherUsers:
         self._searched = -1
 
     def image_arrived(self, txn: Txn, uuid: str) -> None:
-        self._index_row(key_of(uuid), txn.get("catalogue", key_of(uuid)) or b"")
+        self._index_row(key_of(uuid), txn.get(schema.CATALOGUE, key_of(uuid)) or b"")
 
     def resynced(self) -> None:
         self._resyncs += 1
@@ -121,19 +121,17 @@ class OtherUsers:
         """Return the UUIDs of the images that may use the adopted object `name`."""
         return [*self._by_name.get(name, ()), *filter(_is_uuid, [name.lower()])]
 
-    async def _index_table(self, table: str) -> None:
-        after = b""
-        while rows := list(islice(self._store.read().scan(table, after), self._store.limits.list_chunk_rows)):
+    async def _index_table(self, table: StoredTable[UuidKey, Any]) -> None:
+        for rows in pages(self._store.read, table, self._store.limits.list_chunk_rows):
             for key, row in rows:
                 self._index_row(key, row)
-            after = rows[-1][0] + b"\x00"
             await self._store.pause()
 
     async def _images_using(self, names: set[str]) -> dict[str, Image | None]:
         resyncs = self._resyncs
         if self._searched != resyncs:
-            await self._index_table("catalogue")
-            await self._index_table("unseen")
+            await self._index_table(schema.CATALOGUE)
+            await self._index_table(schema.UNSEEN)
         self._searched = resyncs
         images: dict[str, Image | None] = {}
         for name in names:

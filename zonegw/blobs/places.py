@@ -18,6 +18,7 @@ from zonegw.blobs.mounts import IDENTITY_FILE
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.gateway import Config
 from zonegw.config.stores import FilesystemConfig
+from zonegw.database import schema
 from zonegw.database.store import Store, Txn
 from zonegw.errors import GatewayError, RegistryAway, RegistryRefused
 from zonegw.records import Place, Position
@@ -31,7 +32,6 @@ LEVEL = feature_levels.PLACES
 _SETTLE_S = 1.0
 _IDENTITY_MAX_BYTES = 4096
 _UNKNOWN = ""
-_SHARED = b"places.shared"
 
 
 class PlacesLink(Protocol):
@@ -52,7 +52,7 @@ def shared(txn: Txn) -> dict[str, dict[str, Place]]:
 
     They are saved locally, so that restoring a server needs no registry.
     """
-    return txn.row("meta", _SHARED) or {}
+    return txn.row(schema.SHARED_PLACES) or {}
 
 
 class Places:
@@ -141,7 +141,7 @@ class Places:
             sharing = {zone: self._zones[zone] for zone in recovery_points.zones_sharing_storage(self._zones)}
             if sharing != shared(self._store.read()):
                 with self._store.transaction() as txn:
-                    txn.put_row("meta", _SHARED, sharing)
+                    txn.set_row(schema.SHARED_PLACES, sharing)
 
     async def _identify(self, name: str) -> None:
         """Determine the IDs of the physical storage behind one store. If the store doesn't respond, keep the old IDs:

@@ -15,12 +15,11 @@ from zonegw.blobs.ledger import owners
 from zonegw.blobs.stand_in import Decision, Former, Rival, decide, predecessor, swap_partner
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import former_names, listing, replicas, withdrawals
-from zonegw.database.former_names import FormerName
 from zonegw.database.origin import holds_public
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
-from zonegw.records import Image
+from zonegw.records import FormerName, Image
 
 # With these verdicts, the predecessor's data must stay.
 _NEEDED = ("stands_in", "on_demand", "swap", "uploading")

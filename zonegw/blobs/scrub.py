@@ -13,7 +13,7 @@ import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from functools import partial
-from typing import Any, NotRequired, TypedDict
+from typing import Any
 
 from raftreg.service.backoff import Backoff
 from zonegw.blobs import keys
@@ -27,10 +27,13 @@ from zonegw.blobs.mounts import Mounts
 from zonegw.blobs.remote.expected import Expected
 from zonegw.blobs.steps import Handlers, SendStep, Step
 from zonegw.blobs.stores import OwnStores
+from zonegw.database import schema
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Store
 from zonegw.database.subsystem import Database
+from zonegw.database.table import MetaRow
 from zonegw.errors import DataUnavailable, GatewayError, NotFound
+from zonegw.records import ScrubPosition
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import is_container
 
@@ -63,47 +66,23 @@ class Recheck(Step[None]):
     remote: bool = False
 
 
-class _Position(TypedDict):
-    """The saved progress of a scrub pass, and the results of earlier passes.
-
-    - `after`: the last key that was checked, or a marker for a later stage of the pass; None between two passes.
-    - `packs_us`: by store, the start time of the last pass that read all its packs.
-    - `verified_us`: by store, the start time of the last pass that read all its data.
-    - `gapless`: the stores in which the current pass has skipped nothing so far. Each value is the pass's `began_us`,
-      since an earlier release leaves this field unchanged when it starts a pass.
-    - `knows_keys`: at the pass's start, the database had caught up with the registry (at a follower: had a catalogue).
-    - `read_bytes`: the bytes that the current pass has read.
-    """
-
-    began_us: int
-    ended_us: int | None
-    after: str | None
-    packs_us: NotRequired[dict[str, int]]
-    verified_us: NotRequired[dict[str, int]]
-    gapless: NotRequired[dict[str, int]]
-    knows_keys: NotRequired[bool]
-    read_bytes: NotRequired[int]
-
-
 class _Pass:
-    """The recurring scrub pass over a set of `stores`. Its progress is saved in `database`, in the `meta` row
-    `name`.
-    """
+    """The recurring scrub pass over a set of `stores`. Its progress is saved in `database`, in `row`."""
 
-    def __init__(self, database: Store, name: bytes, stores: list[str]) -> None:
+    def __init__(self, database: Store, row: MetaRow[ScrubPosition], stores: list[str]) -> None:
         self._database = database
-        self._name = name
+        self._row = row
         self.stores = stores
         self.is_wanted = False
 
-    def position(self) -> _Position:
-        position: _Position | None = self._database.committed().row("meta", self._name)
+    def position(self) -> ScrubPosition:
+        position = self._database.committed().row(self._row)
         return position or {"began_us": 0, "ended_us": None, "after": None}
 
-    async def save(self, position: _Position) -> None:
+    async def save(self, position: ScrubPosition) -> None:
         await self._database.ready()
         with self._database.transaction() as txn:
-            txn.put_row("meta", self._name, position)
+            txn.set_row(self._row, position)
         await self._database.durable()
 
 
@@ -127,9 +106,11 @@ class Scrub:
         self._now_us = db.now_us
         self._period_us = rules.period_h * _HOUR_US
         objects = [backend.name for backend in own.remote() if rules.object_stores]
-        self._disks = _Pass(local, b"scrub.disks", [backend.name for backend in own.files() if not backend.is_shared])
+        self._disks = _Pass(
+            local, schema.SCRUB_DISKS, [backend.name for backend in own.files() if not backend.is_shared]
+        )
         self._shared = _Pass(
-            store, b"scrub.shared", [backend.name for backend in own.files() if backend.is_shared] + objects
+            store, schema.SCRUB_SHARED, [backend.name for backend in own.files() if backend.is_shared] + objects
         )
 
     def handlers(self) -> Handlers:
@@ -250,7 +231,7 @@ class Scrub:
                 await scan.save(position)
                 await self._continue_pass(scan, position)
 
-    def _start_position(self, scan: _Pass, last: _Position) -> _Position:
+    def _start_position(self, scan: _Pass, last: ScrubPosition) -> ScrubPosition:
         now_us = self._now_us()
         has_catalogue = self._db.catalogue.position(self._store.committed()) is not None
         return last | {
@@ -261,7 +242,7 @@ class Scrub:
             "knows_keys": self._db.feed_state.has_caught_up if self._store.is_writable else has_catalogue,
         }
 
-    async def _continue_pass(self, scan: _Pass, position: _Position) -> None:
+    async def _continue_pass(self, scan: _Pass, position: ScrubPosition) -> None:
         saved_us = self._now_us()
         after = position["after"] or ""
         gapless = position.get("gapless", {})
@@ -298,7 +279,7 @@ class Scrub:
         await scan.save(position | {"after": None, "ended_us": self._now_us()})
 
     async def _check_with_retries(
-        self, scan: _Pass, position: _Position, store: str, what: str, check: Callable[[], Awaitable[None]]
+        self, scan: _Pass, position: ScrubPosition, store: str, what: str, check: Callable[[], Awaitable[None]]
     ) -> None:
         """Run `check`, and retry it on failure, so that a short outage doesn't invalidate a pass that takes weeks.
 
@@ -327,16 +308,16 @@ class Scrub:
         if isinstance(files, FilesystemStore) and (files.is_absent or not await files.reachable()):
             raise DataUnavailable("the store's disk is not mounted, or hangs")
 
-    async def _pace(self, position: _Position, size: int) -> None:
+    async def _pace(self, position: ScrubPosition, size: int) -> None:
         await self._checks.findings.pace(size)
         _count(position, size)
 
-    async def _check_whole(self, copy: Copy, position: _Position) -> None:
+    async def _check_whole(self, copy: Copy, position: ScrubPosition) -> None:
         if (data := await self._checks.data_of(copy)) is not None:
             await self._checks.check(copy, data)
             _count(position, data.size)
 
-    async def _check_store(self, store: str, scan: _Pass, position: _Position) -> None:
+    async def _check_store(self, store: str, scan: _Pass, position: ScrubPosition) -> None:
         """Verify each pack and manifest of the store once, then check that the store is still reachable.
 
         Resuming relies on listings being ordered by at least the first two characters of the names.
@@ -371,7 +352,7 @@ class Scrub:
                 await self._ask(NoteSuspects(store, [container]))
             self._checks.findings.checked_bytes += copy.size
 
-    async def _check_listed(self, scan: _Pass, position: _Position) -> None:
+    async def _check_listed(self, scan: _Pass, position: ScrubPosition) -> None:
         """Verify the sha512 of copies that were assembled from another zone's chunk lists, and so were not hashed on
         arrival.
 
@@ -454,7 +435,7 @@ class Scrub:
                 await files.delete(key)
 
 
-def _count(position: _Position, size: int) -> None:
+def _count(position: ScrubPosition, size: int) -> None:
     if "read_bytes" in position:  # unless an earlier release began the pass
         position["read_bytes"] += size
 

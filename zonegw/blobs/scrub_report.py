@@ -12,7 +12,7 @@ from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.blobs.ledger import manifests, owners
 from zonegw.blobs.steps import Handlers, SendStep, Step
 from zonegw.blobs.stores import OwnStores
-from zonegw.database import level
+from zonegw.database import level, schema
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.subsystem import Database
 from zonegw.errors import GatewayError
@@ -47,10 +47,10 @@ class Verified:
 
     async def _note(self, step: NoteVerified) -> None:
         with self._db.store.transaction() as txn:
-            txn.put_row("meta", _key(step.gateway), step.verified_us)
+            txn.put_row(schema.SCRUB_VERIFIED, step.gateway.encode(), step.verified_us)
 
     def _noted(self, gateway: str) -> dict[str, int]:
-        return self._db.store.committed().row("meta", _key(gateway)) or {}
+        return self._db.store.committed().row(schema.SCRUB_VERIFIED, gateway.encode()) or {}
 
     def of_zone(self) -> dict[str, int]:
         """Return when each store was last verified completely, in microseconds since the Unix epoch.
@@ -74,10 +74,6 @@ class Verified:
             if gateways and times != self._noted(gateways[0]) and level.in_force(self._db.store.committed()) >= LEVEL:
                 with suppress(GatewayError):
                     await self._ask(NoteVerified(gateways[0], times))
-
-
-def _key(gateway: str) -> bytes:
-    return f"scrub.verified.{gateway}".encode()
 
 
 class Throughput:

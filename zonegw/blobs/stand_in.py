@@ -7,8 +7,7 @@ import re
 from typing import NamedTuple
 
 from raftreg.model.public_images import BEFORE_DATA, Verdict, architecture
-from zonegw.database.former_names import FormerName
-from zonegw.records import Image
+from zonegw.records import FormerName, Image
 
 # The suffixes that tools append when they swap two builds' names: a date or version, "old" or "new". Other words mark
 # another image, or an end of life.

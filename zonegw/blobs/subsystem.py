@@ -32,7 +32,7 @@ from zonegw.blobs.steps import SendStep, Steps
 from zonegw.blobs.stores import OwnStores
 from zonegw.blobs.unconfirmed_deletes import UnconfirmedDeletes
 from zonegw.config.gateway import Config
-from zonegw.database import former_names, level
+from zonegw.database import former_names, level, schema
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store, Txn, free_bytes
@@ -181,12 +181,12 @@ class Blobs(Subsystem):
                 "full_in_s": full.in_s,
                 "cache_used_bytes": self.cache.used_bytes,
                 "cache_pinned_bytes": self.cache.pinned_bytes,
-                "staged_images": read.count("staged"),
-                "deposits": read.count("deposits"),
-                "far_garbage": read.count("far_garbage"),
-                "unseen_images": read.count("unseen"),
-                "deletions_to_confirm": read.count("confirmations"),
-                "deleted_images_kept": read.count("graves"),
+                "staged_images": read.count(schema.STAGED),
+                "deposits": read.count(schema.DEPOSITS),
+                "far_garbage": read.count(schema.FAR_GARBAGE),
+                "unseen_images": read.count(schema.UNSEEN),
+                "deletions_to_confirm": read.count(schema.CONFIRMATIONS),
+                "deleted_images_kept": read.count(schema.GRAVES),
                 "deleted_data_held_bytes": self.unconfirmed.size,
                 "data_removals_refused": self.collector.refused,
                 "space_kept": dict(self.own_stores.checks.space_kept),

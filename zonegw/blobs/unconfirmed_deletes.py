@@ -10,7 +10,7 @@ import logging
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import islice
+from typing import Any
 
 from zonegw.blobs import keys, retention
 from zonegw.blobs.deletions import DeletionLink, Deletions
@@ -18,12 +18,13 @@ from zonegw.blobs.ledger import Ledger, owners
 from zonegw.blobs.retention import Evidence, Reason
 from zonegw.blobs.steps import Handlers, SendStep, Step
 from zonegw.blobs.stores import OwnStores
-from zonegw.database import overlay, prefetched, replicas
+from zonegw.database import overlay, prefetched, replicas, schema
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn, uuid_text
 from zonegw.database.subsystem import Database
+from zonegw.database.table import StoredTable, UuidKey
 from zonegw.errors import GatewayError
-from zonegw.records import Image, Location, OverlayRow
+from zonegw.records import Image, Location
 
 logger = logging.getLogger(__name__)
 
@@ -133,7 +134,7 @@ class UnconfirmedDeletes:
         """
         released: list[Held] = []
         kept: list[Held] = []
-        for table, examine in (("overlay", self._pending), ("graves", self._overdue)):
+        for table, examine in ((schema.OVERLAY, self._pending), (schema.GRAVES, self._overdue)):
             for chunk in self._chunks(table):
                 for key in chunk:
                     with skip_bad_record(f"a row of {table}"):
@@ -149,18 +150,19 @@ class UnconfirmedDeletes:
         self._size = sum(held.size for held in kept)
         return released, kept
 
-    def _chunks(self, table: str) -> Iterator[list[bytes]]:
-        after = b""
-        rows_max = self._store.limits.prune_batch_max
-        while not self._link.up and (rows := list(islice(self._store.read().scan(table, after), rows_max))):
-            after = rows[-1][0] + b"\x00"
-            yield [key for key, _ in rows]
+    def _chunks(self, table: StoredTable[UuidKey, Any]) -> Iterator[list[UuidKey]]:
+        """Yield the table's keys in batches, as long as the registry link is down."""
+        after: bytes | None = b""
+        while after is not None and not self._link.up:
+            rows, after = self._store.read().page(table, after, self._store.limits.prune_batch_max)
+            if rows:
+                yield [key for key, _ in rows]
 
-    def _pending(self, txn: Txn, key: bytes) -> Held | None:
+    def _pending(self, txn: Txn, key: UuidKey) -> Held | None:
         """Return the data held for the image with this row key, if its delete waits in the write queue; otherwise
         None.
         """
-        row: OverlayRow = txn.row("overlay", key)
+        row = txn.required_row(schema.OVERLAY, key)
         patches = row["patches"]
         uuid = uuid_text(key)
         if not patches or (patches[-1]["kind"], patches[-1]["state"]) != ("delete", "pending"):
@@ -174,7 +176,7 @@ class UnconfirmedDeletes:
         is_unsent = registered is None and write is not None and write.sequence is None
         return self._held(txn, image, image["locations"], patches[-1]["time"], is_unsent=is_unsent, is_in_trash=False)
 
-    def _overdue(self, txn: Txn, key: bytes) -> Held | None:
+    def _overdue(self, txn: Txn, key: UuidKey) -> Held | None:
         """Return the data held for the image with this row key, if its time in the trash is over; otherwise None."""
         trashed = self._trash.get(txn, uuid_text(key))
         if trashed is None or retention.reasons(self._trash.evidence(txn, trashed)):
@@ -207,7 +209,7 @@ class UnconfirmedDeletes:
         That includes garbage that waits for the registry, as released data do if the process restarted before their
         removal.
         """
-        is_left = txn.get("garbage", key.encode()) is not None and not self._garbage.is_unsent(key)
+        is_left = txn.get(schema.GARBAGE, key.encode()) is not None and not self._garbage.is_unsent(key)
         return not keys.is_borrowed(key) and (is_left or owners.owner(txn, key) == image["uuid"])
 
     def _release(self, held: Held) -> None:

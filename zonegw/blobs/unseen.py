@@ -9,7 +9,6 @@ import logging
 from collections import Counter
 from contextlib import AbstractContextManager, suppress
 from functools import partial
-from itertools import islice
 from typing import Protocol
 
 from zonegw.blobs import evidence
@@ -18,11 +17,12 @@ from zonegw.blobs.evidence import Inquiry
 from zonegw.blobs.ledger import deletion_status
 from zonegw.blobs.ledger.unregistered import WITH_DATA, Unregistered, row_of
 from zonegw.blobs.stores import OwnStores
-from zonegw.database import replicas, restrictions
+from zonegw.database import replicas, restrictions, schema
 from zonegw.database.catalogue import key_of
 from zonegw.database.quarantine import skip_bad_record
-from zonegw.database.store import Txn, pack
+from zonegw.database.store import Txn, pack, pages
 from zonegw.database.subsystem import Database
+from zonegw.database.table import UuidKey
 from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.records import CopyStanding, DeletionStatus, Image, UnseenRow
 from zonegw.stores.interface import is_key
@@ -93,28 +93,28 @@ class Unseen:
         if self._rechecks != self._own.rechecks or not self.homes:
             self._probed = set()
             self._rechecks = self._own.rechecks
-        after = b""
         homes = Counter[str | None]()
-        while rows := list(islice(self._store.read().scan("unseen", after), self._limits.deletions_batch_max)):
+        for rows in pages(self._store.read, schema.UNSEEN, self._limits.deletions_batch_max):
             keys = [key for key, _ in rows]
             await process_rows(keys, partial(self._review, homes), self._guard)
-            after = keys[-1] + b"\x00"
             self.homes |= homes
         self.homes = homes
 
-    def _guard(self, key: bytes) -> AbstractContextManager[None]:
+    def _guard(self, key: UuidKey) -> AbstractContextManager[None]:
         """Return a context manager that quarantines the row `key` if it can't be processed.
 
         The row of a copy that the registry has lost is only skipped, because it is the copy's sole record.
         """
-        is_unregistered = pack("registered") in (self._store.read().get("unseen", key) or b"")
+        is_unregistered = pack("registered") in (self._store.read().get(schema.UNSEEN, key) or b"")
         return (
-            skip_bad_record("an unregistered copy") if is_unregistered else self._db.quarantine.guard_row("unseen", key)
+            skip_bad_record("an unregistered copy")
+            if is_unregistered
+            else self._db.quarantine.guard_row(schema.UNSEEN, key)
         )
 
-    async def _review(self, homes: Counter[str | None], keys: list[bytes]) -> None:
+    async def _review(self, homes: Counter[str | None], keys: list[UuidKey]) -> None:
         await self._store.durable()
-        rows: list[UnseenRow] = [row for key in keys if (row := self._store.read().row("unseen", key)) is not None]
+        rows: list[UnseenRow] = [row for key in keys if (row := self._store.read().row(schema.UNSEEN, key)) is not None]
         inquiry = Inquiry(self._db, self._own, self._registry)
         responses: dict[str, CopyStanding] = {}
 
@@ -125,7 +125,7 @@ class Unseen:
         results = await inquiry.examine_all([row["image"] for row in rows], examine)
         with self._store.transaction() as txn:
             for row, (status, image, is_outside) in zip(rows, results, strict=True):
-                if txn.row("unseen", key_of(image["uuid"])) != row:
+                if txn.row(schema.UNSEEN, key_of(image["uuid"])) != row:
                     self._probed.discard(image["uuid"])
                     self.wake()
                 elif is_outside:
@@ -208,7 +208,7 @@ class Unseen:
         Within one epoch, only a removal takes a location from a live image. So a copy goes only if the registry has
         listed it earlier in the same epoch.
         """
-        row: UnseenRow | None = txn.row("unseen", key_of(uuid))
+        row = txn.row(schema.UNSEEN, key_of(uuid))
         if row is None or "registered" in row or "epoch" not in response:
             return
         image = row["image"]

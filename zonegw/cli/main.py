@@ -43,6 +43,7 @@ from zonegw.config import gateway as config
 from zonegw.database import zone_end
 from zonegw.database.store import DamagedRow
 from zonegw.errors import ConfigError, DiskDamaged
+from zonegw.records import BeganEmpty
 
 EXIT_OK = 0
 EXIT_FAILED = 1
@@ -304,7 +305,7 @@ def _group_rows(document: dict[str, Any]) -> dict[str, str]:
     }
 
 
-def _empty_start(row: zone_end.BeganEmpty | None) -> dict[str, str]:
+def _empty_start(row: BeganEmpty | None) -> dict[str, str]:
     return {} if row is None else {"began empty": f"{format_time(row['at_us'])}: {zone_end.empty_start_message(row)}"}
 
 

@@ -12,6 +12,7 @@ from raftreg.service import mapped_file
 from raftreg.service.printing import PlainTable
 from zonegw.cli.connection import Commands, add_noun, add_verb, call_gateway, format_time, load_config, show
 from zonegw.cli.queue import add_page, fetch_rows
+from zonegw.database import schema
 from zonegw.database.local_store import refuse_empty
 from zonegw.database.store import u64, unpack
 from zonegw.errors import ConfigError
@@ -91,7 +92,7 @@ def _rows(directory: Path, after: int, limit: int) -> list[ParkedRow]:
         raise ConfigError(f"{directory} can't be opened as a gateway's database: {error}") from error
     with environment:
         mapped_file.pad_truncated(environment, directory)
-        table = environment.open_db(b"parked", create=False)
+        table = environment.open_db(schema.PARKED.name.encode(), create=False)
         with environment.begin(db=table) as txn, txn.cursor() as cursor:
             if not cursor.set_range(u64(after + 1)):
                 return []

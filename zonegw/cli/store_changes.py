@@ -14,15 +14,15 @@ from pathlib import Path
 
 from raftreg.service import mistakes
 from zonegw.blobs import addresses, keys, mounts
-from zonegw.blobs.addresses import DIRECTORY, Address, History, format_address
+from zonegw.blobs.addresses import DIRECTORY, History, format_address
 from zonegw.blobs.ledger import owners
 from zonegw.config.gateway import Config, load
-from zonegw.database import local_store
+from zonegw.database import local_store, schema
 from zonegw.database.catalogue import Catalogue
-from zonegw.database.store import Txn, pack, unpack, uuid_text
+from zonegw.database.store import Txn, pack, uuid_text
 from zonegw.errors import ConfigError, GatewayError
 from zonegw.group.reading import UNREADABLE, zone_rows
-from zonegw.records import Image
+from zonegw.records import Image, StoreAddress
 from zonegw.stores.filesystem import flat_directories, path_in
 from zonegw.stores.interface import Listing, is_key, is_own
 from zonegw.stores.opening import open_data_store
@@ -40,8 +40,8 @@ class _Change:
     """
 
     name: str
-    old: Address | None
-    new: Address | None
+    old: StoreAddress | None
+    new: StoreAddress | None
     data: list[str]
     identity: str | None
 
@@ -217,15 +217,16 @@ def _held_images(rows: Txn, zone: str) -> Iterator[Image]:
     """Yield the images that may have data in this zone, including deleted images whose data are retained."""
     catalogue = Catalogue()
     mention = pack("zone") + pack(zone)
-    for table in ("catalogue", "overlay"):
+    for table in (schema.CATALOGUE, schema.OVERLAY):
         for key, row in rows.scan(table):
             image = catalogue.get(rows, uuid_text(key)) if mention in row else None
             if image:
                 yield image
-    for table in ("graves", "unseen"):
-        for _, row in rows.scan(table):
-            kept = unpack(row)
-            yield kept["image"] | {"locations": kept.get("locations", kept["image"]["locations"])}
+    for key, row in rows.scan(schema.GRAVES):
+        trashed = rows.decode(schema.GRAVES, key, row)
+        yield trashed["image"] | {"locations": trashed["locations"]}
+    for key, row in rows.scan(schema.UNSEEN):
+        yield rows.decode(schema.UNSEEN, key, row)["image"]
 
 
 # The stores.
@@ -263,7 +264,7 @@ async def _has_objects(store: Listing) -> bool:
     return False
 
 
-def _has_file(address: Address, key: str) -> bool:
+def _has_file(address: StoreAddress, key: str) -> bool:
     directories = flat_directories(*map(Path, address[1:]))
     return any(os.path.exists(path_in(directories, name)) for name in _names(key))
 

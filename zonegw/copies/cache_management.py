@@ -1,12 +1,12 @@
 """Lets operators and administrators inspect, fill and clear the cache of other zones' image data."""
 
-from zonegw.blobs.cache.cached_images import CachedImage, CachedImages
+from zonegw.blobs.cache.cached_images import CachedImages
 from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.copies.prefetch import Prefetch
 from zonegw.database import prefetched
 from zonegw.errors import Conflict, NotFound
 from zonegw.images.images import Images
-from zonegw.records import Image
+from zonegw.records import CachedImage, Image
 
 
 class CacheManagement:

@@ -16,7 +16,7 @@ from zonegw.blobs.ledger.reclaim import Reclaim
 from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.prefetch import Prefetch
 from zonegw.copies.replicator import Replicator
-from zonegw.database import former_names, key_users, prefetched, replicas, restrictions, rotation
+from zonegw.database import former_names, key_users, prefetched, replicas, restrictions, rotation, schema
 from zonegw.database.catalogue import key_of
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
@@ -157,7 +157,7 @@ class DataLifecycle:
         return merged
 
     def _recheck_if_unseen(self, txn: Txn, image: Image) -> None:
-        if txn.get("unseen", key_of(image["uuid"])) is not None:
+        if txn.get(schema.UNSEEN, key_of(image["uuid"])) is not None:
             txn.after_commit(self._unseen.wake)
 
     def image_deleted(self, txn: Txn, image: Image, by: Actor, *, has_namesake: bool) -> None:
@@ -215,7 +215,7 @@ class DataLifecycle:
         self.reclaim.image_arrived(txn, uuid)
         self._other_users.image_arrived(txn, uuid)
         self.replicator.image_arrived(txn, uuid)
-        if replicas.may_have_any(txn.get("catalogue", key_of(uuid))) and (image := self._catalogue.get(txn, uuid)):
+        if replicas.may_have_any(txn.get(schema.CATALOGUE, key_of(uuid))) and (image := self._catalogue.get(txn, uuid)):
             if image["home_zone"] == self._zone:
                 rotation.record_order(txn, image)
             for listener in self._on_replicated:

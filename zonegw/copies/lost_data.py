@@ -31,7 +31,7 @@ from zonegw.blobs.remote.expected import Copy as Source
 from zonegw.blobs.stores import OwnStores
 from zonegw.copies.copier import Copier
 from zonegw.copies.steps import has_copy, totals
-from zonegw.database import replicas
+from zonegw.database import replicas, schema
 from zonegw.database.feed_state import FeedState
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import pack, uuid_text
@@ -369,9 +369,8 @@ class LostData:
         """
         read = self._images.store.read()
         catalogue = self._images.catalogue
-        start = b"" if after is None else after + b"\x00"
         zone = pack("zone") + pack(self._own.zone)
-        stored = merge(read.scan("catalogue", start), read.scan("overlay", start))
+        stored = merge(read.scan_after(schema.CATALOGUE, after or b""), read.scan_after(schema.OVERLAY, after or b""))
         found = list(islice(stored, self._limits.list_chunk_rows))
         rows: list[tuple[bytes, str, list[Location]]] = []
         for key in dict.fromkeys(key for key, row in found if zone in row or key == found[-1][0]):

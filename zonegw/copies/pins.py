@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection
 from contextlib import aclosing
 
 from raftreg.model.public_images import Why
-from zonegw.blobs.cache.cached_images import OPERATOR, POLICY, CachedImage
+from zonegw.blobs.cache.cached_images import OPERATOR, POLICY
 from zonegw.blobs.hashes import sha512_of
 from zonegw.blobs.remote.expected import is_plain_key
 from zonegw.blobs.subsystem import Blobs
@@ -18,7 +18,7 @@ from zonegw.copies.copier import Copier
 from zonegw.database import former_names, restrictions
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.subsystem import Database
-from zonegw.records import Image
+from zonegw.records import CachedImage, Image
 from zonegw.stores.disk import File
 
 logger = logging.getLogger(__name__)

@@ -4,11 +4,10 @@ import asyncio
 
 from raftreg.model.restrictions import RestrictedZone
 from zonegw.blobs.subsystem import Blobs
-from zonegw.database import restrictions
+from zonegw.database import restrictions, schema
 from zonegw.database.catalogue import key_of
 from zonegw.database.subsystem import Database
 from zonegw.errors import DataUnavailable, Forbidden, RegistryAway, RegistryRefused
-from zonegw.records import UnseenRow
 from zonegw.sync.uplink import Uplink
 
 # The wait for the registry. The calling zone waits longer for its response.
@@ -60,7 +59,7 @@ class RemoteReads:
         """
         read = self._store.committed()
         own = restrictions.restricted_zone(read, self._zone)
-        row: UnseenRow | None = read.row("unseen", key_of(uuid))
+        row = read.row(schema.UNSEEN, key_of(uuid))
         return own is not None and row is not None and row["image"]["owner"] in restricted.projects - own.projects
 
     async def _find_allowed(self, restricted: RestrictedZone, key: str, uuid: str | None) -> str | None:

@@ -15,8 +15,7 @@ import time
 from collections import Counter, OrderedDict
 from collections.abc import AsyncIterator
 from contextlib import suppress
-from itertools import islice
-from typing import Any, ClassVar
+from typing import ClassVar
 from uuid import UUID
 
 from zonegw.blobs import retention
@@ -25,7 +24,8 @@ from zonegw.blobs.ledger import owners, received_uploads
 from zonegw.blobs.ledger.arrivals import Ticket
 from zonegw.blobs.steps import FINISH_TIMEOUT_S, Handlers, Step
 from zonegw.blobs.subsystem import Blobs
-from zonegw.database.store import Txn, unpack
+from zonegw.database import schema
+from zonegw.database.store import Txn, pages
 from zonegw.database.subsystem import Database
 from zonegw.errors import (
     BadRequest,
@@ -38,7 +38,7 @@ from zonegw.errors import (
     RegistryRefused,
     StorageFull,
 )
-from zonegw.records import CopyStanding, DataOwner, StoredLocation, UploadRow
+from zonegw.records import CopyStanding, DataOwner, RemoteUploadRow, StoredLocation, UploadRow
 from zonegw.stores.interface import DEFAULT_STORE, is_key
 from zonegw.sync.uplink import Uplink
 
@@ -166,8 +166,8 @@ class RemoteUploads:
         read = self._store.read()
         self._unowned.clear()
         self._uploads.clear()
-        for key, packed in read.scan("deposits"):
-            row = unpack(packed)
+        for key, packed in read.scan(schema.DEPOSITS):
+            row = read.decode(schema.DEPOSITS, key, packed)
             if row.get("number") is None and not self._is_owned(read, row, key.decode()):
                 self._unowned[row["from"]] += int(row.get("size", 0))
                 self._uploads[row["from"]] += 1
@@ -208,22 +208,20 @@ class RemoteUploads:
         The data of a deleted image become garbage after the longer of `delay_h` and `strangers_delay_h` in
         `[deletion]`.
         """
-        after = b""
-        while rows := list(islice(self._store.read().scan("deposits", after), self._limits.deletions_batch_max)):
+        for rows in pages(self._store.read, schema.DEPOSITS, self._limits.deletions_batch_max):
             keys = [key.decode() for key, _ in rows if is_key(key.decode(errors="replace"))]
             found = await self._registry.images_with_data(keys) if keys else {}
             uuids: dict[str, str] = {}
             for key in keys:
-                with self._quarantine.guard_row("deposits", key.encode()):
-                    uuids[key] = str(UUID(self._store.read().row("deposits", key.encode())["uuid"]))
+                with self._quarantine.guard_row(schema.DEPOSITS, key.encode()):
+                    uuids[key] = str(UUID(self._store.read().required_row(schema.DEPOSITS, key.encode())["uuid"]))
             responses = await self._registry.standings([{"uuid": uuid} for uuid in uuids.values()]) if uuids else []
             for key, response in zip(uuids, responses, strict=True):
-                with self._quarantine.guard_row("deposits", key.encode()), self._store.transaction() as txn:
+                with self._quarantine.guard_row(schema.DEPOSITS, key.encode()), self._store.transaction() as txn:
                     self._compare(txn, key, found.get(key), response)
-            after = rows[-1][0] + b"\x00"
 
     def _compare(self, txn: Txn, key: str, image: DataOwner | None, response: CopyStanding) -> None:
-        row = txn.row("deposits", key.encode())
+        row = txn.row(schema.DEPOSITS, key.encode())
         if row is None:
             return
         if image is not None and (image["zone"], image["placed_by"]) == (self._own.zone, row["from"]):
@@ -248,7 +246,7 @@ class RemoteUploads:
         data.
         """
         with self._store.transaction() as txn:
-            row = txn.row("deposits", key.encode())
+            row = txn.row(schema.DEPOSITS, key.encode())
             if row is None:
                 raise self._missing_upload_error(txn, key)
             if row["from"] != zone:
@@ -268,7 +266,7 @@ class RemoteUploads:
         A withdrawal may arrive before its data. So an unknown key is remembered, and its data are refused when they
         come.
         """
-        if txn.get("uploads", key.encode()) is not None:
+        if txn.get(schema.UPLOADS, key.encode()) is not None:
             return DataUnavailable("the upload can't be withdrawn while it is still running: try again")
         self._withdrawn[key] = None
         while len(self._withdrawn) > self._limits.withdrawn_keys_max:
@@ -277,15 +275,14 @@ class RemoteUploads:
 
     def forget_owned(self) -> None:
         """Stop tracking other zones' uploads that an image now owns. Each call checks a bounded number of rows."""
-        batch = self._limits.prune_batch_max
-        keys = [key for key, _ in islice(self._store.read().scan("deposits", self._next), batch)]
-        self._next = keys[-1] + b"\x00" if len(keys) == batch else b""
-        for key in keys:
-            with self._quarantine.guard_row("deposits", key), self._store.transaction() as txn:
-                if self._is_owned(txn, txn.row("deposits", key), key.decode()):
+        rows, next_key = self._store.read().page(schema.DEPOSITS, self._next, self._limits.prune_batch_max)
+        self._next = next_key or b""
+        for key, _ in rows:
+            with self._quarantine.guard_row(schema.DEPOSITS, key), self._store.transaction() as txn:
+                if self._is_owned(txn, txn.required_row(schema.DEPOSITS, key), key.decode()):
                     received_uploads.settle(txn, key.decode())
 
-    def _is_owned(self, txn: Txn, deposit: dict[str, Any], key: str) -> bool:
+    def _is_owned(self, txn: Txn, deposit: RemoteUploadRow, key: str) -> bool:
         image = self._catalogue.get(txn, deposit["uuid"])
         locations = [*(image["locations"] if image else ()), *self._catalogue.data_locations(txn, deposit["uuid"])]
         here = [location for location in locations if (location["zone"], location["key"]) == (self._own.zone, key)]

@@ -11,17 +11,16 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import islice
 from math import inf
 
 from raftreg.service.backoff import Backoff
 from zonegw.copies.copier import Copier
 from zonegw.copies.retention_limits import RetentionLimits
-from zonegw.database import replicas, usage
+from zonegw.database import replicas, schema, usage
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.quarantine import skip_bad_record
-from zonegw.database.replicas import BACKLOG, SERIES_BYTES, SOURCE_BYTES
-from zonegw.database.store import Store, Txn, uuid_text
+from zonegw.database.replicas import SERIES_BYTES, SOURCE_BYTES
+from zonegw.database.store import Store, Txn, pages, uuid_text
 from zonegw.errors import GatewayError, RegistryAway, RegistryRefused, ZoneDown
 from zonegw.records import Image
 from zonegw.sync.uplink import Uplink
@@ -36,7 +35,6 @@ _RETRY_MAX_S = 60.0
 # A large backlog whose copies fail immediately must not use up the CPU.
 _FAILURE_PAUSE_S = 0.1
 _POLL_S = 0.5
-_SEARCHED = b"replicas.searched"
 
 
 @dataclass(slots=True)
@@ -101,16 +99,16 @@ class Replicator:
     @property
     def problem(self) -> str | None:
         """The message of the last failed copy, as long as that copy is still in the backlog."""
-        if self._failure is None or self._store.committed().get("meta", self._failure[0]) is None:
+        if self._failure is None or self._store.committed().get(schema.BACKLOG, self._failure[0]) is None:
             return None
         return self._failure[1]
 
     def image_arrived(self, txn: Txn, uuid: str) -> None:
         """Add a newly received image to the backlog if a replication rule requires a copy that this zone lacks."""
-        if not replicas.may_have_any(txn.get("catalogue", key_of(uuid))):
+        if not replicas.may_have_any(txn.get(schema.CATALOGUE, key_of(uuid))):
             return
         if key := replicas.backlog_key_if_missing(self._catalogue.registered(txn, uuid), self._zone):
-            txn.put_row("meta", key, True)
+            txn.put_row(schema.BACKLOG, key, True)
             txn.after_commit(partial(self._note, key))
 
     def _note(self, key: bytes) -> None:
@@ -128,7 +126,7 @@ class Replicator:
         """Make the copies in the backlog while the registry is reachable. Runs until cancelled."""
         self._sources = {}
         key = None
-        while key := replicas.first(self._store.committed(), BACKLOG, key and key[:SOURCE_BYTES]):
+        while key := replicas.first(self._store.committed(), b"", key and key[:SOURCE_BYTES]):
             self._note(key)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._store.writer(self._search_once))
@@ -167,7 +165,7 @@ class Replicator:
                 if source.is_down:
                     break
                 await asyncio.sleep(_FAILURE_PAUSE_S)
-            if self._store.read().get("meta", key) is not None:
+            if self._store.read().get(schema.BACKLOG, key) is not None:
                 source.failed(is_down=False)
             await self._store.pause()
         source.running.remove(series)
@@ -187,7 +185,7 @@ class Replicator:
             await copier.ensure_copy(image["uuid"], store)
         with self._store.transaction() as txn:
             if self._owed(txn, key) is None:
-                txn.delete("meta", key)
+                txn.delete(schema.BACKLOG, key)
 
     def _owed(self, txn: Txn, key: bytes) -> Image | None:
         image = self._catalogue.registered(txn, uuid_text(key[-16:]))
@@ -201,16 +199,14 @@ class Replicator:
         recounted.
         """
         store = self._store
-        after = b""
-        if store.read().get("meta", _SEARCHED) is not None:
+        if store.read().get(schema.BACKLOG_SEARCHED) is not None:
             return
-        while rows := list(islice(store.read().scan("catalogue", after), store.limits.list_chunk_rows)):
+        for rows in pages(store.read, schema.CATALOGUE, store.limits.list_chunk_rows):
             for key in (key for key, row in rows if replicas.may_have_any(row)):
                 with skip_bad_record("an image of the catalogue"), store.transaction() as txn:
                     self.image_arrived(txn, uuid_text(key))
                     image = self._catalogue.get(txn, uuid_text(key))
                     usage.schedule_recount(txn, None if image is None else image["owner"])
-            after = rows[-1][0] + b"\x00"
             await store.pause()
         with store.transaction() as txn:
-            txn.put_row("meta", _SEARCHED, True)
+            txn.set_row(schema.BACKLOG_SEARCHED, True)

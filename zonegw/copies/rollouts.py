@@ -13,9 +13,8 @@ from zonegw.blobs.stand_in import Former
 from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.prefetch import Prefetch
 from zonegw.database import former_names
-from zonegw.database.former_names import FormerName
 from zonegw.database.subsystem import Database
-from zonegw.records import Image
+from zonegw.records import FormerName, Image
 from zonegw.sync.uplink import Uplink
 
 POLL_S = 0.5

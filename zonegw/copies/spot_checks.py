@@ -15,7 +15,7 @@ from zonegw.blobs.keys import is_valid
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.ledger.trash import Trash, note_found
 from zonegw.blobs.stores import OwnStores
-from zonegw.database import replicas
+from zonegw.database import replicas, schema
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.subsystem import Database
 from zonegw.records import Image, Location, TrashRow
@@ -123,12 +123,12 @@ class SpotChecks:
         Return whether more rows may follow.
         """
         read = self._store.committed()
-        rows = list(islice(read.scan(owners.TABLE, self._after), _ROWS_AT_ONCE))
+        rows, next_key = read.page(schema.OWNERS, self._after, _ROWS_AT_ONCE)
         for key, row in rows:
             with skip_bad_record("the owner of a copy"):
-                if image := self._catalogue.registered(read, read.decode(owners.TABLE, key, row)["uuid"]):
+                if image := self._catalogue.registered(read, read.decode(schema.OWNERS, key, row)["uuid"]):
                     self.note(image)
-        self._after = rows[-1][0] + b"\x00" if len(rows) == _ROWS_AT_ONCE else b""
+        self._after = next_key or b""
         return bool(self._after)
 
     def _location(self, sample: _Sample) -> Location | None:

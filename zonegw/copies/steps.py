@@ -13,7 +13,7 @@ from zonegw.blobs.ingest import Grant
 from zonegw.blobs.ledger.arrivals import Arrivals, Ticket
 from zonegw.blobs.remote.expected import Expected
 from zonegw.blobs.steps import FINISH_TIMEOUT_S, Handlers, Step
-from zonegw.database import prefetched, restrictions
+from zonegw.database import prefetched, restrictions, schema
 from zonegw.database.store import Txn
 from zonegw.errors import Conflict, CopyNotNeeded, Forbidden
 from zonegw.images.images import Images
@@ -22,7 +22,6 @@ from zonegw.images.writes import Changes, Request
 from zonegw.records import Image, Location, StoredLocation, UploadRow
 
 _GATEWAY = Request(Identity("zonegw", "", frozenset({"admin"})))
-_TOTALS_ROW = b"copies.totals"
 
 
 class Totals(msgspec.Struct):
@@ -38,7 +37,7 @@ class Totals(msgspec.Struct):
 
 
 def totals(txn: Txn) -> Totals:
-    return Totals(*txn.row("meta", _TOTALS_ROW) or ())
+    return Totals(*txn.row(schema.COPY_TOTALS) or ())
 
 
 class BeginCopy(Step[Grant]):
@@ -177,6 +176,6 @@ class CopySteps:
             self._arrivals.note_position(txn, step.ticket, position)
             if step.link_bytes is not None:
                 old = totals(txn)
-                sums = [old.copies + 1, old.image_bytes + placed["size"], old.link_bytes + step.link_bytes]
-                txn.put_row("meta", _TOTALS_ROW, sums)
+                sums = old.copies + 1, old.image_bytes + placed["size"], old.link_bytes + step.link_bytes
+                txn.set_row(schema.COPY_TOTALS, sums)
         return await images.settle(image, position)

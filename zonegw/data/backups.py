@@ -16,7 +16,7 @@ from zonegw.access.ownership import require_owner
 from zonegw.blobs import keys, places
 from zonegw.blobs.ledger import owners, trash
 from zonegw.blobs.stores import OwnStores
-from zonegw.database import deleted_points
+from zonegw.database import deleted_points, schema
 from zonegw.database.catalogue import key_of
 from zonegw.database.store import Txn, uuid_text
 from zonegw.errors import BadRequest, NotFound
@@ -94,9 +94,9 @@ class Backups:
         if after is not None and not is_uuid(after):
             raise BadRequest(f"after must be the UUID of an image, not {after!r:.60}")
         images.require_catalogue(read)
-        start = b"" if after is None else key_of(after) + b"\0"
-        tables = ("catalogue", "overlay", "graves")
-        merged = heapq.merge(*((key for key, _ in read.scan(table, start)) for table in tables))
+        start = b"" if after is None else key_of(after)
+        tables = (schema.CATALOGUE, schema.OVERLAY, schema.GRAVES)
+        merged = heapq.merge(*((key for key, _ in read.scan_after(table, start)) for table in tables))
         uuids = [uuid_text(key) for key, _ in islice(groupby(merged), _PAGE_IMAGES)]
         shared = places.shared(read)
         backups = []

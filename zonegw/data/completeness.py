@@ -13,11 +13,10 @@ from hashlib import sha256
 from uuid import UUID
 
 from raftreg.model import server_disks
-from zonegw.blobs.ledger.attempts import Attempt
 from zonegw.config.limits import GIB
 from zonegw.data.inspection import SECTOR_BYTES
 from zonegw.errors import BadRequest, Conflict, DataDiscarded
-from zonegw.records import Image
+from zonegw.records import Image, UploadAttempt
 
 # The part of a first attempt that later ones are compared with. An upload holds so much for its inspection anyway.
 HEAD_BYTES = 64 << 10
@@ -92,7 +91,7 @@ def check_stated_size(image: Image, size: int | None) -> None:
         )
 
 
-def check_not_shorter(earlier: Attempt, size: int | None) -> None:
+def check_not_shorter(earlier: UploadAttempt, size: int | None) -> None:
     """Raise Conflict if an upload of `size` bytes may lack the part of the file that the attempt `earlier` has read.
 
     That is so if the upload is shorter than that failed attempt, or if that attempt's length is unknown. `size` is None
@@ -124,7 +123,7 @@ class _Head:
 
 
 async def record_head(
-    body: AsyncIterator[bytes], key: str, note: Callable[[Attempt], Awaitable[None]]
+    body: AsyncIterator[bytes], key: str, note: Callable[[UploadAttempt], Awaitable[None]]
 ) -> AsyncIterator[bytes]:
     """Fingerprint the start of a first upload attempt, pass the result to `note`, and return the complete body.
 
@@ -138,13 +137,13 @@ async def record_head(
     finally:
         first = head.data[:HEAD_BYTES]
         if head.has_ended:
-            await note(Attempt(key, size=len(head.data)))
+            await note(UploadAttempt(key, size=len(head.data)))
         elif len(first) >= SECTOR_BYTES and first.find(first[: len(first) // 2], 1) < 0:  # not zeros, for example
-            await note(Attempt(key, head_bytes=len(first), head=sha256(first).hexdigest()))
+            await note(UploadAttempt(key, head_bytes=len(first), head=sha256(first).hexdigest()))
     return head.with_rest(pieces)
 
 
-async def check_same_head(earlier: Attempt, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+async def check_same_head(earlier: UploadAttempt, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     """Yield the body of a retried upload, and raise Conflict unless it starts like the failed attempt `earlier`.
 
     Those first bytes must not occur again later either: if a file's blocks repeat, a truncated retry can start like the

@@ -12,7 +12,6 @@ from zonegw.access.identity import Identity
 from zonegw.blobs import keys
 from zonegw.blobs.data import Data
 from zonegw.blobs.ledger import owners
-from zonegw.blobs.ledger.attempts import Attempt
 from zonegw.blobs.steps import Handlers
 from zonegw.blobs.subsystem import Blobs
 from zonegw.config.inspection import InspectionRules
@@ -27,7 +26,7 @@ from zonegw.images.images import Images
 from zonegw.images.writes import Changes, Request
 from zonegw.key_manager.barbican import ClientTokens
 from zonegw.key_manager.signatures import Certificates, Verifier
-from zonegw.records import Image, Location, Signature
+from zonegw.records import Image, Location, Signature, UploadAttempt
 from zonegw.stores.interface import is_key
 from zonegw.stores.rbd import RbdStore
 
@@ -89,7 +88,7 @@ class ImageData:
                 except Exception as error:
                     # a truncated retry has no header at all
                     if is_first and inspection and inspection.has_refused_header:
-                        await self._note(upload, Attempt(key, size=0))
+                        await self._note(upload, UploadAttempt(key, size=0))
                     if self._images.events and not upload.is_staged:
                         self._images.events.upload_failed(upload.uuid, error)
                     raise
@@ -102,7 +101,7 @@ class ImageData:
     async def _verifier(self, uuid: str, signature: Signature, tokens: ClientTokens | None) -> Verifier:
         return Verifier(uuid, await self.certificates.check_for(signature, tokens))
 
-    async def _note(self, upload: Upload, attempt: Attempt) -> None:
+    async def _note(self, upload: Upload, attempt: UploadAttempt) -> None:
         with suppress(GatewayError):
             await self._ingest.ask(NoteAttempt(upload.uuid, attempt))
 

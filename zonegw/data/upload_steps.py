@@ -13,7 +13,6 @@ from zonegw.blobs.ingest import Allowance, Grant, check_size, data_attributes
 from zonegw.blobs.leases import Leases
 from zonegw.blobs.ledger import Ledger, attempts
 from zonegw.blobs.ledger.arrivals import Ticket
-from zonegw.blobs.ledger.attempts import Attempt
 from zonegw.blobs.steps import FINISH_TIMEOUT_S, Handlers, Step
 from zonegw.config.inspection import InspectionRules
 from zonegw.config.quotas import SIZE, STAGE
@@ -26,7 +25,7 @@ from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, GatewayError, QuotaExceeded, StorageFull, Unavailable
 from zonegw.images.images import Images
 from zonegw.images.writes import Changes, Request
-from zonegw.records import Image, Location, Signature, StoredLocation, UploadRow, signature_in
+from zonegw.records import Image, Location, Signature, StoredLocation, UploadAttempt, UploadRow, signature_in
 
 # The image's fields that are recorded when an upload begins, for use during it and for the checks at its end.
 _REMEMBERED = ("uuid", "owner", "disk_format", "container_format", "number", "created_at", "home_zone")
@@ -98,7 +97,7 @@ class NoteAttempt(Step[None]):
     patience_s: ClassVar[float] = 0.0
 
     uuid: str
-    attempt: Attempt
+    attempt: UploadAttempt
 
 
 class FinishUpload(Step[dict[str, Any] | None]):
@@ -326,7 +325,7 @@ def _properties_after(image: Image, upload: Upload) -> dict[str, str]:
     return kept | {name.removeprefix("properties."): value for name, value in changes.set.items()}
 
 
-def _note_begin(txn: Txn, step: BeginUpload) -> Attempt | None:
+def _note_begin(txn: Txn, step: BeginUpload) -> UploadAttempt | None:
     """Record the start of an upload attempt, and return the earlier failed attempt that it may be a retry of.
 
     The recorded size, which a retry must reach to count as complete, never decreases.
@@ -335,13 +334,13 @@ def _note_begin(txn: Txn, step: BeginUpload) -> Attempt | None:
     size = step.upload.size
     earlier = attempts.get(txn, uuid)
     if earlier is None and step.upload.is_repeated and size != 0:
-        earlier = Attempt("")
+        earlier = UploadAttempt("")
         attempts.note(txn, uuid, earlier)
     if earlier is None or earlier.key == step.ticket.key:
-        attempts.note(txn, uuid, Attempt(step.ticket.key, size))
+        attempts.note(txn, uuid, UploadAttempt(step.ticket.key, size))
         return None
     if earlier.size is not None:
-        attempts.note(txn, uuid, Attempt(earlier.key, None if size is None else max(size, earlier.size)))
+        attempts.note(txn, uuid, UploadAttempt(earlier.key, None if size is None else max(size, earlier.size)))
     return earlier
 
 

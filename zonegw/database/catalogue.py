@@ -9,16 +9,14 @@ This module adds what comes from the registry: the changefeed's changes, and boo
 """
 
 from itertools import islice
+from typing import Any
 
-from zonegw.database import listing, overlay, prefetched, repair
-from zonegw.database.catalogue_reads import POSITION_ROW as POSITION_ROW
+from zonegw.database import listing, overlay, prefetched, repair, schema
 from zonegw.database.catalogue_reads import key_of as key_of
 from zonegw.database.catalogue_writes import CatalogueWrites
 from zonegw.database.store import Txn, uuid_text
+from zonegw.database.table import StoredTable, UuidKey
 from zonegw.records import Image, ImageChange, Location, Position
-
-_PASS = b"feed.pass"
-_EPOCH_PASS = b"feed.epoch_pass"
 
 
 def _is_successor(image: Image, other: Image | ImageChange) -> bool:
@@ -47,7 +45,7 @@ class Catalogue(CatalogueWrites):
         key = key_of(change["uuid"])
         known, row, before = self._rows(txn, key)
         if change.get("deleted"):
-            txn.delete("catalogue", key)
+            txn.delete(schema.CATALOGUE, key)
             overlay.mark_deleted(row, change["revision"])
             registered = None
         else:
@@ -57,7 +55,7 @@ class Catalogue(CatalogueWrites):
             registered = self._put_newer(txn, key, known, change["image"])
             self._drop_registered_create(txn, key, row)
         if overlay.drop_reached(row, change["revision"]):
-            txn.delete("overlay", key)
+            txn.delete(schema.OVERLAY, key)
             self._index(txn, before, registered)
         else:
             self._save(txn, key, row, before, reached=change["revision"])
@@ -76,27 +74,27 @@ class Catalogue(CatalogueWrites):
 
         If more than `rows_max` UUIDs are then remembered, another UUID is forgotten.
         """
-        txn.put("deleted", key_of(uuid), b"")
-        if txn.count("deleted") > rows_max:
+        txn.put(schema.DELETED, key_of(uuid), b"")
+        if txn.count(schema.DELETED) > rows_max:
             # Evict the next key. Evicting the lowest would leave only high keys, and then drop nearly every new key at
             # once.
-            other = next(txn.scan("deleted", key_of(uuid) + b"\x00"), None) or next(txn.scan("deleted"))
-            txn.delete("deleted", other[0])
+            other = next(txn.scan_after(schema.DELETED, key_of(uuid)), None) or next(txn.scan(schema.DELETED))
+            txn.delete(schema.DELETED, other[0])
 
     def forget_deleted(self, txn: Txn, uuid: str) -> None:
         """Make a deleted image's UUID available again, because the image's import from Glance was undone."""
-        txn.delete("deleted", key_of(uuid))
+        txn.delete(schema.DELETED, key_of(uuid))
 
-    def hide(self, txn: Txn, key: bytes) -> None:
+    def hide(self, txn: Txn, key: UuidKey) -> None:
         """Drop the rows of an image that can't be processed, and schedule a repair of the indexes."""
-        had_image = txn.delete("catalogue", key)
-        had_overlay = txn.delete("overlay", key)
+        had_image = txn.delete(schema.CATALOGUE, key)
+        had_overlay = txn.delete(schema.OVERLAY, key)
         if had_image or had_overlay:
             repair.note_dropped(txn, key)
 
-    def drop_corrupt(self, txn: Txn, table: str, key: bytes) -> None:
+    def drop_corrupt(self, txn: Txn, table: StoredTable[UuidKey, Any], key: UuidKey) -> None:
         """Delete an image's corrupt row in `table` and its catalogue row, and schedule a repair of the indexes."""
-        txn.delete("catalogue", key)
+        txn.delete(schema.CATALOGUE, key)
         txn.delete(table, key)
         repair.note_dropped(txn, key)
         listing.reindex(txn, None, self.get(txn, uuid_text(key)), self._zone)
@@ -111,13 +109,13 @@ class Catalogue(CatalogueWrites):
         key = key_of(uuid)
         before = self.get(txn, uuid)
         known = self._registered(txn, key)
-        row = txn.row("overlay", key) or overlay.empty()
-        txn.delete("catalogue", key)
+        row = txn.row(schema.OVERLAY, key) or overlay.empty()
+        txn.delete(schema.CATALOGUE, key)
         stays = overlay.is_pending(row) or row["acked"] > revision
         last = overlay.newest(known, row["base"])
         row["base"] = last if stays else None
         if stays:
-            txn.put("outside", key, b"")
+            txn.put(schema.OUTSIDE, key, b"")
         self._save(txn, key, row, before, reached=revision)
         return [last] if last is not None and not stays else []
 
@@ -129,11 +127,11 @@ class Catalogue(CatalogueWrites):
         acks. One call checks up to `rows_max` images.
         """
         dropped: list[Image] = []
-        for key, _ in list(islice(txn.scan("outside"), rows_max)):
-            row = txn.row("overlay", key) or overlay.empty()
+        for key, _ in list(islice(txn.scan(schema.OUTSIDE), rows_max)):
+            row = txn.row(schema.OVERLAY, key) or overlay.empty()
             if overlay.is_pending(row) or row["acked"] > revision:
                 continue
-            txn.delete("outside", key)
+            txn.delete(schema.OUTSIDE, key)
             shown = overlay.newest(self._registered(txn, key), row["base"])
             if shown is not None and not self.shows(shown):
                 dropped += self.leave_tenant_set(txn, uuid_text(key), revision)
@@ -160,7 +158,7 @@ class Catalogue(CatalogueWrites):
         key = key_of(image["uuid"])
         before = self.get(txn, image["uuid"])
         self._put_newer(txn, key, self._registered(txn, key), image)
-        listing_after = overlay.effective(self._registered(txn, key), txn.row("overlay", key))
+        listing_after = overlay.effective(self._registered(txn, key), txn.row(schema.OVERLAY, key))
         self._index(txn, before, listing_after)
 
     def replace(self, txn: Txn, uuid: str, image: Image | None) -> None:
@@ -171,11 +169,11 @@ class Catalogue(CatalogueWrites):
         key = key_of(uuid)
         before = self.get(txn, uuid)
         if image is None:
-            txn.delete("catalogue", key)
+            txn.delete(schema.CATALOGUE, key)
         else:
-            stored = txn.row("catalogue", key)
+            stored = txn.row(schema.CATALOGUE, key)
             pass_number = stored[0] if stored else self._pass(txn)
-            txn.put_row("catalogue", key, [pass_number, image])
+            txn.put_row(schema.CATALOGUE, key, (pass_number, image))
         self._index(txn, before, self.get(txn, uuid))
 
     def merge_prefetched(self, txn: Txn, uuid: str) -> None:
@@ -187,10 +185,10 @@ class Catalogue(CatalogueWrites):
         if known is not None:
             self.replace(txn, uuid, prefetched.merged(txn, known, self._zone))
 
-    def _put_newer(self, txn: Txn, key: bytes, known: Image | None, image: Image) -> Image:
+    def _put_newer(self, txn: Txn, key: UuidKey, known: Image | None, image: Image) -> Image:
         if known is None or _is_as_new(image, known) or self.is_of_another_epoch(txn, key):
             known = image
-        txn.put_row("catalogue", key, [self._pass(txn), known])
+        txn.put_row(schema.CATALOGUE, key, (self._pass(txn), known))
         return known
 
     # Feed position and bootstrap.
@@ -200,49 +198,49 @@ class Catalogue(CatalogueWrites):
         current = self.position(txn)
         if current is not None and position < current:
             raise AssertionError(f"feed position would decrease from {current} to {position}")
-        txn.put_row("meta", POSITION_ROW, list(position))
+        txn.set_row(schema.FEED_POSITION, position)
 
     def begin_epoch(self, txn: Txn, position: Position) -> None:
         """Clear the stored feed position if `position` is in another epoch, because the two can't be compared."""
         current = self.position(txn)
         if current is not None and current[0] != position[0]:
-            txn.delete("meta", POSITION_ROW)
+            txn.delete(schema.FEED_POSITION)
 
     def forget_epoch(self, txn: Txn, after: bytes, rows: int) -> bytes | None:
         """Remove the old epoch's acks from the next `rows` overlay rows, to prepare the bootstrap of a new epoch.
 
         Versions of different epochs can't be compared, so this also lets the bootstrap's images replace the stored
-        images whatever their versions. Returns the key at which to continue, or None at the end.
+        images whatever their versions. Returns the key after which to continue, or None at the end.
         """
-        txn.put_row("meta", _EPOCH_PASS, self._pass(txn))
-        batch = list(islice(txn.scan("overlay", after), rows))
+        txn.set_row(schema.FEED_EPOCH_PASS, self._pass(txn))
+        batch, next_key = txn.page(schema.OVERLAY, after, rows)
         for key, data in batch:
-            row = txn.decode("overlay", key, data)
+            row = txn.decode(schema.OVERLAY, key, data)
             before = overlay.effective(self._registered(txn, key), row)
             overlay.forget_acks(row)
             self._save(txn, key, row, before)
-        return batch[-1][0] + b"\x00" if len(batch) == rows else None
+        return next_key
 
-    def is_of_another_epoch(self, txn: Txn, key: bytes) -> bool:
+    def is_of_another_epoch(self, txn: Txn, key: UuidKey) -> bool:
         """Return whether the stored image may be left over from an earlier epoch than that of the latest bootstrap.
 
         Its version then can't be compared with the registry's versions.
         """
-        row = txn.row("catalogue", key)
+        row = txn.row(schema.CATALOGUE, key)
         if row is None:
             return False
         stored_pass = row[0]
         current_pass = self._pass(txn)
-        is_from_earlier_pass: bool = stored_pass != current_pass
-        return is_from_earlier_pass and current_pass == txn.row("meta", _EPOCH_PASS)
+        is_from_earlier_pass = stored_pass != current_pass
+        return is_from_earlier_pass and current_pass == txn.row(schema.FEED_EPOCH_PASS)
 
     def begin_bootstrap(self, txn: Txn) -> None:
         """Start a new bootstrap pass, which reads all images from the registry. `find_unseen` later finds the images
         that this pass did not store again.
         """
-        txn.put_row("meta", _PASS, self._pass(txn) + 1)
+        txn.set_row(schema.FEED_PASS, self._pass(txn) + 1)
         if self.position(txn) is None:  # what an unfinished pass has left may be of any epoch
-            txn.put_row("meta", _EPOCH_PASS, self._pass(txn))
+            txn.set_row(schema.FEED_EPOCH_PASS, self._pass(txn))
 
     def present_pass(self, txn: Txn) -> int:
         """Return the number of the latest bootstrap pass, which is a full read of the registry's images. Each catalogue
@@ -250,24 +248,17 @@ class Catalogue(CatalogueWrites):
         """
         return self._pass(txn)
 
-    def find_unseen(self, txn: Txn, after: bytes, rows: int) -> tuple[list[bytes], bytes | None]:
+    def find_unseen(self, txn: Txn, after: bytes, rows: int) -> tuple[list[UuidKey], bytes | None]:
         """Find the images among the next `rows` catalogue rows that the current full read of the registry's images
         (bootstrap pass) has not stored.
 
-        Returns their keys, and the key at which to continue or None at the end.
+        Returns their keys, and the key after which to continue or None at the end.
         """
         current_pass = self._pass(txn)
-        unseen_keys: list[bytes] = []
-        next_key: bytes | None = None
-        for scanned, (key, data) in enumerate(txn.scan("catalogue", after)):
-            if scanned == rows:
-                return unseen_keys, next_key
-            if txn.decode("catalogue", key, data)[0] != current_pass:
-                unseen_keys.append(key)
-            next_key = key + b"\x00"
-        return unseen_keys, None
+        batch, next_key = txn.page(schema.CATALOGUE, after, rows)
+        return [key for key, data in batch if txn.decode(schema.CATALOGUE, key, data)[0] != current_pass], next_key
 
-    def forget(self, txn: Txn, key: bytes) -> list[Image]:
+    def forget(self, txn: Txn, key: UuidKey) -> list[Image]:
         """Drop an image that a resync did not find in the registry, and return a list with its last known version.
 
         Its data stay, since its absence doesn't prove that it was deleted. The list is empty if a delete by this zone
@@ -279,29 +270,29 @@ class Catalogue(CatalogueWrites):
         if known is not None and not self.shows(known):
             self.leave_tenant_set(txn, uuid, 0)
             return [known]
-        txn.delete("catalogue", key)
-        self._index(txn, before, overlay.effective(None, txn.row("overlay", key)))
+        txn.delete(schema.CATALOGUE, key)
+        self._index(txn, before, overlay.effective(None, txn.row(schema.OVERLAY, key)))
         return [] if known is None else [known]
 
     def find_acked_only(self, txn: Txn, after: bytes, rows: int) -> tuple[list[Image], bytes | None]:
         """Find the images among the next `rows` overlay rows that have no catalogue row, and are known only from the
         registry's responses to this zone's writes.
 
-        Returns the images, and the key at which to continue or None at the end.
+        Returns the images, and the key after which to continue or None at the end.
         """
-        batch = list(islice(txn.scan("overlay", after), rows))
-        bases = [(key, txn.decode("overlay", key, data)["base"]) for key, data in batch]
-        images = [base for key, base in bases if base is not None and txn.get("catalogue", key) is None]
-        return images, batch[-1][0] + b"\x00" if len(batch) == rows else None
+        batch, next_key = txn.page(schema.OVERLAY, after, rows)
+        bases = [(key, txn.decode(schema.OVERLAY, key, data)["base"]) for key, data in batch]
+        images = [base for key, base in bases if base is not None and txn.get(schema.CATALOGUE, key) is None]
+        return images, next_key
 
     def settle_overlay(self, txn: Txn, revision: int, after: bytes, rows: int) -> bytes | None:
         """Clean up the next `rows` overlay rows: remove the writes that a bootstrap at `revision` already includes.
 
-        Returns the key at which to continue, or None at the end.
+        Returns the key after which to continue, or None at the end.
         """
-        batch = list(islice(txn.scan("overlay", after), rows))
+        batch, next_key = txn.page(schema.OVERLAY, after, rows)
         for key, data in batch:
-            row = txn.decode("overlay", key, data)
+            row = txn.decode(schema.OVERLAY, key, data)
             registered = self._registered(txn, key)
             if registered is None and not row["acked"]:
                 continue  # only pending writes, as in most rows after a long outage
@@ -311,7 +302,7 @@ class Catalogue(CatalogueWrites):
                 row["acked"] = revision
             overlay.drop_reached(row, revision)
             self._save(txn, key, row, before, reached=revision)
-        return batch[-1][0] + b"\x00" if len(batch) == rows else None
+        return next_key
 
     def _pass(self, txn: Txn) -> int:
-        return int(txn.row("meta", _PASS) or 0)
+        return txn.row(schema.FEED_PASS) or 0

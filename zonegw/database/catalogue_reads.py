@@ -5,21 +5,21 @@ from functools import lru_cache
 from itertools import islice
 from uuid import UUID
 
-from zonegw.database import folding, listing, overlay, repair
+from zonegw.database import folding, listing, overlay, repair, schema
 from zonegw.database.image_cache import DecodedImages
 from zonegw.database.store import DamagedRow, Txn, u64, uuid_text
+from zonegw.database.table import UuidKey
 from zonegw.records import CreatePatch, Image, Location, Position
 
-POSITION_ROW = b"feed.position"
 # Size of the cache of `key_of`: a write needs the key of its image a dozen times.
 _CACHED_KEYS_MAX = 4096
 
 
 @lru_cache(_CACHED_KEYS_MAX)
-def key_of(uuid: str) -> bytes:
+def key_of(uuid: str) -> UuidKey:
     """Return the 16 bytes of a UUID, which are the image's key in the tables. Raises ValueError for an invalid UUID."""
     key = bytes.fromhex(uuid.replace("-", "")) if len(uuid) == 36 else b""
-    return key if len(key) == 16 else UUID(uuid).bytes
+    return UuidKey(key if len(key) == 16 else UUID(uuid).bytes)
 
 
 class CatalogueReads:
@@ -34,22 +34,22 @@ class CatalogueReads:
     def get(self, txn: Txn, uuid: str) -> Image | None:
         """Return the image as readers see it, with this zone's pending writes applied; None if it doesn't exist."""
         key = key_of(uuid)
-        return overlay.effective(self._registered(txn, key), txn.row("overlay", key))
+        return overlay.effective(self._registered(txn, key), txn.row(schema.OVERLAY, key))
 
     def get_cached(self, txn: Txn, uuid: str) -> Image | None:
         """Return the image as `get` does, but from a cache of decoded images. Readers share the result: don't modify
         it.
         """
         key = key_of(uuid)
-        rows = txn.get("catalogue", key), txn.get("overlay", key)
+        rows = txn.get(schema.CATALOGUE, key), txn.get(schema.OVERLAY, key)
         if (cached := self._decoded.get(key, rows)) is not None:
             return cached
-        registered = None if rows[0] is None else txn.decode("catalogue", key, rows[0])[1]
-        image = overlay.effective(registered, None if rows[1] is None else txn.decode("overlay", key, rows[1]))
+        registered = None if rows[0] is None else txn.decode(schema.CATALOGUE, key, rows[0])[1]
+        image = overlay.effective(registered, None if rows[1] is None else txn.decode(schema.OVERLAY, key, rows[1]))
         return None if image is None else self._decoded.keep(key, rows, image)
 
     def by_number(self, txn: Txn, number: int) -> Image | None:
-        key = txn.get("numbers", u64(number))
+        key = txn.get(schema.NUMBERS, u64(number))
         return None if key is None else self.get(txn, uuid_text(key))
 
     def walk(
@@ -79,7 +79,7 @@ class CatalogueReads:
         """Yield (encoded number, UUID) of the numbered images, ordered by number, starting after the key `after`."""
         start = b"" if after is None or reverse else after + b"\x00"
         end = after if reverse else None
-        return ((place, uuid_text(key)) for place, key in txn.scan("numbers", start, end, reverse=reverse))
+        return ((place, uuid_text(key)) for place, key in txn.scan(schema.NUMBERS, start, end, reverse=reverse))
 
     def all(self, txn: Txn) -> Iterator[Image]:
         """Yield every image that readers see, oldest first. Don't change images while iterating."""
@@ -91,15 +91,15 @@ class CatalogueReads:
     def is_used(self, txn: Txn, uuid: str) -> bool:
         """Return whether the UUID belongs to an image, or to a deleted image that is still remembered."""
         key = key_of(uuid)
-        return any(txn.get(table, key) is not None for table in ("catalogue", "overlay", "deleted"))
+        return any(txn.get(table, key) is not None for table in (schema.CATALOGUE, schema.OVERLAY, schema.DELETED))
 
     def stored_bytes(self, txn: Txn, uuid: str) -> int:
         """Estimate the encoded size of the image's metadata, without decoding it."""
         key = key_of(uuid)
-        return max(len(txn.get("catalogue", key) or b""), len(txn.get("overlay", key) or b""))
+        return max(len(txn.get(schema.CATALOGUE, key) or b""), len(txn.get(schema.OVERLAY, key) or b""))
 
     def count(self, txn: Txn) -> int:
-        return txn.count("catalogue")
+        return txn.count(schema.CATALOGUE)
 
     # Images as the registry has them.
 
@@ -109,7 +109,7 @@ class CatalogueReads:
         This is the newer of the catalogue's version and the version that the last ack returned.
         """
         key = key_of(uuid)
-        row = txn.row("overlay", key)
+        row = txn.row(schema.OVERLAY, key)
         if row is None:
             return self._registered(txn, key)
         return None if row["deleted"] else overlay.newest(self._registered(txn, key), row["base"])
@@ -120,13 +120,13 @@ class CatalogueReads:
         This differs from `registered` if an ack came without the image, as a repeated ack does once the image is
         deleted.
         """
-        row = txn.row("overlay", key_of(uuid))
+        row = txn.row(schema.OVERLAY, key_of(uuid))
         if row is None or row["deleted"]:
             return self.registered(txn, uuid)
         acked = [patch for patch in row["patches"] if patch["state"] == "acked"]
         return overlay.effective(self._registered(txn, key_of(uuid)), row | {"patches": acked})
 
-    def get_if_intact(self, txn: Txn, key: bytes) -> Image | None:
+    def get_if_intact(self, txn: Txn, key: UuidKey) -> Image | None:
         """Return the image as the catalogue table stores it, without the overlay; None if its row is missing or
         corrupt.
         """
@@ -135,8 +135,8 @@ class CatalogueReads:
         except DamagedRow:
             return None
 
-    def _registered(self, txn: Txn, key: bytes) -> Image | None:
-        row = txn.row("catalogue", key)
+    def _registered(self, txn: Txn, key: UuidKey) -> Image | None:
+        row = txn.row(schema.CATALOGUE, key)
         return None if row is None else row[1]
 
     # Pending writes.
@@ -152,7 +152,7 @@ class CatalogueReads:
         lost the later versions.
         """
         registered = self.registered(txn, uuid)
-        row = txn.row("overlay", key_of(uuid)) or overlay.empty()
+        row = txn.row(schema.OVERLAY, key_of(uuid)) or overlay.empty()
         if registered is None:
             return base if older_than_revision is None else 1
         own = row["own_versions"]
@@ -168,7 +168,7 @@ class CatalogueReads:
 
         The result is always True once the registry is known to have deleted the image.
         """
-        row = txn.row("overlay", key_of(uuid))
+        row = txn.row(schema.OVERLAY, key_of(uuid))
         if row is None or row["deleted"]:
             return True
         return not overlay.is_pending(row) and row["acked"] <= (self.position(txn) or (0, 0))[1]
@@ -183,26 +183,26 @@ class CatalogueReads:
 
     def has_pending(self, txn: Txn, uuid: str) -> bool:
         """Return whether this zone has a write to the image that the registry has not yet applied or refused."""
-        row = txn.row("overlay", key_of(uuid))
+        row = txn.row(schema.OVERLAY, key_of(uuid))
         return row is not None and overlay.is_pending(row)
 
     def pending_create(self, txn: Txn, uuid: str) -> CreatePatch | None:
         """Return the overlay patch of the image's create if the create is pending or parked, else None."""
-        row = txn.row("overlay", key_of(uuid))
+        row = txn.row(schema.OVERLAY, key_of(uuid))
         return None if row is None else overlay.pending_create(row)
 
     def pending_positions(self, txn: Txn, uuid: str, after: int, rows: int) -> list[int]:
         """Return the queue positions of the image's writes in the overlay: the lowest `rows` that are above `after`."""
         key = key_of(uuid)
-        row = txn.row("overlay", key) or overlay.empty()
-        folded = txn.scan("folded", key + u64(after + 1), key + u64(2**64 - 1))
+        row = txn.row(schema.OVERLAY, key) or overlay.empty()
+        folded = txn.scan(schema.FOLDED, key + u64(after + 1), key + u64(2**64 - 1))
         positions = {int.from_bytes(folded_key[16:], "big") for folded_key, _ in islice(folded, rows)}
         positions.update(patch["position"] for patch in row["patches"] if patch["position"] > after)
         return sorted(positions)[:rows]
 
     def count_undecided(self, txn: Txn, uuid: str) -> int:
         """Return how many pending or parked writes of this zone the overlay applies to the image."""
-        row = txn.row("overlay", key_of(uuid)) or overlay.empty()
+        row = txn.row(schema.OVERLAY, key_of(uuid)) or overlay.empty()
         return sum(folding.updates_in(patch) for patch in row["patches"] if patch["state"] != "acked")
 
     # Image data.
@@ -217,8 +217,8 @@ class CatalogueReads:
     @staticmethod
     def retained_locations(txn: Txn, uuid: str) -> list[Location]:
         """Return the locations of the image's data in the trash, and of its copies that the registry doesn't list."""
-        trashed = txn.row("graves", key_of(uuid))
-        unseen = txn.row("unseen", key_of(uuid))
+        trashed = txn.row(schema.GRAVES, key_of(uuid))
+        unseen = txn.row(schema.UNSEEN, key_of(uuid))
         unregistered = unseen["image"]["locations"] if unseen and "registered" in unseen else ()
         return [*(trashed["locations"] if trashed else ()), *unregistered]
 
@@ -232,7 +232,7 @@ class CatalogueReads:
         """Return the changefeed position up to which every change is applied or quarantined; None until the catalogue
         was first loaded.
         """
-        row = txn.row("meta", POSITION_ROW)
+        row = txn.row(schema.FEED_POSITION)
         return None if row is None else (row[0], row[1])
 
     def epoch(self, txn: Txn) -> int:

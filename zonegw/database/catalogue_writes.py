@@ -3,9 +3,21 @@
 import time
 from collections.abc import Callable
 
-from zonegw.database import deleted_points, folding, former_names, listing, markers, overlay, prefetched, repair, usage
+from zonegw.database import (
+    deleted_points,
+    folding,
+    former_names,
+    listing,
+    markers,
+    overlay,
+    prefetched,
+    repair,
+    schema,
+    usage,
+)
 from zonegw.database.catalogue_reads import CatalogueReads, key_of
 from zonegw.database.store import Txn, u64
+from zonegw.database.table import UuidKey
 from zonegw.records import Access, CreatePatch, Image, OverlayRow, Patch
 
 
@@ -47,7 +59,7 @@ class CatalogueWrites(CatalogueReads):
         row = overlay.empty()
         image = patch["image"]
         row["patches"].append(patch)
-        txn.put_row("overlay", key_of(image["uuid"]), row)
+        txn.put_row(schema.OVERLAY, key_of(image["uuid"]), row)
         self._index(txn, None, image)
         return image
 
@@ -59,7 +71,7 @@ class CatalogueWrites(CatalogueReads):
             return
         create["image"]["number"] = number
         if known is None and row["base"] is None:  # readers see the same image as before
-            txn.put_row("overlay", key, row)
+            txn.put_row(schema.OVERLAY, key, row)
             self._index_number(txn, before, None if before is None else before | {"number": number})
         else:
             self._save(txn, key, row, before)
@@ -76,7 +88,7 @@ class CatalogueWrites(CatalogueReads):
         """Put a write's patch back into the overlay, because a restored registry has lost the write."""
         key = key_of(uuid)
         before = self.get(txn, uuid)
-        row = txn.row("overlay", key) or overlay.empty()
+        row = txn.row(schema.OVERLAY, key) or overlay.empty()
         overlay.restore(row, patch)
         self._fold(txn, key, row)
         self._save(txn, key, row, before)
@@ -90,7 +102,7 @@ class CatalogueWrites(CatalogueReads):
         """
         key = key_of(uuid)
         before = self.get(txn, uuid)
-        row = txn.row("overlay", key) or overlay.empty()
+        row = txn.row(schema.OVERLAY, key) or overlay.empty()
         self._remove(txn, key, row, parked)
         for patch in patches:
             overlay.insert_before_parked(row, patch)
@@ -103,12 +115,12 @@ class CatalogueWrites(CatalogueReads):
         """Remove the patches of writes that are no longer pending or parked. `positions` must be in ascending order."""
         key = key_of(uuid)
         before = self.get(txn, uuid)
-        if (row := txn.row("overlay", key)) is not None:
+        if (row := txn.row(schema.OVERLAY, key)) is not None:
             self._remove(txn, key, row, positions)
             self._save(txn, key, row, before)
         self._correction_listener(txn, uuid, before, positions)
 
-    def _remove(self, txn: Txn, key: bytes, row: OverlayRow, positions: list[int]) -> None:
+    def _remove(self, txn: Txn, key: UuidKey, row: OverlayRow, positions: list[int]) -> None:
         for position in positions:
             self._forget_folded(txn, key, row, position)
             overlay.remove(row, position)
@@ -117,23 +129,23 @@ class CatalogueWrites(CatalogueReads):
         """Remove an image whose create never reached the registry, with all its patches."""
         key = key_of(uuid)
         before = self.get(txn, uuid)
-        for position, _ in list(txn.scan("folded", key, key + u64(2**64 - 1))):
-            txn.delete("folded", position)
-        txn.delete("overlay", key)
+        for position, _ in list(txn.scan(schema.FOLDED, key, key + u64(2**64 - 1))):
+            txn.delete(schema.FOLDED, position)
+        txn.delete(schema.OVERLAY, key)
         self._index(txn, before, None)
 
     @staticmethod
-    def _fold(txn: Txn, key: bytes, row: OverlayRow) -> None:
+    def _fold(txn: Txn, key: UuidKey, row: OverlayRow) -> None:
         """Merge patches to keep the overlay row small, and record the merged writes' positions in the table
         `folded`.
         """
         for position in folding.fold(row["patches"]):
-            txn.put("folded", key + u64(position), b"")
+            txn.put(schema.FOLDED, key + u64(position), b"")
 
     @staticmethod
-    def _forget_folded(txn: Txn, key: bytes, row: OverlayRow, position: int) -> None:
+    def _forget_folded(txn: Txn, key: UuidKey, row: OverlayRow, position: int) -> None:
         if any(folding.is_folded(patch) for patch in row["patches"]):
-            txn.delete("folded", key + u64(position))
+            txn.delete(schema.FOLDED, key + u64(position))
 
     # Responses of the registry.
 
@@ -151,7 +163,7 @@ class CatalogueWrites(CatalogueReads):
         overlay.acknowledge(row, position, revision, version, merged)
         if row["base"] is not None and not self.shows(row["base"]):
             # The feed brings no change of this image that would remove the row, so `drop_outside` does.
-            txn.put("outside", key, b"")
+            txn.put(schema.OUTSIDE, key, b"")
             row["acked"] = max(row["acked"], (self.position(txn) or (0, 0))[1] + 1)
         self._save(txn, key, row, before)
 
@@ -169,7 +181,7 @@ class CatalogueWrites(CatalogueReads):
         """
         key = key_of(uuid)
         before = self.get(txn, uuid)
-        row = txn.row("overlay", key)
+        row = txn.row(schema.OVERLAY, key)
         if row is not None:
             self._forget_folded(txn, key, row, position)
             overlay.park(row, position)
@@ -177,20 +189,20 @@ class CatalogueWrites(CatalogueReads):
             self._save(txn, key, row, before)
         self._correction_listener(txn, uuid, before, [position])
 
-    def _drop_registered_create(self, txn: Txn, key: bytes, row: OverlayRow) -> None:
+    def _drop_registered_create(self, txn: Txn, key: UuidKey, row: OverlayRow) -> None:
         if row["patches"] and (registered := self._registered(txn, key)) is not None:
             overlay.drop_registered_create(row, registered)
 
     # Rows and indexes. `Catalogue` uses these for the registry's changes too.
 
-    def _rows(self, txn: Txn, key: bytes) -> tuple[Image | None, OverlayRow, Image | None]:
+    def _rows(self, txn: Txn, key: UuidKey) -> tuple[Image | None, OverlayRow, Image | None]:
         """Return an image's stored registry version, its overlay row, and the combination of both that readers see."""
         known = self._registered(txn, key)
-        row = txn.row("overlay", key)
+        row = txn.row(schema.OVERLAY, key)
         return known, row or overlay.empty(), overlay.effective(known, row)
 
     def _save(
-        self, txn: Txn, key: bytes, row: OverlayRow, before: Image | None, *, reached: int | None = None
+        self, txn: Txn, key: UuidKey, row: OverlayRow, before: Image | None, *, reached: int | None = None
     ) -> Image | None:
         """Store an overlay row, update the indexes, and return the image as readers now see it.
 
@@ -199,10 +211,10 @@ class CatalogueWrites(CatalogueReads):
         position = self.position(txn)
         revision = max(reached or 0, position[1] if position else 0)
         if overlay.drop_reached(row, revision):
-            txn.delete("overlay", key)
+            txn.delete(schema.OVERLAY, key)
             after = self._registered(txn, key)
         else:
-            txn.put_row("overlay", key, row)
+            txn.put_row(schema.OVERLAY, key, row)
             after = overlay.effective(self._registered(txn, key), row)
         self._index(txn, before, after)
         return after
@@ -232,11 +244,11 @@ class CatalogueWrites(CatalogueReads):
             before
             and old_number is not None
             and old_number != number
-            and txn.get("numbers", u64(old_number)) == key_of(before["uuid"])
+            and txn.get(schema.NUMBERS, u64(old_number)) == key_of(before["uuid"])
         ):
-            txn.delete("numbers", u64(old_number))
+            txn.delete(schema.NUMBERS, u64(old_number))
         if after and number is not None:
-            holder = txn.get("numbers", u64(number))
+            holder = txn.get(schema.NUMBERS, u64(number))
             key = key_of(after["uuid"])
             if holder is None or (after["version"] and holder != key):
-                txn.put("numbers", u64(number), key)
+                txn.put(schema.NUMBERS, u64(number), key)

@@ -1,27 +1,18 @@
-"""Remembers this zone's deleted recovery points, so that a rollback to such a time doesn't take an older point.
-
-The records are rows of `meta`, which earlier releases ignore:
-
-deleted-point.count               -> how many points were deleted
-deleted-point.s, slot             -> the key of a record; the slots form a ring buffer
-deleted-point.p, series, UUID     -> [time of the point in microseconds, type of the backup]
-"""
+"""Remembers this zone's deleted recovery points, so that a rollback to such a time doesn't take an older point."""
 
 from dataclasses import dataclass
 from hashlib import blake2b
 
 from raftreg.model import recovery_points
+from zonegw.database import schema
 from zonegw.database.catalogue_reads import key_of
-from zonegw.database.listing import prefix_end
 from zonegw.database.store import Txn, pack, u64, uuid_text
+from zonegw.database.table import prefix_end
 from zonegw.records import Image
 
 # Fifty nights of a thousand servers; about 10 MiB.
 POINTS_MAX = 50_000
 _TYPE_CHARS_MAX = 32
-_COUNT = b"deleted-point.count"
-_SLOT = b"deleted-point.s"
-_POINT = b"deleted-point.p"
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +25,7 @@ class DeletedPoint:
 
 
 def _prefix(project: str | None, server: str | None) -> bytes:
-    return _POINT + blake2b(pack([project, server]), digest_size=12).digest()
+    return blake2b(pack([project, server]), digest_size=12).digest()
 
 
 def remember(txn: Txn, image: Image, zone: str | None) -> None:
@@ -48,20 +39,25 @@ def remember(txn: Txn, image: Image, zone: str | None) -> None:
     if recovery_points.zone_of(image) != zone or not backup.disk.startswith("1/"):
         return
     key = _prefix(backup.project, backup.server) + key_of(backup.id)
-    if txn.get("meta", key) is not None:
+    if txn.get(schema.DELETED_POINTS, key) is not None:
         return
-    count = txn.row("meta", _COUNT) or 0
-    slot = _SLOT + u64(count % POINTS_MAX)
-    if (oldest := txn.get("meta", slot)) is not None:
-        txn.delete("meta", oldest)
-    txn.put("meta", slot, key)
-    txn.put_row("meta", key, [backup.taken_us, image["properties"].get("backup_type", "")[:_TYPE_CHARS_MAX]])
-    txn.put_row("meta", _COUNT, count + 1)
+    count = txn.row(schema.DELETED_POINT_COUNT) or 0
+    slot = u64(count % POINTS_MAX)
+    if (oldest := txn.get(schema.DELETED_POINT_SLOTS, slot)) is not None:
+        txn.delete(schema.DELETED_POINTS, oldest.removeprefix(schema.DELETED_POINTS.prefix))
+    txn.put(schema.DELETED_POINT_SLOTS, slot, schema.DELETED_POINTS.prefix + key)
+    txn.put_row(
+        schema.DELETED_POINTS, key, (backup.taken_us, image["properties"].get("backup_type", "")[:_TYPE_CHARS_MAX])
+    )
+    txn.set_row(schema.DELETED_POINT_COUNT, count + 1)
 
 
 def of_server(txn: Txn, project: str, server: str) -> list[DeletedPoint]:
     """Return the server's deleted recovery points that are still remembered, newest first."""
     prefix = _prefix(project, server)
-    rows = txn.scan("meta", prefix, prefix_end(prefix))
-    points = [DeletedPoint(uuid_text(key.removeprefix(prefix)), *txn.decode("meta", key, row)) for key, row in rows]
+    rows = txn.scan(schema.DELETED_POINTS, prefix, prefix_end(prefix))
+    points = [
+        DeletedPoint(uuid_text(key.removeprefix(prefix)), *txn.decode(schema.DELETED_POINTS, key, row))
+        for key, row in rows
+    ]
     return sorted(points, key=lambda point: -point.taken_us)

@@ -6,16 +6,14 @@ A row is written in the transaction of that change, so no reader sees a name mov
 
 from collections.abc import Callable, Iterator
 from itertools import islice
-from typing import NotRequired, TypedDict
 
 from raftreg.model.public_images import architecture
-from zonegw.database import listing
+from zonegw.database import listing, schema
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn
-from zonegw.records import Image
+from zonegw.database.table import prefix_end
+from zonegw.records import FormerName, Image
 
-_ROWS = b"former_name."
-_SUPERSEDED = b"superseded."
 OPEN_VISIBILITIES = ("public", "community")
 """The visibilities with which every project can download an image."""
 # The most rows that a query returns; image lists read them all. More exist only briefly, as after a mass delete.
@@ -27,50 +25,29 @@ _SUFFIXED_MAX = 256
 Find = Callable[[Txn, str], Image | None]
 
 
-class FormerName(TypedDict):
-    """The record that a public image had `name` at `revision`, and may since have lost it to a newer build, its
-    successor.
-
-    `is_recent` is set for a short time after the change, in which the successor may yet be renamed to `name`.
-    `is_awaited` is whether tenants keep getting this image until the successor's data arrive; it is missing until the
-    leader has decided. `deleted` is the last known version of a deleted image whose data are retained.
-    `tombstone_epoch` is the epoch in which the changefeed delivered the tombstone. Only within that epoch is `deleted`
-    certain to be the last version.
-    """
-
-    uuid: str
-    owner: str
-    name: str
-    revision: int
-    is_recent: bool
-    is_awaited: NotRequired[bool]
-    deleted: NotRequired[Image]
-    tombstone_epoch: NotRequired[int]
-
-
 def key_of(uuid: str, name: str) -> bytes:
-    return _ROWS + uuid.encode() + listing.hashed(name)
+    return uuid.encode() + listing.hashed(name)
 
 
 def put(txn: Txn, row: FormerName) -> None:
-    txn.put_row("meta", key_of(row["uuid"], row["name"]), row)
+    txn.put_row(schema.FORMER_NAMES, key_of(row["uuid"], row["name"]), row)
 
 
 def remove(txn: Txn, row: FormerName) -> None:
-    txn.delete("meta", key_of(row["uuid"], row["name"]))
+    txn.delete(schema.FORMER_NAMES, key_of(row["uuid"], row["name"]))
 
 
 def exist(txn: Txn) -> bool:
-    return any(txn.scan("meta", _ROWS, listing.prefix_end(_ROWS)))
+    return any(txn.scan(schema.FORMER_NAMES))
 
 
 def rows(txn: Txn, uuid: str = "") -> list[FormerName]:
     """Return the former names of the image `uuid`, or of all images by default; at most _ROWS_MAX."""
-    prefix = _ROWS + uuid.encode()
+    prefix = uuid.encode()
     names = []
-    for key, data in islice(txn.scan("meta", prefix, listing.prefix_end(prefix)), _ROWS_MAX):
+    for key, data in islice(txn.scan(schema.FORMER_NAMES, prefix, prefix_end(prefix) if prefix else None), _ROWS_MAX):
         with skip_bad_record("a former name"):
-            names.append(txn.decode("meta", key, data))
+            names.append(txn.decode(schema.FORMER_NAMES, key, data))
     return names
 
 
@@ -80,7 +57,7 @@ def retained(txn: Txn, uuid: str) -> Image | None:
 
 
 def is_superseded(txn: Txn, uuid: str) -> bool:
-    return txn.get("meta", _SUPERSEDED + uuid.encode()) is not None
+    return txn.get(schema.SUPERSEDED, uuid.encode()) is not None
 
 
 def note_superseded(txn: Txn, uuid: str) -> None:
@@ -88,7 +65,7 @@ def note_superseded(txn: Txn, uuid: str) -> None:
 
     The mark stays until this image is renamed again, changes its owner, or enters or leaves the public list.
     """
-    txn.put_row("meta", _SUPERSEDED + uuid.encode(), True)
+    txn.put_row(schema.SUPERSEDED, uuid.encode(), True)
 
 
 def may_stand_in(image: Image) -> bool:
@@ -128,7 +105,7 @@ def track_change(txn: Txn, before: Image | None, after: Image | None, find: Find
     # No successor is expected under a name that a new build had before its rollout, or an old build after it.
     was_superseded = False
     if before and lost != gained:
-        was_superseded = txn.delete("meta", _SUPERSEDED + before["uuid"].encode())
+        was_superseded = txn.delete(schema.SUPERSEDED, before["uuid"].encode())
     was_provisional = lost and gained and lost[1].startswith(gained[1])
     if before is not None and may_stand_in(before):
         if after is not None and not (may_stand_in(after) and after["owner"] == before["owner"]):
@@ -137,11 +114,13 @@ def track_change(txn: Txn, before: Image | None, after: Image | None, find: Find
         elif lost and not (was_superseded or was_provisional):
             _note(txn, before["uuid"], *lost, _last_revision(txn, before, find))
     if after is not None and gained and lost != gained:
-        txn.delete("meta", key_of(after["uuid"], gained[1]))
+        txn.delete(schema.FORMER_NAMES, key_of(after["uuid"], gained[1]))
         with skip_bad_record("an image of the same name"):
             older = (image for image in _builds_like(txn, find, after) if image["created_at"] < after["created_at"])
             previous = next(filter(may_stand_in, older), None)
-            if previous and not (previous["os_hidden"] and txn.get("meta", key_of(previous["uuid"], gained[1]))):
+            if previous and not (
+                previous["os_hidden"] and txn.get(schema.FORMER_NAMES, key_of(previous["uuid"], gained[1]))
+            ):
                 _note(txn, previous["uuid"], *gained, 0 if previous["os_hidden"] else previous["revision"])
 
 

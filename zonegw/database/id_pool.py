@@ -12,23 +12,15 @@ import math
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypedDict
 
 from zonegw.config.limits import Limits
+from zonegw.database import schema
 from zonegw.database.store import Txn
-from zonegw.records import IdBlock
+from zonegw.records import IdBlock, IdPoolRow
 
 logger = logging.getLogger(__name__)
 
 NUMBER_MAX = 2**53 - 1
-POOL_ROW = b"ids"
-
-
-class _State(TypedDict):
-    """The stored state of the ID pool: its ID blocks, and the highest image number that was issued or given up."""
-
-    highest: int
-    blocks: list[IdBlock]
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +77,7 @@ class IdPool:
                 state["highest"] = max(state["highest"], number)
                 if number == block["last"]:
                     self._drop_used(state)
-                txn.put_row("meta", POOL_ROW, state)
+                txn.set_row(schema.ID_POOL, state)
                 self._count_take(again=again)
                 self._warn_if_low(_count_free(state))
                 return number
@@ -132,7 +124,7 @@ class IdPool:
             )
         state["blocks"].append({"first": first, "last": last, "next": first, "token": token, "sealed": None})
         state["blocks"].sort(key=lambda block: block["first"])
-        txn.put_row("meta", POOL_ROW, state)
+        txn.set_row(schema.ID_POOL, state)
 
     def seal(self, txn: Txn, reason: str) -> int:
         """Seal all ID blocks, so that no more numbers are issued from them. Return how many free numbers are lost."""
@@ -144,7 +136,7 @@ class IdPool:
                 block["sealed"] = reason
                 state["highest"] = max(state["highest"], block["last"])
         state["blocks"] = state["blocks"][-self._limits.id_blocks_max :]
-        txn.put_row("meta", POOL_ROW, state)
+        txn.set_row(schema.ID_POOL, state)
         return lost
 
     def highest(self, txn: Txn) -> int:
@@ -207,15 +199,15 @@ class IdPool:
             self._burst_rate.count()
 
     @staticmethod
-    def _state(txn: Txn) -> _State:
-        state: _State | None = txn.row("meta", POOL_ROW)
+    def _state(txn: Txn) -> IdPoolRow:
+        state = txn.row(schema.ID_POOL)
         return state or {"highest": 0, "blocks": []}
 
     @staticmethod
-    def _drop_used(state: _State) -> None:
+    def _drop_used(state: IdPoolRow) -> None:
         state["blocks"] = [block for block in state["blocks"] if block["sealed"] or block["next"] <= block["last"]]
 
 
-def _count_free(state: _State) -> int:
+def _count_free(state: IdPoolRow) -> int:
     """Return how many image numbers the pool can still issue."""
     return sum(block["last"] - block["next"] + 1 for block in state["blocks"] if not block["sealed"])

@@ -5,10 +5,10 @@ removed only with the key.
 """
 
 from raftreg.service.human_values import keystone_form
+from zonegw.database import schema
 from zonegw.database.store import Txn
 from zonegw.records import KEY_PROPERTY, Image
 
-_ROWS = b"key_users."
 # Two images suffice to show that a key is shared.
 _USERS_MAX = 2
 
@@ -23,17 +23,17 @@ def record(txn: Txn, image: Image) -> None:
         return
     users = uuids(txn, key)
     if image["uuid"] not in users and len(users) < _USERS_MAX:
-        txn.put_row("meta", _row_key(key), [*users, image["uuid"]])
+        txn.put_row(schema.KEY_USERS, _row_key(key), [*users, image["uuid"]])
 
 
 def uuids(txn: Txn, key: str) -> list[str]:
     """Return the UUIDs of up to two images, live or deleted, that have used this encryption key."""
-    return txn.row("meta", _row_key(key)) or []
+    return txn.row(schema.KEY_USERS, _row_key(key)) or []
 
 
 def forget(txn: Txn, key: str) -> None:
-    txn.delete("meta", _row_key(key))
+    txn.delete(schema.KEY_USERS, _row_key(key))
 
 
 def _row_key(key: str) -> bytes:
-    return _ROWS + bytes.fromhex(keystone_form(key) or "")
+    return bytes.fromhex(keystone_form(key) or "")

@@ -4,10 +4,9 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
+from zonegw.database import schema
 from zonegw.database.store import Store, Txn
 from zonegw.records import Position
-
-_ROW = b"registry.level"
 
 
 class LevelSource(Protocol):
@@ -18,7 +17,7 @@ class LevelSource(Protocol):
 
 def in_force(txn: Txn) -> int:
     """Return the registry's last known feature level; 0 before the first contact."""
-    return int(txn.row("meta", _ROW) or 0)
+    return txn.row(schema.FEATURE_LEVEL) or 0
 
 
 class LevelRecorder:
@@ -37,4 +36,4 @@ class LevelRecorder:
             self._heartbeat_arrived.clear()
             if self._registry.level != in_force(self._store.read()):
                 with self._store.transaction(reserved=True) as txn:
-                    txn.put_row("meta", _ROW, self._registry.level)
+                    txn.set_row(schema.FEATURE_LEVEL, self._registry.level)

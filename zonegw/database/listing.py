@@ -15,7 +15,9 @@ from itertools import groupby, product
 from operator import itemgetter
 from typing import Final, Literal
 
+from zonegw.database import schema
 from zonegw.database.store import Txn, u64, uuid_text
+from zonegw.database.table import prefix_end
 from zonegw.records import Image, MemberStatus
 
 SortKey = Literal["created_at", "updated_at", "name", "size", "status", "disk_format", "container_format", "id"]
@@ -143,7 +145,7 @@ def _common_heads(*values: str | None) -> list[bytes]:
 def reindex(txn: Txn, before: Image | None, after: Image | None, zone: str | None = None) -> None:
     """Replace the index keys of the image version `before` by those of `after`. Either version may be None."""
     if before is None:
-        txn.put_keys("listing", keys(after, zone=zone))
+        txn.put_keys(schema.LISTING, keys(after, zone=zone))
         return
     sorts: Iterable[SortKey] = SORT_CODES
     if after and _in_all_keys(before) == _in_all_keys(after) and is_listed(before, zone) and is_listed(after, zone):
@@ -152,11 +154,11 @@ def reindex(txn: Txn, before: Image | None, after: Image | None, zone: str | Non
         sorts = [sort for sort in sorts if sort != "id" and before[sort] != after[sort]]
     old = keys(before, sorts, zone)
     new = keys(after, sorts, zone)
-    if not is_listed(before, zone) and txn.get("listing", min(old)) is None:
+    if not is_listed(before, zone) and txn.get(schema.LISTING, min(old)) is None:
         old = keys(before)  # as an earlier release has indexed it
     for key in old - new:
-        txn.delete("listing", key)
-    txn.put_keys("listing", new - old)
+        txn.delete(schema.LISTING, key)
+    txn.put_keys(schema.LISTING, new - old)
 
 
 def walk(
@@ -179,11 +181,5 @@ def _range(txn: Txn, prefix: bytes, value: bytes, after: bytes | None, reverse: 
         end = min(end, prefix + after)
     elif after is not None:
         start = max(start, prefix + after + b"\x00")
-    for key, _ in txn.scan("listing", start, end, reverse=reverse):
+    for key, _ in txn.scan(schema.LISTING, start, end, reverse=reverse):
         yield key[len(prefix) :]
-
-
-def prefix_end(prefix: bytes) -> bytes:
-    """Return the lowest key above all keys that start with `prefix`, for use as the end of a prefix scan."""
-    trimmed = prefix.rstrip(b"\xff")
-    return trimmed[:-1] + bytes([trimmed[-1] + 1])

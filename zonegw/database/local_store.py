@@ -27,7 +27,7 @@ from raftreg.service import mapped_file
 from raftreg.service.failed_start import closed_on_failure
 from raftreg.service.process_end import end_process
 from zonegw.config.limits import Limits
-from zonegw.database import adoption, store_identity
+from zonegw.database import adoption, schema, store_identity
 from zonegw.database.ballast import Ballast
 from zonegw.database.gate import gated
 from zonegw.database.local_txn import LocalTxn, RecordingTxn
@@ -114,19 +114,19 @@ class LocalStore(Store):
     def _restart_adoption_if_needed(self) -> None:
         """Restart the `adoption` migration if release 32406e3 may have written to this database since it last ran."""
         try:
-            undeleted = self.env.open_db(adoption.UNDELETED.encode(), create=False)
+            undeleted = self.env.open_db(schema.UNDELETED.name.encode(), create=False)
         except lmdb.NotFoundError:
             return
         with self.env.begin(write=True) as txn:
-            adoption.restart(LocalTxn(txn, self._dbs | {adoption.UNDELETED: undeleted}, self._report))
+            adoption.restart(LocalTxn(txn, self._dbs | {schema.UNDELETED.name: undeleted}, self._report))
             if not txn.stat(undeleted)["entries"]:
                 txn.drop(undeleted, delete=True)
 
     def _check_format(self) -> None:
         txn = self.read()
-        stored_format = txn.row("meta", b"format")
+        stored_format = txn.row(schema.FORMAT)
         if stored_format is None:
-            txn.put_row("meta", b"format", FORMAT)
+            txn.set_row(schema.FORMAT, FORMAT)
             self.commit()
         elif stored_format > FORMAT:
             raise ConfigError(

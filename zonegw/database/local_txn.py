@@ -4,7 +4,9 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice, repeat
 from typing import Any
 
+from zonegw.database.schema import LOCATIONS
 from zonegw.database.store import Callbacks, DamagedRow, Tables, Txn
+from zonegw.database.table import AnyStoredTable, AnyTable
 
 
 class LocalTxn(Txn):
@@ -26,40 +28,47 @@ class LocalTxn(Txn):
         self._txn.abort()
         self._txn = None
 
-    def get(self, table: str, key: bytes) -> bytes | None:
-        value: bytes | None = self._txn.get(key, None, self._dbs[table])
+    def get(self, table: AnyTable, key: bytes = b"") -> bytes | None:
+        name, prefix, _ = LOCATIONS[table]
+        value: bytes | None = self._txn.get(prefix + key, None, self._dbs[name])
         return value
 
-    def put(self, table: str, key: bytes, value: bytes) -> None:
-        self._txn.put(key, value, db=self._dbs[table])
+    def put(self, table: AnyTable, key: bytes, value: bytes) -> None:
+        name, prefix, _ = LOCATIONS[table]
+        self._txn.put(prefix + key, value, db=self._dbs[name])
 
-    def put_keys(self, table: str, keys: Iterable[bytes]) -> None:
-        with self._txn.cursor(self._dbs[table]) as cursor:
+    def put_keys(self, table: AnyStoredTable, keys: Iterable[bytes]) -> None:
+        with self._txn.cursor(self._dbs[LOCATIONS[table][0]]) as cursor:
             cursor.putmulti(zip(keys, repeat(b"")))
 
-    def delete(self, table: str, key: bytes) -> bool:
-        return bool(self._txn.delete(key, db=self._dbs[table]))
+    def delete(self, table: AnyTable, key: bytes = b"") -> bool:
+        name, prefix, _ = LOCATIONS[table]
+        return bool(self._txn.delete(prefix + key, db=self._dbs[name]))
 
     def scan(
-        self, table: str, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
-    ) -> Iterator[tuple[bytes, bytes]]:
-        with self._txn.cursor(db=self._dbs[table]) as cursor:
+        self, table: AnyTable, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
+    ) -> Iterator[tuple[Any, bytes]]:
+        name, prefix, table_end = LOCATIONS[table]
+        first = prefix + start
+        last = table_end if end is None else prefix + end
+        skipped = len(prefix)
+        with self._txn.cursor(db=self._dbs[name]) as cursor:
             if reverse:
-                found = cursor.last() if end is None or not cursor.set_range(end) else cursor.prev()
+                found = cursor.last() if last is None or not cursor.set_range(last) else cursor.prev()
                 for key, value in cursor.iterprev() if found else ():
-                    if key < start:
+                    if key < first:
                         return
-                    yield key, value
-            elif cursor.set_range(start):
+                    yield key[skipped:], value
+            elif cursor.set_range(first):
                 for key, value in cursor.iternext():
-                    if end is not None and key >= end:
+                    if last is not None and key >= last:
                         return
-                    yield key, value
+                    yield key[skipped:], value
 
-    def count(self, table: str) -> int:
-        return int(self._txn.stat(self._dbs[table])["entries"])
+    def count(self, table: AnyStoredTable) -> int:
+        return int(self._txn.stat(self._dbs[LOCATIONS[table][0]])["entries"])
 
-    def append(self, table: str, rows: list[tuple[bytes, bytes]]) -> None:
+    def append(self, table: AnyStoredTable, rows: list[tuple[bytes, bytes]]) -> None:
         """Insert rows that are sorted by key, packing them into full pages if few existing rows follow them.
 
         LMDB fills pages only at the end of a table, so the following rows are removed and appended again.
@@ -70,7 +79,7 @@ class LocalTxn(Txn):
             for key, _ in following:
                 self.delete(table, key)
             rows = sorted(dict(following + rows).items())
-        with self._txn.cursor(db=self._dbs[table]) as cursor:
+        with self._txn.cursor(db=self._dbs[LOCATIONS[table][0]]) as cursor:
             cursor.putmulti(rows, append=are_few)
 
     def pages(self) -> int:
@@ -90,21 +99,23 @@ class RecordingTxn(LocalTxn):
         super().__init__(txn, dbs, on_damage, callbacks)
         self.written: Tables = {}
 
-    def put(self, table: str, key: bytes, value: bytes) -> None:
+    def put(self, table: AnyTable, key: bytes, value: bytes) -> None:
         super().put(table, key, value)
-        self.written.setdefault(table, {})[key] = value
+        name, prefix, _ = LOCATIONS[table]
+        self.written.setdefault(name, {})[prefix + key] = value
 
-    def put_keys(self, table: str, keys: Iterable[bytes]) -> None:
+    def put_keys(self, table: AnyStoredTable, keys: Iterable[bytes]) -> None:
         rows = dict.fromkeys(keys, b"")
         super().put_keys(table, rows)
-        self.written.setdefault(table, {}).update(rows)
+        self.written.setdefault(LOCATIONS[table][0], {}).update(rows)
 
-    def delete(self, table: str, key: bytes) -> bool:
+    def delete(self, table: AnyTable, key: bytes = b"") -> bool:
         existed = super().delete(table, key)
         if existed:
-            self.written.setdefault(table, {})[key] = None
+            name, prefix, _ = LOCATIONS[table]
+            self.written.setdefault(name, {})[prefix + key] = None
         return existed
 
-    def append(self, table: str, rows: list[tuple[bytes, bytes]]) -> None:
+    def append(self, table: AnyStoredTable, rows: list[tuple[bytes, bytes]]) -> None:
         for key, value in rows:
             self.put(table, key, value)

@@ -9,11 +9,11 @@ from typing import Annotated, Any
 
 import msgspec
 
+from zonegw.database import schema
 from zonegw.database.quarantine import skip_bad_record
-from zonegw.database.store import Txn, unpack
+from zonegw.database.store import Txn
 from zonegw.records import Metadef, MetadefChange
 
-_COMPLETE = b"metadefs.complete"
 # The registry's limit for the name of a namespace. A longer name might not fit into an LMDB key.
 NAME_CHARS_MAX = 80
 
@@ -65,18 +65,17 @@ def get(txn: Txn, namespace: str) -> Metadef | None:
     """Return the metadata definitions of `namespace`, or None if the gateway has no such namespace."""
     if not 0 < len(namespace) <= NAME_CHARS_MAX:
         return None
-    metadef: Metadef | None = txn.row("metadefs", namespace.encode("utf-8", "replace"))
-    return metadef
+    return txn.row(schema.METADEFS, namespace.encode("utf-8", "replace"))
 
 
 def names(txn: Txn) -> list[str]:
     """Return the names of all namespaces of metadata definitions, sorted."""
-    return [key.decode() for key, _ in txn.scan("metadefs")]
+    return [key.decode() for key, _ in txn.scan(schema.METADEFS)]
 
 
 def are_complete(txn: Txn) -> bool:
     """Return whether all namespaces were read since the last bootstrap, so that the changefeed keeps them current."""
-    return txn.get("meta", _COMPLETE) is not None
+    return txn.get(schema.METADEFS_COMPLETE) is not None
 
 
 def begin_bootstrap(txn: Txn) -> None:
@@ -85,7 +84,7 @@ def begin_bootstrap(txn: Txn) -> None:
 
     Readers see the stored namespaces until `replace_all`.
     """
-    txn.delete("meta", _COMPLETE)
+    txn.delete(schema.METADEFS_COMPLETE)
 
 
 def replace_all(txn: Txn, namespaces: list[Metadef]) -> None:
@@ -93,9 +92,9 @@ def replace_all(txn: Txn, namespaces: list[Metadef]) -> None:
 
     A namespace that is invalid in the list keeps its last good version, if it has one.
     """
-    stored = dict(txn.scan("metadefs"))
+    stored = dict(txn.scan(schema.METADEFS))
     for key in stored:
-        txn.delete("metadefs", key)
+        txn.delete(schema.METADEFS, key)
     for metadef in namespaces:
         with skip_bad_record("a namespace of metadata definitions"):
             key = metadef["namespace"].encode()
@@ -104,10 +103,10 @@ def replace_all(txn: Txn, namespaces: list[Metadef]) -> None:
             except msgspec.ValidationError:
                 if key in stored:
                     # Any change must replace this version, even from a restored registry with lower revisions.
-                    txn.put_row("metadefs", key, unpack(stored[key]) | {"revision": 0})
+                    txn.put_row(schema.METADEFS, key, txn.decode(schema.METADEFS, key, stored[key]) | {"revision": 0})
                 raise
-            txn.put_row("metadefs", key, metadef)
-    txn.put("meta", _COMPLETE, b"")
+            txn.put_row(schema.METADEFS, key, metadef)
+    txn.put(schema.METADEFS_COMPLETE, b"", b"")
 
 
 def apply(txn: Txn, change: MetadefChange) -> None:
@@ -119,6 +118,6 @@ def apply(txn: Txn, change: MetadefChange) -> None:
         if known is not None and known["revision"] > change["position"][1]:
             return
         if change["metadef"] is None:
-            txn.delete("metadefs", key)
+            txn.delete(schema.METADEFS, key)
         else:
-            txn.put_row("metadefs", key, change["metadef"])
+            txn.put_row(schema.METADEFS, key, change["metadef"])

@@ -4,14 +4,13 @@ A rendered Helm chart can't distinguish a new zone from an upgraded zone. The da
 """
 
 from zonegw.config.gateway import Config
+from zonegw.database import schema
 from zonegw.database.store import Txn
-
-_ROW = b"origin.holds_public"
 
 
 def note_new(txn: Txn) -> None:
     """Record that this release created the database. Call it in the transaction that creates the first session."""
-    txn.put_row("meta", _ROW, True)
+    txn.set_row(schema.HOLDS_PUBLIC, True)
 
 
 def holds_public(config: Config, txn: Txn) -> bool:
@@ -19,5 +18,5 @@ def holds_public(config: Config, txn: Txn) -> bool:
     start.
     """
     if config.hold_public == "if-new":
-        return txn.get("meta", _ROW) is not None
+        return txn.get(schema.HOLDS_PUBLIC) is not None
     return config.hold_public

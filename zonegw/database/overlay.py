@@ -13,6 +13,7 @@ from typing import Any, cast
 from zonegw.database import folding
 from zonegw.records import (
     Command,
+    CreateIdentity,
     CreateImage,
     CreatePatch,
     Image,
@@ -130,7 +131,7 @@ def effective(catalogued: Image | None, row: OverlayRow | None) -> Image | None:
     return image
 
 
-def same_create(pending: Image, registered: Image) -> bool:
+def same_create(pending: Image | CreateIdentity, registered: Image) -> bool:
     """Return whether `registered` resulted from this zone's create of `pending`, rather than merely sharing its UUID.
 
     Without an image number, the home zone and creation time identify the image. The registry keeps that time, unless it

@@ -6,41 +6,26 @@ the catalogue.
 """
 
 from collections.abc import Iterator
-from typing import TypedDict
 
-from zonegw.database.listing import prefix_end
+from zonegw.database import schema
 from zonegw.database.store import Txn
-from zonegw.records import Image, Location
-
-_ROWS = b"prefetched."
+from zonegw.records import Image, Location, PrefetchedRow
 
 
-class Row(TypedDict):
-    """This zone's record of its prefetched copy of an image.
-
-    `location` is None after the copy was removed. `registered` is the location that the registry lists for the copy.
-    """
-
-    location: Location | None
-    registered: Location | None
-    created_at: int
+def get(txn: Txn, uuid: str) -> PrefetchedRow | None:
+    return txn.row(schema.PREFETCHED, uuid.encode())
 
 
-def get(txn: Txn, uuid: str) -> Row | None:
-    row: Row | None = txn.row("meta", _ROWS + uuid.encode())
-    return row
-
-
-def put(txn: Txn, uuid: str, row: Row) -> None:
-    txn.put_row("meta", _ROWS + uuid.encode(), row)
+def put(txn: Txn, uuid: str, row: PrefetchedRow) -> None:
+    txn.put_row(schema.PREFETCHED, uuid.encode(), row)
 
 
 def forget(txn: Txn, uuid: str) -> None:
-    txn.delete("meta", _ROWS + uuid.encode())
+    txn.delete(schema.PREFETCHED, uuid.encode())
 
 
 def uuids(txn: Txn) -> Iterator[str]:
-    return (key.removeprefix(_ROWS).decode() for key, _ in txn.scan("meta", _ROWS, prefix_end(_ROWS)))
+    return (key.decode() for key, _ in txn.scan(schema.PREFETCHED))
 
 
 def location(txn: Txn, uuid: str) -> Location | None:
@@ -52,8 +37,8 @@ def location(txn: Txn, uuid: str) -> Location | None:
     copy = row["location"] if row else None
     if not copy:
         return None
-    owner = txn.row("owners", copy["key"].encode()) or {}
-    return copy if owner.get("uuid") == uuid else None
+    owner = txn.row(schema.OWNERS, copy["key"].encode())
+    return copy if owner and owner.get("uuid") == uuid else None
 
 
 def in_zone(image: Image, zone: str | None) -> Location | None:

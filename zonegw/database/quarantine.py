@@ -10,31 +10,22 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from hashlib import blake2b
 from itertools import islice
-from typing import Any, TypedDict, TypeVar
+from typing import Any
 
 import lmdb
 import msgspec
 
 from zonegw.config.limits import Limits
+from zonegw.database import schema
 from zonegw.database.store import Store, Txn, pack, unpack
+from zonegw.database.table import AnyStoredTable, Key, Row, StoredTable
 from zonegw.errors import GatewayError, NotLeader, RegistryAway, RegistryRefused
+from zonegw.records import QuarantineRow
 
 logger = logging.getLogger(__name__)
 
-Row = TypeVar("Row")
 REGISTRY = "registry"
-_BYTES = b"quarantine.bytes"
-_DROPPED = b"quarantine.dropped"
-
-
-class QuarantineRow(TypedDict):
-    """A quarantined record with its reason. `data` is the encoded record; None if it did not fit or is lost."""
-
-    source: str
-    key: bytes
-    data: bytes | None
-    reason: str
-    since_us: int
+_SOURCES = {table.name: table for table in schema.STORED}
 
 
 def is_fatal(error: BaseException) -> bool:
@@ -95,11 +86,11 @@ class Quarantine:
             key.hex(),
             reason,
         )
-        if txn.count("quarantine") >= self._limits.quarantine_records_max:
+        if txn.count(schema.QUARANTINE) >= self._limits.quarantine_records_max:
             if source == REGISTRY:
-                txn.put_row("meta", _DROPPED, self.dropped(txn) + 1)
+                txn.set_row(schema.QUARANTINE_DROPPED, self.dropped(txn) + 1)
             return False
-        used = int(txn.row("meta", _BYTES) or 0)
+        used = txn.row(schema.QUARANTINE_BYTES) or 0
         size = len(data or b"")
         fits = used + size <= self._limits.quarantine_max_bytes
         row: QuarantineRow = {
@@ -109,12 +100,12 @@ class Quarantine:
             "reason": reason,
             "since_us": self._now_us(),
         }
-        txn.put_row("quarantine", _quarantine_key(source, key), row)
-        txn.put_row("meta", _BYTES, used + (size if fits else 0))
+        txn.put_row(schema.QUARANTINE, _quarantine_key(source, key), row)
+        txn.set_row(schema.QUARANTINE_BYTES, used + (size if fits else 0))
         return fits
 
     @contextmanager
-    def guard_row(self, table: str, key: bytes) -> Iterator[None]:
+    def guard_row(self, table: StoredTable[Key, Any], key: Key) -> Iterator[None]:
         """Quarantine a table row if the block fails because of that row, and suppress the error.
 
         If the quarantine is full, the row stays in its table and the error propagates.
@@ -129,17 +120,17 @@ class Quarantine:
             if not is_moved:
                 raise
 
-    def move(self, txn: Txn, table: str, key: bytes, error: Exception) -> bool:
+    def move(self, txn: Txn, table: StoredTable[Key, Any], key: Key, error: Exception) -> bool:
         """Move a row from `table` into the quarantine. Return False, and leave the row, if the quarantine is full."""
         data = txn.get(table, key)
         if data is None:
             return True
-        is_kept = self.put(txn, table, key, data, error)
+        is_kept = self.put(txn, table.name, key, data, error)
         if is_kept:
             txn.delete(table, key)
         return is_kept
 
-    def readable(self, table: str, form: type[Row]) -> Iterator[tuple[bytes, Row]]:
+    def readable(self, table: StoredTable[Key, Row], form: type[Row]) -> Iterator[tuple[Key, Row]]:
         """Yield the keys and decoded rows of `table` that match the type `form`, for loading a table at start.
 
         A follower skips the other rows. The leader quarantines them, or raises their error if the quarantine is full.
@@ -150,7 +141,7 @@ class Quarantine:
                 decoded.append(msgspec.convert(unpack(data), form))
             yield from ((key, row) for row in decoded)
 
-    def quarantine_invalid_rows(self, table: str, check: Callable[[Any], object]) -> int:
+    def quarantine_invalid_rows(self, table: StoredTable[Key, Row], check: Callable[[Row], object]) -> int:
         """Quarantine the rows of `table` for which `check` raises, and return their number.
 
         This reads the whole table, so call it only after a failure.
@@ -158,7 +149,7 @@ class Quarantine:
         before = self._store.read().count(table)
         for key in [key for key, _ in self._store.read().scan(table)]:
             with self.guard_row(table, key):
-                check(self._store.read().row(table, key))
+                check(self._store.read().required_row(table, key))
         return before - self._store.read().count(table)
 
     # Removing records.
@@ -166,11 +157,11 @@ class Quarantine:
     def resolve(self, txn: Txn, source: str, key: bytes) -> None:
         """Remove a record from the quarantine, if it is there, because it was processed or replaced."""
         row_key = _quarantine_key(source, key)
-        data = txn.get("quarantine", row_key)
+        data = txn.get(schema.QUARANTINE, row_key)
         if data is not None:
             row = _decode_row(row_key, data)
-            txn.delete("quarantine", row_key)
-            txn.put_row("meta", _BYTES, int(txn.row("meta", _BYTES) or 0) - len(row["data"] or b""))
+            txn.delete(schema.QUARANTINE, row_key)
+            txn.set_row(schema.QUARANTINE_BYTES, (txn.row(schema.QUARANTINE_BYTES) or 0) - len(row["data"] or b""))
 
     def put_back(self) -> int:
         """Move the quarantined table rows whose data were kept back into their tables, and return their number.
@@ -180,8 +171,9 @@ class Quarantine:
         rows = [row for row in self.listed(self._store.read()) if row["source"] != REGISTRY and row["data"] is not None]
         with self._store.transaction() as txn:
             for row in rows:
-                if txn.get(row["source"], row["key"]) is None:  # else it was replaced meanwhile
-                    txn.put(row["source"], row["key"], row["data"] or b"")
+                table = _SOURCES[row["source"]]
+                if txn.get(table, row["key"]) is None:  # else it was replaced meanwhile
+                    txn.put(table, row["key"], row["data"] or b"")
                 self.resolve(txn, row["source"], row["key"])
         return len(rows)
 
@@ -189,7 +181,7 @@ class Quarantine:
         """Prepare for a resync of all images: reset the `dropped` count, and return the snapshot that `end_resync`
         needs.
         """
-        txn.delete("meta", _DROPPED)
+        txn.delete(schema.QUARANTINE_DROPPED)
         return self._images(txn)
 
     def _images(self, txn: Txn) -> dict[bytes, int]:
@@ -209,19 +201,19 @@ class Quarantine:
     # Queries.
 
     def listed(self, txn: Txn, rows_max: int | None = None) -> list[QuarantineRow]:
-        return [_decode_row(row_key, data) for row_key, data in islice(txn.scan("quarantine"), rows_max)]
+        return [_decode_row(row_key, data) for row_key, data in islice(txn.scan(schema.QUARANTINE), rows_max)]
 
     def count(self, txn: Txn) -> int:
         """Return the number of quarantined records, including images that were dropped because the quarantine was
         full.
         """
-        return txn.count("quarantine") + self.dropped(txn)
+        return txn.count(schema.QUARANTINE) + self.dropped(txn)
 
     def dropped(self, txn: Txn) -> int:
         """Return how often an unprocessable image was dropped because the quarantine was full, since the last resync
         began.
         """
-        return int(txn.row("meta", _DROPPED) or 0)
+        return txn.row(schema.QUARANTINE_DROPPED) or 0
 
     def lost(self, txn: Txn) -> list[bytes]:
         """Return the keys of the quarantined images whose record was not kept, and must be fetched from the
@@ -240,9 +232,10 @@ class Quarantine:
         )
 
 
-def count_of(txn: Txn, source: str) -> int:
-    """Return how many quarantined records come from `source`, which is a table name or REGISTRY."""
-    return sum(1 for _ in txn.scan("quarantine", source.encode() + b"\x00", source.encode() + b"\x01"))
+def count_of(txn: Txn, table: AnyStoredTable) -> int:
+    """Return how many quarantined records come from `table`."""
+    source = table.name
+    return sum(1 for _ in txn.scan(schema.QUARANTINE, source.encode() + b"\x00", source.encode() + b"\x01"))
 
 
 def _decode_row(row_key: bytes, data: bytes) -> QuarantineRow:

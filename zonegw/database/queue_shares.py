@@ -11,19 +11,16 @@ from functools import lru_cache
 from hashlib import blake2b
 from typing import Any
 
+from zonegw.database import schema
 from zonegw.database.store import Txn
-
-# The key range of the sums in the table `meta`.
-_FIRST = b"queue.share."
-_END = b"queue.share/"
 
 Add = Callable[[Txn, Any, int, int], None]
 
 
 def of(txn: Txn, project: str) -> tuple[int, int]:
     """Return a project's number of pending writes, and the bytes of its pending and parked writes."""
-    writes, size_bytes = txn.row("meta", _key(project)) or (0, 0)
-    return min(writes, txn.count("queue")), size_bytes
+    writes, size_bytes = txn.row(schema.QUEUE_SHARES, _key(project)) or (0, 0)
+    return min(writes, txn.count(schema.QUEUE)), size_bytes
 
 
 def add(txn: Txn, command: Any, writes: int, size_bytes: int) -> None:
@@ -53,17 +50,17 @@ def _project(command: Any) -> str:
 
 def _add(txn: Txn, project: str, writes: int, size_bytes: int) -> None:
     key = _key(project)
-    had_writes, had_bytes = txn.row("meta", key) or (0, 0)
-    row = [max(0, had_writes + writes), max(0, had_bytes + size_bytes)]
+    had_writes, had_bytes = txn.row(schema.QUEUE_SHARES, key) or (0, 0)
+    row = max(0, had_writes + writes), max(0, had_bytes + size_bytes)
     if any(row):
-        txn.put_row("meta", key, row)
+        txn.put_row(schema.QUEUE_SHARES, key, row)
     else:
-        txn.delete("meta", key)
-    if size_bytes < 0 and not txn.count("queue") and not txn.count("parked"):
-        for stale_key, _ in list(txn.scan("meta", _FIRST, _END)):
-            txn.delete("meta", stale_key)
+        txn.delete(schema.QUEUE_SHARES, key)
+    if size_bytes < 0 and not txn.count(schema.QUEUE) and not txn.count(schema.PARKED):
+        for stale_key, _ in list(txn.scan(schema.QUEUE_SHARES)):
+            txn.delete(schema.QUEUE_SHARES, stale_key)
 
 
 @lru_cache(1024)
 def _key(project: str) -> bytes:
-    return _FIRST + blake2b(project.encode(), digest_size=16).digest()
+    return blake2b(project.encode(), digest_size=16).digest()

@@ -9,16 +9,12 @@ recounted.
 import asyncio
 import time
 from collections.abc import Callable
-from itertools import islice
 
-from zonegw.database import listing, usage
+from zonegw.database import listing, schema, usage
 from zonegw.database.store import Store, Txn, uuid_text
+from zonegw.database.table import UuidKey
 from zonegw.records import Image
 
-# Rows of `meta`: the pass under way as [next entry, keys of its images], and one row for each image of a later pass.
-_PREFIX = b"repair."
-_PASS = _PREFIX + b"pass"
-_WAITING = _PREFIX + b"waiting."
 _PASS_IMAGES_MAX = 256
 # Index entries per step; a step takes a few milliseconds.
 STEP_ENTRIES = 4096
@@ -29,26 +25,26 @@ Read = Callable[[Txn, str], Image | None]
 """A function that returns the image with a given UUID as readers see it."""
 
 
-def note_dropped(txn: Txn, key: bytes) -> None:
+def note_dropped(txn: Txn, key: UuidKey) -> None:
     """Schedule a repair of the listing index and the project usage, which still include an image whose rows were
     dropped.
     """
-    txn.put("meta", _WAITING + key, b"")
+    txn.put(schema.REPAIR_WAITING, key, b"")
 
 
 def is_due(txn: Txn) -> bool:
     """Return whether a repair is scheduled or running, so that the listing index may have stale entries."""
-    return next(txn.scan("meta", _PREFIX, listing.prefix_end(_PREFIX)), None) is not None
+    return txn.get(schema.REPAIR_PASS) is not None or next(txn.scan(schema.REPAIR_WAITING), None) is not None
 
 
-def note_owner_change(txn: Txn, image: Image, key: bytes) -> None:
+def note_owner_change(txn: Txn, image: Image, key: UuidKey) -> None:
     """Schedule a recount of the former owner's usage if an image that awaits repair was removed or changed owner.
 
     The repair pass would no longer find the image among that owner's index entries.
     """
-    awaits_repair = txn.get("meta", _WAITING + key) is not None
+    awaits_repair = txn.get(schema.REPAIR_WAITING, key) is not None
     if not awaits_repair:
-        running_pass = txn.row("meta", _PASS) or (b"", ())
+        running_pass = txn.row(schema.REPAIR_PASS) or (b"", ())
         awaits_repair = key in running_pass[1]
     if awaits_repair:
         usage.schedule_recount(txn, image["owner"])
@@ -75,22 +71,23 @@ def step(txn: Txn, read: Read, zone: str) -> None:
     if not is_due(txn):
         usage.recount_step(txn, read)
         return
-    after, keys = txn.row("meta", _PASS) or (b"", _take_waiting(txn))
-    entries = [entry for entry, _ in islice(txn.scan("listing", after), STEP_ENTRIES)]
+    start, keys = txn.row(schema.REPAIR_PASS) or (b"", _take_waiting(txn))
+    # The row has the lowest key that is left: the last key that was read, and a zero byte.
+    entries, last = txn.page(schema.LISTING, start[:-1], STEP_ENTRIES)
     dropped = set(keys)
-    for entry in [entry for entry in entries if entry[-16:] in dropped]:
+    for entry in [entry for entry, _ in entries if entry[-16:] in dropped]:
         if (owner := listing.owner_in(entry)) is not None:
             usage.schedule_recount_hashed(txn, owner)
         if entry not in listing.keys(read(txn, uuid_text(entry[-16:])), zone=zone):
-            txn.delete("listing", entry)
-    if len(entries) == STEP_ENTRIES:
-        txn.put_row("meta", _PASS, [entries[-1] + b"\x00", keys])
+            txn.delete(schema.LISTING, entry)
+    if last is not None:
+        txn.set_row(schema.REPAIR_PASS, (last + b"\x00", keys))
     else:
-        txn.delete("meta", _PASS)
+        txn.delete(schema.REPAIR_PASS)
 
 
 def _take_waiting(txn: Txn) -> list[bytes]:
-    rows = [row for row, _ in islice(txn.scan("meta", _WAITING, listing.prefix_end(_WAITING)), _PASS_IMAGES_MAX)]
-    for row in rows:
-        txn.delete("meta", row)
-    return [row.removeprefix(_WAITING) for row in rows]
+    rows, _ = txn.page(schema.REPAIR_WAITING, b"", _PASS_IMAGES_MAX)
+    for key, _ in rows:
+        txn.delete(schema.REPAIR_WAITING, key)
+    return [key for key, _ in rows]

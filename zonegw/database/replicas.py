@@ -1,7 +1,7 @@
 """Determines which copies the registry's replication rules require in this zone, and defines their backlog.
 
-The registry lists the target zones in each image (`raftreg.state.copies.replication`). The backlog consists of rows of
-`meta`, written in the transaction that stores the image. A key has four parts: *source*, the zones that have the data;
+The registry lists the target zones in each image (`raftreg.state.copies.replication`). The backlog's rows are
+written in the transaction that stores the image. A key has four parts: *source*, the zones that have the data;
 *series*, the backups of one server; creation time; UUID. A row is only a reminder: the catalogue decides whether the
 copy is still required.
 """
@@ -11,14 +11,14 @@ from typing import Any
 
 from raftreg.model import feature_levels
 from raftreg.model.recovery_points import names_server, origin
-from zonegw.database.listing import prefix_end
+from zonegw.database import schema
 from zonegw.database.store import Txn, pack, u64
+from zonegw.database.table import prefix_end
 from zonegw.records import Image, Replica
 
 SERVERS_LEVEL = feature_levels.SERVERS
 """The feature level from which the registry tracks servers and the zones' retained copies."""
-BACKLOG = b"replicate."
-SOURCE_BYTES = len(BACKLOG) + 8
+SOURCE_BYTES = 8
 SERIES_BYTES = SOURCE_BYTES + 8
 _FIELD = pack("replication")
 
@@ -88,7 +88,7 @@ def backlog_key_if_missing(image: Image | None, zone: str) -> bytes | None:
     uuid = bytes.fromhex(image["uuid"].replace("-", ""))
     # Sorting by server, then time, copies parents first and keeps the backups of one run together.
     related = image["owner"], image["properties"].get("instance_uuid")
-    return BACKLOG + _hashed(sources) + _hashed(related) + u64(image["created_at"]) + uuid
+    return _hashed(sources) + _hashed(related) + u64(image["created_at"]) + uuid
 
 
 def _hashed(value: Any) -> bytes:
@@ -100,5 +100,5 @@ def first(txn: Txn, prefix: bytes, after: bytes | None = None) -> bytes | None:
     `after`.
     """
     start = prefix if after is None else prefix_end(after)
-    end = prefix_end(prefix)
-    return next((key for key, _ in txn.scan("meta", start, end)), None)
+    end = prefix_end(prefix) if prefix else None
+    return next((key for key, _ in txn.scan(schema.BACKLOG, start, end)), None)

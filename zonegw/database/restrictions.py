@@ -4,25 +4,21 @@ The records are rows of `meta`. They are read on each use, so they take effect a
 """
 
 from raftreg.model.restrictions import NEVER_RESTRICTED, RestrictedZone, Restriction
-from zonegw.database.listing import prefix_end
+from zonegw.database import schema
 from zonegw.database.store import Txn
-
-_ZONES = b"restriction.zone."
-CATALOGUE_ROW = b"restriction.catalogue"
-_SPARED = b"restriction.spared."
 
 
 def get(txn: Txn, zone: str) -> Restriction:
-    return txn.row("meta", _ZONES + zone.encode()) or NEVER_RESTRICTED
+    return txn.row(schema.RESTRICTIONS, zone.encode()) or NEVER_RESTRICTED
 
 
 def put(txn: Txn, zone: str, restriction: Restriction) -> None:
-    txn.put_row("meta", _ZONES + zone.encode(), restriction)
+    txn.put_row(schema.RESTRICTIONS, zone.encode(), restriction)
 
 
 def zones(txn: Txn) -> list[str]:
     """Return the zones that are restricted, or once were."""
-    return [key.removeprefix(_ZONES).decode() for key, _ in txn.scan("meta", _ZONES, prefix_end(_ZONES))]
+    return [key.decode() for key, _ in txn.scan(schema.RESTRICTIONS)]
 
 
 def restricted_zone(txn: Txn, zone: str) -> RestrictedZone | None:
@@ -32,22 +28,22 @@ def restricted_zone(txn: Txn, zone: str) -> RestrictedZone | None:
 
 def of_catalogue(txn: Txn) -> Restriction:
     """Return this zone's restriction at the time of the last complete read of the catalogue."""
-    return txn.row("meta", CATALOGUE_ROW) or NEVER_RESTRICTED
+    return txn.row(schema.CATALOGUE_RESTRICTION) or NEVER_RESTRICTED
 
 
 def set_of_catalogue(txn: Txn, restriction: Restriction) -> None:
-    txn.put_row("meta", CATALOGUE_ROW, restriction)
+    txn.set_row(schema.CATALOGUE_RESTRICTION, restriction)
 
 
 def spare_cached(txn: Txn, uuid: str) -> None:
     """Record that the cached data of an image must outlast its removal from the catalogue: they may be its last
     copy.
     """
-    txn.put_row("meta", _SPARED + uuid.encode(), True)
+    txn.put_row(schema.SPARED_CACHED, uuid.encode(), True)
 
 
 def forbids_cached(txn: Txn, uuid: str) -> bool:
     """Return whether this zone's restriction requires it to drop the cached data of an image that its catalogue
     lacks.
     """
-    return of_catalogue(txn)["projects"] is not None and txn.get("meta", _SPARED + uuid.encode()) is None
+    return of_catalogue(txn)["projects"] is not None and txn.get(schema.SPARED_CACHED, uuid.encode()) is None

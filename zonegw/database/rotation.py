@@ -8,24 +8,23 @@ A further row has the highest order value of this zone's backups, so that they s
 """
 
 from hashlib import blake2b
-from uuid import UUID
 
 from raftreg.model import recovery_points
 from zonegw.config.limits import ITEMS_MAX
-from zonegw.database import level
+from zonegw.database import level, schema
 from zonegw.database.catalogue import Catalogue
+from zonegw.database.catalogue_reads import key_of
 from zonegw.database.store import Txn, pack
+from zonegw.database.table import UuidKey
 from zonegw.records import Image
-
-_HIGHEST = b"backup-order"
 
 
 def _server_key(image: Image) -> bytes:
-    return b"newest." + blake2b(pack(recovery_points.series(image)), digest_size=12).digest()
+    return blake2b(pack(recovery_points.series(image)), digest_size=12).digest()
 
 
-def _backup_key(image: Image) -> bytes:
-    return b"newest-of." + UUID(image["uuid"]).bytes
+def _backup_key(image: Image) -> UuidKey:
+    return key_of(image["uuid"])
 
 
 def _position(image: Image) -> dict[str, str]:
@@ -49,7 +48,7 @@ def with_order(txn: Txn, properties: dict[str, str], now_us: int) -> dict[str, s
     """
     if not recovery_points.names_server({"properties": properties}) or len(properties) >= ITEMS_MAX:
         return properties
-    highest = txn.row("meta", _HIGHEST) or 0
+    highest = txn.row(schema.BACKUP_ORDER) or 0
     is_needed = now_us < highest and level.in_force(txn) >= recovery_points.LEVEL
     return properties | {recovery_points.ORDER: str(highest + 1)} if is_needed else properties
 
@@ -59,16 +58,16 @@ def record_order(txn: Txn, image: Image) -> None:
 
     After the loss of the database, the images from the changefeed restore the value.
     """
-    if recovery_points.names_server(image) and _order(image) > (txn.row("meta", _HIGHEST) or 0):
-        txn.put_row("meta", _HIGHEST, _order(image))
+    if recovery_points.names_server(image) and _order(image) > (txn.row(schema.BACKUP_ORDER) or 0):
+        txn.set_row(schema.BACKUP_ORDER, _order(image))
 
 
 def record_created(txn: Txn, image: Image) -> None:
     """Record a newly created image as the newest backup of its server, if it is a backup."""
     record_order(txn, image)
     if image["properties"].get("image_type") == "backup" and recovery_points.names_server(image):
-        txn.put_row("meta", _server_key(image), image["uuid"])
-        txn.put("meta", _backup_key(image), _server_key(image))
+        txn.put_row(schema.NEWEST_BACKUPS, _server_key(image), image["uuid"])
+        txn.put(schema.BACKUP_SERIES, _backup_key(image), schema.NEWEST_BACKUPS.prefix + _server_key(image))
 
 
 def record_deleted(txn: Txn, catalogue: Catalogue, image: Image) -> bool:
@@ -76,15 +75,16 @@ def record_deleted(txn: Txn, catalogue: Catalogue, image: Image) -> bool:
 
     That backup may be unfinished. A backup of another disk of the same recovery point is not newer.
     """
-    if (key := txn.get("meta", _backup_key(image))) is not None:
-        txn.delete("meta", _backup_key(image))
+    if (key := txn.get(schema.BACKUP_SERIES, _backup_key(image))) is not None:
+        txn.delete(schema.BACKUP_SERIES, _backup_key(image))
+        key = key.removeprefix(schema.NEWEST_BACKUPS.prefix)
     elif recovery_points.names_server(image):
         key = _server_key(image)
-    newest = None if key is None else txn.row("meta", key)
+    newest = None if key is None else txn.row(schema.NEWEST_BACKUPS, key)
     if key is None or newest is None:
         return False
     other = None if newest == image["uuid"] else catalogue.get(txn, newest)
     if other is not None:
         return _order(other) >= _order(image) and not recovery_points.are_siblings(_position(image), _position(other))
-    txn.delete("meta", key)
+    txn.delete(schema.NEWEST_BACKUPS, key)
     return False

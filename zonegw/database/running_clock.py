@@ -7,9 +7,8 @@ configured, never less.
 import time
 from collections.abc import Callable
 
+from zonegw.database import schema
 from zonegw.database.store import Store, Txn
-
-_KEY = b"running_ms"
 
 
 class RunningClock:
@@ -17,7 +16,7 @@ class RunningClock:
 
     def __init__(self, store: Store, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._before = int(store.read().row("meta", _KEY) or 0)
+        self._before = store.read().row(schema.RUNNING_MS) or 0
         self._started = clock()
 
     def now_ms(self) -> int:
@@ -25,4 +24,4 @@ class RunningClock:
 
     def save(self, txn: Txn) -> None:
         """Store the clock's reading, from which it resumes after a restart. Call this periodically."""
-        txn.put_row("meta", _KEY, self.now_ms())
+        txn.set_row(schema.RUNNING_MS, self.now_ms())

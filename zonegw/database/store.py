@@ -1,5 +1,6 @@
 """The interface of the gateway's database: tables of rows, which are written through transactions.
 
+- `schema` declares the tables. A transaction takes such a declaration, and never a table's name.
 - Each use case runs in a transaction, which is atomic.
 - What was written during one iteration of the event loop is committed together (group commit).
 - A write is acknowledged after `durable()`, and clients read `committed()`, so a crash can't undo what a client has
@@ -19,16 +20,18 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import AbstractContextManager, suppress
 from heapq import merge
-from itertools import groupby
+from itertools import groupby, islice
 from operator import itemgetter
 from pathlib import Path
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any, TypeVar, TypeVarTuple, overload
 
 import msgpack
 import msgspec
 
 from zonegw.config.limits import Limits
+from zonegw.database import schema
 from zonegw.database.ballast import free_bytes as free_bytes
+from zonegw.database.table import AnyStoredTable, AnyTable, Empty, Key, MetaRow, NumberKey, Row, StoredTable, Table
 from zonegw.errors import StorageFull, Unavailable
 
 logger = logging.getLogger(__name__)
@@ -36,13 +39,8 @@ logger = logging.getLogger(__name__)
 Arguments = TypeVarTuple("Arguments")
 Result = TypeVar("Result")
 
-# A group's log identifies a table by its index here: add new tables at the end.
-TABLES = (
-    "meta", "catalogue", "numbers", "overlay", "listing", "queue", "retained", "parked", "uploads", "garbage", "cache",
-    "far_garbage", "deposits", "staged", "imports", "deleted", "outside", "folded", "parked_images", "renumbered",
-    "usage", "unseen", "confirmations", "graves", "graves_due", "owners",
-    "tokens", "tokens_due", "quarantine", "metadefs", "garbage_copies",
-)  # fmt: skip
+TABLES = tuple(table.name for table in schema.STORED)
+"""The names of the stored tables, for the implementations of `Store`. A group's log identifies each by its index."""
 
 
 # The codec of msgspec is at least twice as fast as that of msgpack, and produces the same bytes.
@@ -74,17 +72,13 @@ def uuid_text(key: bytes) -> str:
     return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
 
 
-def u64(number: int) -> bytes:
+def u64(number: int) -> NumberKey:
     """Encode a number as an 8-byte big-endian key, so that keys sort in numeric order."""
-    return number.to_bytes(8, "big")
-
-
-# Tables whose rows many use cases and tasks read, with the type of a row. See `DamagedRow`.
-SHARED_TABLES = {"meta": object, "catalogue": list, "overlay": dict, "usage": list, "retained": dict}
+    return NumberKey(number.to_bytes(8, "big"))
 
 
 class DamagedRow(Unavailable):
-    """A row of one of the SHARED_TABLES is corrupt and can't be decoded.
+    """A row of a table that many tasks share (`Table.shared_as`) is corrupt and can't be decoded.
 
     The record being processed is not at fault, and can be retried once `zonegw.sync.damaged_rows` has handled the row.
     Clients see the message, so it names no image.
@@ -92,9 +86,11 @@ class DamagedRow(Unavailable):
 
     definite = False  # the row may be read for the response to a write
 
-    def __init__(self, table: str, key: bytes, data: bytes) -> None:
-        which = f"the row {key.decode(errors='replace')}" if table == "meta" else "a row"
-        super().__init__(f"{which} of the table {table} in this gateway's store is damaged", retry_after_s=1)
+    def __init__(self, table: AnyTable, key: bytes, data: bytes) -> None:
+        which = (
+            f"the row {(table.prefix + key).decode(errors='replace')}" if table.name == schema.META.name else "a row"
+        )
+        super().__init__(f"{which} of the table {table.name} in this gateway's store is damaged", retry_after_s=1)
         self.table = table
         self.key = key
         self.data = data
@@ -103,7 +99,7 @@ class DamagedRow(Unavailable):
 Callbacks = dict[Callable[[], None], None]
 """The functions to call after a commit, as a set in the order of registration."""
 Tables = dict[str, dict[bytes, bytes | None]]
-"""Uncommitted changes: the new values by table and key, with None for a deleted row."""
+"""Uncommitted changes: the new values by stored table and stored key, with None for a deleted row."""
 
 
 def merge_rows(
@@ -125,33 +121,61 @@ class Txn(ABC):
         self._on_damage = on_damage
         self._callbacks = callbacks
 
-    @abstractmethod
-    def get(self, table: str, key: bytes) -> bytes | None: ...
+    @overload
+    def get(self, table: MetaRow[Any]) -> bytes | None: ...
+
+    @overload
+    def get(self, table: Table[Key, Any], key: Key) -> bytes | None: ...
 
     @abstractmethod
-    def put(self, table: str, key: bytes, value: bytes) -> None: ...
+    def get(self, table: AnyTable, key: bytes = b"") -> bytes | None:
+        """Return a row's stored bytes, or None if it doesn't exist."""
 
     @abstractmethod
-    def delete(self, table: str, key: bytes) -> bool:
+    def put(self, table: Table[Key, Any], key: Key, value: bytes) -> None:
+        """Store `value` as the row's bytes. `put_row` takes a row that is not encoded yet."""
+
+    @overload
+    def delete(self, table: MetaRow[Any]) -> bool: ...
+
+    @overload
+    def delete(self, table: Table[Key, Any], key: Key) -> bool: ...
+
+    @abstractmethod
+    def delete(self, table: AnyTable, key: bytes = b"") -> bool:
         """Delete a row, and return whether it existed."""
 
     @abstractmethod
     def scan(
-        self, table: str, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
-    ) -> Iterator[tuple[bytes, bytes]]:
+        self, table: Table[Key, Any], start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
+    ) -> Iterator[tuple[Key, bytes]]:
         """Yield (key, value) for start <= key < end, in key order or reversed. Don't write to the table while
         iterating.
         """
 
-    @abstractmethod
-    def count(self, table: str) -> int: ...
+    def scan_after(self, table: Table[Key, Any], after: bytes, end: bytes | None = None) -> Iterator[tuple[Key, bytes]]:
+        """Yield (key, value) for after < key < end, in key order. With `after=b""`, start at the table's beginning."""
+        return self.scan(table, after + b"\x00", end)
 
-    def put_keys(self, table: str, keys: Iterable[bytes]) -> None:
+    def page(
+        self, table: Table[Key, Any], after: bytes, rows_max: int, end: bytes | None = None
+    ) -> tuple[list[tuple[Key, bytes]], Key | None]:
+        """Return up to `rows_max` rows of `scan_after`, and the `after` of the next page or None at the end.
+
+        The caller may write to the table or await between two pages. The last page may be empty.
+        """
+        rows = list(islice(self.scan_after(table, after, end), rows_max))
+        return rows, rows[-1][0] if len(rows) == rows_max else None
+
+    @abstractmethod
+    def count(self, table: AnyStoredTable) -> int: ...
+
+    def put_keys(self, table: StoredTable[Key, Empty], keys: Iterable[Key]) -> None:
         """Store each key with an empty value, as for an index."""
         for key in keys:
             self.put(table, key, b"")
 
-    def append(self, table: str, rows: list[tuple[bytes, bytes]]) -> None:
+    def append(self, table: AnyStoredTable, rows: list[tuple[bytes, bytes]]) -> None:
         """Bulk-insert rows that are sorted by key and belong at or near the end of the table.
 
         If a key occurs twice, or exists already, its values must be equal.
@@ -169,33 +193,65 @@ class Txn(ABC):
             raise AssertionError("after_commit needs a write transaction, but this is a read view")
         self._callbacks[callback] = None
 
-    def row(self, table: str, key: bytes) -> Any:
+    @overload
+    def row(self, table: MetaRow[Row]) -> Row | None: ...
+
+    @overload
+    def row(self, table: Table[Key, Row], key: Key) -> Row | None: ...
+
+    def row(self, table: AnyTable, key: bytes = b"") -> Any:
         """Read and decode a row; return None if it doesn't exist. A corrupt row raises the errors of `decode`."""
         data = self.get(table, key)
         return None if data is None else self.decode(table, key, data)
 
-    def decode(self, table: str, key: bytes, data: bytes) -> Any:
-        """Decode a row's bytes. A corrupt row raises DamagedRow in one of the SHARED_TABLES, and ValueError
-        elsewhere.
+    def required_row(self, table: Table[Key, Row], key: Key) -> Row:
+        """Read and decode a row that must exist. Raises LookupError if it doesn't, and the errors of `decode`."""
+        data = self.get(table, key)
+        if data is None:
+            raise LookupError(f"the table {table} has no row {key.hex()}")
+        return self.decode(table, key, data)
+
+    def decode(self, table: Table[Key, Row], key: Key, data: bytes) -> Row:
+        """Decode a row's bytes. A corrupt row raises DamagedRow in a table with `shared_as`, and ValueError elsewhere.
+
+        A row that doesn't match its table's `convert_to` raises msgspec.ValidationError.
         """
         try:
-            row = unpack(data)
+            row: Row = unpack(data)
         except (ValueError, TypeError):
-            if table not in SHARED_TABLES:
+            if table.shared_as is None:
                 raise
             raise self.report_corrupt(table, key, data) from None
-        if not isinstance(row, SHARED_TABLES.get(table, object)):
+        if table.shared_as is not None and not isinstance(row, table.shared_as):
             raise self.report_corrupt(table, key, data)
+        if table.convert_to is not None and row is not None:
+            row = msgspec.convert(row, table.convert_to)
         return row
 
-    def report_corrupt(self, table: str, key: bytes, data: bytes) -> DamagedRow:
+    def report_corrupt(self, table: Table[Key, Any], key: Key, data: bytes) -> DamagedRow:
         """Report a corrupt row to the `Store.on_corruption` listeners, and return the error for the caller to raise."""
         error = DamagedRow(table, key, data)
         self._on_damage(error)
         return error
 
-    def put_row(self, table: str, key: bytes, row: Any) -> None:
+    def put_row(self, table: Table[Key, Row], key: Key, row: Row) -> None:
         self.put(table, key, pack(row))
+
+    def set_row(self, table: MetaRow[Row], row: Row) -> None:
+        """Encode and store a single row of `meta`."""
+        self.put(table, b"", pack(row))
+
+
+def pages(
+    view: Callable[[], Txn], table: Table[Key, Any], rows_max: int, after: bytes = b"", end: bytes | None = None
+) -> Iterator[list[tuple[Key, bytes]]]:
+    """Yield a table's pages (`Txn.page`) until one is empty, each from a new `view`, such as `Store.read`.
+
+    It never waits. The caller may write or await between two pages, and decides on pauses.
+    """
+    while rows := view().page(table, after, rows_max, end)[0]:
+        yield rows
+        after = rows[-1][0]
 
 
 class Store(ABC):

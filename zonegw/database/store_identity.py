@@ -9,13 +9,12 @@ A device number may change with each boot, so a different device number alone do
 import ctypes
 import os
 from pathlib import Path
-from typing import TypedDict
 
-from zonegw.database.store import Txn
+from zonegw.database import schema
+from zonegw.database.store import Txn, pack
+from zonegw.records import FileIdentity
 
 MACHINE_ID = Path("/etc/machine-id")
-# The file system's ID has its own row, because earlier releases compare the identity row as a whole.
-_FILE_SYSTEM_ROW = b"identity.file_system"
 # statx(2): AT_FDCWD, the mask and offset of stx_btime, and the size of struct statx.
 _AT_FDCWD = -100
 _STATX_BTIME = 0x800
@@ -23,18 +22,7 @@ _BTIME_OFFSET = 0x50
 _STATX_BYTES = 256
 
 
-class Identity(TypedDict):
-    """The values that distinguish the LMDB file from a copy: machine ID, device, inode, and birth time in
-    nanoseconds.
-    """
-
-    machine: str | None
-    device: int
-    inode: int
-    born: int | None
-
-
-def current(directory: Path) -> Identity:
+def current(directory: Path) -> FileIdentity:
     path = directory / "data.mdb"
     stat = path.stat()
     return {"machine": machine_id(), "device": stat.st_dev, "inode": stat.st_ino, "born": birth_time_ns(path)}
@@ -74,14 +62,14 @@ def _file_system(directory: Path) -> int | None:
 
 
 def unchanged(txn: Txn, directory: Path) -> bool:
-    """Return whether the database file in `directory` still has its recorded `Identity`; False means that it is a copy.
+    """Return whether the database file in `directory` still has its recorded identity; False means that it is a copy.
 
     The first start records the identity. A restored snapshot of the whole disk counts as unchanged.
     """
     actual = current(directory)
     file_system = _file_system(directory)
-    recorded: Identity | None = txn.row("meta", b"identity")
-    recorded_system = txn.row("meta", _FILE_SYSTEM_ROW)
+    recorded = txn.row(schema.IDENTITY)
+    recorded_system = txn.row(schema.FILE_SYSTEM)
     if recorded is not None and recorded != actual:
         if {**recorded, "device": actual["device"]} != actual:
             return False
@@ -96,13 +84,13 @@ def unchanged(txn: Txn, directory: Path) -> bool:
 
 def record(txn: Txn, directory: Path) -> None:
     """Store the directory's current identity. For a copy, the original's ID blocks must be sealed in the same `txn`."""
-    txn.put_row("meta", b"identity", current(directory))
-    txn.put_row("meta", _FILE_SYSTEM_ROW, _file_system(directory))
+    txn.set_row(schema.IDENTITY, current(directory))
+    txn.set_row(schema.FILE_SYSTEM, _file_system(directory))
 
 
 def forget(txn: Txn, *, is_copy: bool) -> None:
     """Clear the stored identity, so that the next start records it again. With `is_copy`, that start detects a copy."""
     if is_copy:
-        txn.put_row("meta", b"identity", {})
+        txn.put(schema.IDENTITY, b"", pack({}))
     else:
-        txn.delete("meta", b"identity")
+        txn.delete(schema.IDENTITY)

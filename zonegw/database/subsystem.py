@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any
 
 from zonegw.config.gateway import Config
-from zonegw.database import adoption, learnt_projects, repair, zone_end
+from zonegw.database import adoption, learnt_projects, repair, schema, zone_end
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.feed_state import FeedState
 from zonegw.database.id_pool import IdPool
@@ -81,7 +81,7 @@ class Database(Subsystem):
             "block": {name: live[name] for name in ("first", "last", "next")} if live else None,
             "session": session.uuid if session else None,
             "acked_sequence": session.acked_sequence if session else 0,
-            "sessions_lost": read.row("meta", b"losses") or [],
+            "sessions_lost": read.row(schema.SESSION_LOSSES) or [],
             "began_empty": zone_end.began_empty(read),
             "disk_free_bytes": free_bytes(self.store.directory),
             "store_used_bytes": self.store.used_bytes(),

@@ -6,8 +6,12 @@ a common commit in the open write transaction. Meanwhile a copy of their rows is
 
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
+from typing import Any
 
+from zonegw.database import schema
+from zonegw.database.schema import LOCATIONS
 from zonegw.database.store import DamagedRow, Tables, Txn, merge_rows
+from zonegw.database.table import AnyStoredTable, AnyTable
 
 UNSYNCED_MAX_S = 5.0
 """How long a row waits for its commit. A crash undoes what the changefeed has delivered in this time."""
@@ -15,7 +19,10 @@ UNSYNCED_MAX_S = 5.0
 _ROWS_MAX = 5000
 # The copy of the registry's images, with its indexes and the feed position. A change of any other table, such as those
 # that say which image data to keep, is committed at once.
-_TABLES = frozenset(("meta", "catalogue", "numbers", "listing", "usage", "deleted"))
+_TABLES = {
+    table.name: table
+    for table in (schema.META, schema.CATALOGUE, schema.NUMBERS, schema.LISTING, schema.USAGE, schema.DELETED)
+}
 
 
 class UnsyncedRows:
@@ -29,7 +36,7 @@ class UnsyncedRows:
     def accepts(self, written: Tables) -> bool:
         """Return whether these rows may be shown without a commit."""
         rows = sum(map(len, (*self.tables.values(), *written.values())))
-        return rows <= _ROWS_MAX and written.keys() <= _TABLES
+        return rows <= _ROWS_MAX and written.keys() <= _TABLES.keys()
 
     def add(self, written: Tables, txn: Txn) -> None:
         """Add the rows that a transaction has written. `txn` shows the database after that transaction."""
@@ -39,7 +46,7 @@ class UnsyncedRows:
             for key in rows.keys() - known.keys():
                 insort(keys, key)
             known.update(rows)
-            self.counts[table] = txn.count(table)
+            self.counts[table] = txn.count(_TABLES[table])
 
     def keys(self, table: str, start: bytes, end: bytes | None) -> list[bytes]:
         """Return the keys of a table's changed rows with start <= key < end, in order."""
@@ -57,29 +64,34 @@ class UnsyncedView(Txn):
         self._committed = committed
         self._unsynced = unsynced
 
-    def get(self, table: str, key: bytes) -> bytes | None:
-        rows = self._unsynced.tables.get(table)
-        if rows is not None and key in rows:
-            return rows[key]
+    def get(self, table: AnyTable, key: bytes = b"") -> bytes | None:
+        name, prefix, _ = LOCATIONS[table]
+        rows = self._unsynced.tables.get(name)
+        if rows is not None and prefix + key in rows:
+            return rows[prefix + key]
         return self._committed.get(table, key)
 
-    def put(self, table: str, key: bytes, value: bytes) -> None:
+    def put(self, table: AnyTable, key: bytes, value: bytes) -> None:
         raise AssertionError("a read view can't be written to; open a transaction")
 
-    def delete(self, table: str, key: bytes) -> bool:
+    def delete(self, table: AnyTable, key: bytes = b"") -> bool:
         raise AssertionError("a read view can't be written to; open a transaction")
 
     def scan(
-        self, table: str, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
-    ) -> Iterator[tuple[bytes, bytes]]:
+        self, table: AnyTable, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
+    ) -> Iterator[tuple[Any, bytes]]:
         older = self._committed.scan(table, start, end, reverse=reverse)
-        keys = self._unsynced.keys(table, start, end)
+        name, prefix, table_end = LOCATIONS[table]
+        first = prefix + start
+        last = table_end if end is None else prefix + end
+        keys = self._unsynced.keys(name, first, last)
         if not keys:
             return older
-        rows = self._unsynced.tables[table]
-        newer = ((key, rows[key]) for key in (reversed(keys) if reverse else keys))
+        rows = self._unsynced.tables[name]
+        newer = ((key.removeprefix(prefix), rows[key]) for key in (reversed(keys) if reverse else keys))
         return merge_rows(newer, older, reverse=reverse)
 
-    def count(self, table: str) -> int:
+    def count(self, table: AnyStoredTable) -> int:
         counts = self._unsynced.counts
-        return counts[table] if table in counts else self._committed.count(table)
+        name = LOCATIONS[table][0]
+        return counts[name] if name in counts else self._committed.count(table)

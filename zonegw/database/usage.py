@@ -8,14 +8,11 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from itertools import islice
 
-from zonegw.database import listing, replicas
+from zonegw.database import listing, replicas, schema
 from zonegw.database.store import Txn
+from zonegw.database.table import prefix_end
 from zonegw.records import Image
 
-# Set once all images are counted.
-_COUNTED = b"usage.kept"
-# The key prefix, followed by the hashed project, of a scheduled recount. The row is [last counted UUID, images, size].
-_RECOUNT = b"usage.doubted."
 _NOT_BEGUN = ("", 0, "0")
 # Images per step of a recount; a step takes a few milliseconds.
 STEP_IMAGES = 128
@@ -32,14 +29,14 @@ class Usage:
 
 
 def of(txn: Txn, project: str | None) -> Usage:
-    row = None if project is None else txn.row("usage", listing.hashed(project))
+    row = None if project is None else txn.row(schema.USAGE, listing.hashed(project))
     return Usage() if row is None else Usage(row[0], int(row[1]))
 
 
 def has_most(txn: Txn, project: str) -> bool:
     """Return whether a project has more than half of all images, by number or by size. Reads a row for each project."""
     own = of(txn, project)
-    rows = [txn.decode("usage", key, data) for key, data in txn.scan("usage")]
+    rows = [txn.decode(schema.USAGE, key, data) for key, data in txn.scan(schema.USAGE)]
     images = sum(int(row[0]) for row in rows)
     size_bytes = sum(int(row[1]) for row in rows)
     return 2 * own.images > images or 2 * own.size_bytes > size_bytes
@@ -60,12 +57,12 @@ def _adjust_recount(txn: Txn, image: Image | None, *, sign: int) -> None:
     """Add or subtract the image in a running recount of its owner's usage, if the recount has already passed it."""
     if image is None or image["owner"] is None:
         return
-    key = _RECOUNT + listing.hashed(image["owner"])
-    row = txn.row("meta", key)
+    key = listing.hashed(image["owner"])
+    row = txn.row(schema.USAGE_RECOUNTS, key)
     if row is not None and image["uuid"] <= row[0]:
         images = row[1] + sign
         size_bytes = int(row[2]) + sign * _share(image)[2]
-        txn.put_row("meta", key, [row[0], images, str(size_bytes)])
+        txn.put_row(schema.USAGE_RECOUNTS, key, (row[0], images, str(size_bytes)))
 
 
 def packed_share(image: Image) -> bytes:
@@ -84,12 +81,12 @@ def add_packed(txn: Txn, shares: Iterable[bytes]) -> None:
 
 def begin(txn: Txn, images: Iterable[Image]) -> None:
     """Compute all projects' usage from `images`, unless the database has it already. Running recounts restart."""
-    if txn.get("meta", _COUNTED) is None:
-        for key, _ in list(txn.scan("usage")):
-            txn.delete("usage", key)
+    if txn.get(schema.USAGE_COUNTED) is None:
+        for key, _ in list(txn.scan(schema.USAGE)):
+            txn.delete(schema.USAGE, key)
         for image in images:
             _add(txn, *_share(image), sign=1)
-        txn.put("meta", _COUNTED, b"")
+        txn.put(schema.USAGE_COUNTED, b"", b"")
     _restart_recounts(txn)  # an earlier release may have changed images meanwhile
 
 
@@ -100,7 +97,7 @@ def schedule_recount(txn: Txn, project: str | None) -> None:
 
 
 def schedule_recount_hashed(txn: Txn, key: bytes) -> None:
-    txn.put_row("meta", _RECOUNT + key, _NOT_BEGUN)
+    txn.put_row(schema.USAGE_RECOUNTS, key, _NOT_BEGUN)
 
 
 def is_recount_due(txn: Txn) -> bool:
@@ -111,29 +108,29 @@ def recount_step(txn: Txn, read: Callable[[Txn, str], Image | None]) -> None:
     """Count the next images of a project whose recount is scheduled. After its last image, store the new sums."""
     if (key := _next_recount(txn)) is None:
         return
-    last, images, size = txn.row("meta", _RECOUNT + key)
+    last, images, size = txn.required_row(schema.USAGE_RECOUNTS, key)
     scopes = listing.with_unlisted([listing.OWNER + key])
-    after = listing.prefix_end(listing.text_value(last))
+    after = prefix_end(listing.text_value(last))
     uuids = [uuid for _, uuid in islice(listing.walk(txn, scopes, "id", reverse=False, after=after), STEP_IMAGES)]
     sizes = [_share(image)[2] for uuid in uuids if (image := read(txn, uuid)) is not None]
     images = images + len(sizes)
     size_bytes = int(size) + sum(sizes)
     if len(uuids) == STEP_IMAGES:
-        txn.put_row("meta", _RECOUNT + key, [uuids[-1], images, str(size_bytes)])
+        txn.put_row(schema.USAGE_RECOUNTS, key, (uuids[-1], images, str(size_bytes)))
     else:
-        txn.delete("meta", _RECOUNT + key)
-        txn.delete("usage", key)
+        txn.delete(schema.USAGE_RECOUNTS, key)
+        txn.delete(schema.USAGE, key)
         _add_at(txn, key, images, size_bytes)
 
 
 def _next_recount(txn: Txn) -> bytes | None:
-    rows = txn.scan("meta", _RECOUNT, listing.prefix_end(_RECOUNT))
-    return next((row.removeprefix(_RECOUNT) for row, _ in rows), None)
+    rows = txn.scan(schema.USAGE_RECOUNTS)
+    return next((row for row, _ in rows), None)
 
 
 def _restart_recounts(txn: Txn) -> None:
-    for row, _ in list(txn.scan("meta", _RECOUNT, listing.prefix_end(_RECOUNT))):
-        txn.put_row("meta", row, _NOT_BEGUN)
+    for row, _ in list(txn.scan(schema.USAGE_RECOUNTS)):
+        txn.put_row(schema.USAGE_RECOUNTS, row, _NOT_BEGUN)
 
 
 def _share(image: Image | None) -> tuple[str | None, int, int]:
@@ -156,11 +153,11 @@ def _add(txn: Txn, project: str | None, images: int, size_bytes: int, *, sign: i
 
 
 def _add_at(txn: Txn, key: bytes, images: int, size_bytes: int) -> None:
-    used = txn.row("usage", key) or (0, 0)
+    used = txn.row(schema.USAGE, key) or (0, 0)
     total = int(used[1]) + size_bytes
     # False sizes from a gateway can sum to more than a MessagePack integer holds.
-    row = [used[0] + images, total if total < 1 << 64 else str(total)]
+    row: tuple[int, int | str] = used[0] + images, total if total < 1 << 64 else str(total)
     if row[0]:
-        txn.put_row("usage", key, row)
+        txn.put_row(schema.USAGE, key, row)
     else:
-        txn.delete("usage", key)
+        txn.delete(schema.USAGE, key)

@@ -4,27 +4,25 @@ The registry is not involved, so they work during a partition. Only the operator
 image's delete, which a restore of the registry may undo.
 """
 
-from zonegw.database.listing import prefix_end
+from zonegw.database import schema
 from zonegw.database.store import Txn
 from zonegw.records import Image
 
-_ROWS = b"withdrawal."
-
 
 def add(txn: Txn, uuid: str) -> None:
-    txn.put_row("meta", _ROWS + uuid.encode(), True)
+    txn.put_row(schema.WITHDRAWALS, uuid.encode(), True)
 
 
 def remove(txn: Txn, uuid: str) -> None:
-    txn.delete("meta", _ROWS + uuid.encode())
+    txn.delete(schema.WITHDRAWALS, uuid.encode())
 
 
 def has(txn: Txn, uuid: str) -> bool:
-    return txn.get("meta", _ROWS + uuid.encode()) is not None
+    return txn.get(schema.WITHDRAWALS, uuid.encode()) is not None
 
 
 def uuids(txn: Txn) -> list[str]:
-    return [key.removeprefix(_ROWS).decode() for key, _ in txn.scan("meta", _ROWS, prefix_end(_ROWS))]
+    return [key.decode() for key, _ in txn.scan(schema.WITHDRAWALS)]
 
 
 def applied(txn: Txn, image: Image) -> Image:

@@ -27,14 +27,13 @@ import msgspec
 
 from raftreg.listeners.shares import has_share
 from zonegw.config.limits import Limits
-from zonegw.database import queue_shares
+from zonegw.database import queue_shares, schema
 from zonegw.database.store import DamagedRow, Txn, pack, u64, unpack
+from zonegw.database.table import NumberKey, Row, StoredTable
 from zonegw.errors import StorageFull
-from zonegw.records import Ack, Command, ParkedRow, PendingWriteRow, Refusal, RetainedOperation, RetainedRow
+from zonegw.records import Ack, Command, ParkedRow, PendingWriteRow, Refusal, RetainedOperation, RetainedRow, SessionRow
 
 INITIAL_HASH = bytes(16)
-PRUNED = b"retained.pruned"
-_PRUNED_EARLIER = b"retained.pruned_earlier"
 # Earlier sessions whose last pruned operation is remembered. A session ends only when a gateway loses it.
 _PRUNED_SESSIONS_MAX = 100
 PARKED_BEHIND: Refusal = {"code": "parked_behind", "message": "an earlier write of the image is parked"}
@@ -162,7 +161,7 @@ class WriteQueue:
 
         An empty queue accepts any number, since writes that are retried together can't be split.
         """
-        depth = txn.count("queue")
+        depth = txn.count(schema.QUEUE)
         if depth and depth + writes > self.depth_max:
             raise StorageFull(
                 "the write-ahead queue is full (limits.queue_depth_max); try again when the registry has applied the "
@@ -174,7 +173,7 @@ class WriteQueue:
 
         Once at most `scarce_part` of the slots are free, a project gets a slot only if it occupies fewer than are free.
         """
-        if txn.count("queue") + 1 < (1 - self._limits.scarce_part) * self.depth_max:
+        if txn.count(schema.QUEUE) + 1 < (1 - self._limits.scarce_part) * self.depth_max:
             return
         self.check_capacity(txn)
         own, _ = queue_shares.of(txn, project)
@@ -211,7 +210,7 @@ class WriteQueue:
         if any(write is None or write.sequence is not None or write.reoffered for write in writes):
             return False
         for write in filter(None, writes):
-            _delete_row(txn, "queue", write)
+            _delete_row(txn, schema.QUEUE, write)
         return True
 
     def put_back(self, txn: Txn, write: PendingWrite) -> None:
@@ -222,31 +221,35 @@ class WriteQueue:
 
     @staticmethod
     def _put(txn: Txn, write: PendingWrite) -> None:
-        _put_row(txn, "queue", write, write.row())
+        _put_row(txn, schema.QUEUE, write, write.row())
 
     def _next_position(self, txn: Txn) -> int:
         position = self.highest_position(txn) + 1
-        txn.put("meta", b"queue.highest", u64(position))
+        txn.put(schema.HIGHEST_POSITION, b"", u64(position))
         return position
 
     def highest_position(self, txn: Txn) -> int:
         """Return the highest queue position that was ever assigned; 0 before the first write."""
-        return int.from_bytes(txn.get("meta", b"queue.highest") or b"", "big")
+        return int.from_bytes(txn.get(schema.HIGHEST_POSITION) or b"", "big")
 
     def depth(self, txn: Txn) -> int:
-        return txn.count("queue")
+        return txn.count(schema.QUEUE)
 
     def get(self, txn: Txn, position: int) -> PendingWrite | None:
-        data = txn.get("queue", u64(position))
-        return None if data is None else PendingWrite(**unpack(data))
+        data = txn.get(schema.QUEUE, u64(position))
+        if data is None:
+            return None
+        row: PendingWriteRow = unpack(data)
+        return PendingWrite(**row)
 
     def pending(self, txn: Txn, after: int = 0) -> Iterator[PendingWrite]:
         """Yield the pending writes after the queue position `after`, in order."""
-        for _, data in txn.scan("queue", u64(after + 1)):
-            yield PendingWrite(**unpack(data))
+        for _, data in txn.scan(schema.QUEUE, u64(after + 1)):
+            row: PendingWriteRow = unpack(data)
+            yield PendingWrite(**row)
 
     def oldest_position(self, txn: Txn) -> int | None:
-        return next((int.from_bytes(key, "big") for key, _ in txn.scan("queue")), None)
+        return next((int.from_bytes(key, "big") for key, _ in txn.scan(schema.QUEUE)), None)
 
     def oldest_us(self, txn: Txn) -> int | None:
         """Return when the oldest pending write was queued, in Unix microseconds; None if the queue is empty."""
@@ -255,11 +258,24 @@ class WriteQueue:
     # Session.
 
     def session(self, txn: Txn) -> Session | None:
-        row = txn.row("meta", b"session")
+        row = txn.row(schema.SESSION)
         return None if row is None else Session(**row)
 
     def save_session(self, txn: Txn, session: Session) -> None:
-        txn.put_row("meta", b"session", {name: getattr(session, name) for name in Session.__slots__})
+        row: SessionRow = {
+            "uuid": session.uuid,
+            "ordinal": session.ordinal,
+            "highest_sequence": session.highest_sequence,
+            "highest_hash": session.highest_hash,
+            "acked_sequence": session.acked_sequence,
+            "acked_hash": session.acked_hash,
+            "token": session.token,
+            "epoch": session.epoch,
+            "epoch_revision": session.epoch_revision,
+            "epoch_began": session.epoch_began,
+            "entered_revision": session.entered_revision,
+        }
+        txn.set_row(schema.SESSION, row)
 
     def mark_sent(
         self,
@@ -278,7 +294,7 @@ class WriteQueue:
         write.epoch = session.epoch
         session.highest_sequence = write.sequence
         session.highest_hash = chain_hash(write.previous_hash, write.payload)
-        _put_row(txn, "queue", write, write.row(), count)
+        _put_row(txn, schema.QUEUE, write, write.row(), count)
 
     def reset_session(self, txn: Txn, session: Session, last: int, last_hash: bytes) -> None:
         """Reset the session to the sequence `last`, which is the last operation that the registry has.
@@ -349,7 +365,7 @@ class WriteQueue:
                     raise AssertionError(f"the registry's response for queue position {write.position} is out of order")
                 session.acked_sequence += 1
                 session.acked_hash = chain_hash(write.previous_hash, write.payload)
-                _delete_row(txn, "queue", write, count)
+                _delete_row(txn, schema.QUEUE, write, count)
                 row: RetainedRow = {
                     "session": session.uuid,
                     "ordinal": session.ordinal,
@@ -359,7 +375,7 @@ class WriteQueue:
                     "result": result,
                     "write": None if result is None else write.row(),
                 }
-                txn.put_row("retained", u64(write.position), row)
+                txn.put_row(schema.RETAINED, u64(write.position), row)
         self.save_session(txn, session)
 
     # Parked writes.
@@ -398,7 +414,7 @@ class WriteQueue:
     def _move_to_parked(
         self, txn: Txn, write: PendingWrite, reason: Refusal, behind: int | None, session: str | None
     ) -> None:
-        _delete_row(txn, "queue", write)
+        _delete_row(txn, schema.QUEUE, write)
         write.keep_sent_base()
         self._put_parked(txn, write, reason, behind, session)
 
@@ -412,26 +428,25 @@ class WriteQueue:
             "parked_us": self._now_us(),
             "session": session,
         }
-        _put_row(txn, "parked", write, row)
-        txn.put("parked_images", UUID(write.uuid).bytes + u64(write.position), b"")
+        _put_row(txn, schema.PARKED, write, row)
+        txn.put(schema.PARKED_IMAGES, UUID(write.uuid).bytes + u64(write.position), b"")
 
     def parked(self, txn: Txn, after: int = 0) -> Iterator[ParkedRow]:
         """Yield the parked writes after the queue position `after`, in order."""
-        for _, data in txn.scan("parked", u64(after + 1)):
-            yield unpack(data)
+        for key, data in txn.scan(schema.PARKED, u64(after + 1)):
+            yield txn.decode(schema.PARKED, key, data)
 
     def parked_at(self, txn: Txn, position: int) -> ParkedRow | None:
-        row: ParkedRow | None = txn.row("parked", u64(position))
-        return row
+        return txn.row(schema.PARKED, u64(position))
 
     def is_parked(self, txn: Txn, position: int | None) -> bool:
-        return position is not None and txn.get("parked", u64(position)) is not None
+        return position is not None and txn.get(schema.PARKED, u64(position)) is not None
 
     def number_given(self, txn: Txn, position: int | None) -> int | None:
         """Return the image number that the registry returned for the create at `position`; None if no ack is
         retained.
         """
-        if position is None or (data := txn.get("retained", u64(position))) is None:
+        if position is None or (data := txn.get(schema.RETAINED, u64(position))) is None:
             return None
         result = read_retained(txn, u64(position), data)["result"]
         return None if result is None else result["number"]
@@ -447,27 +462,27 @@ class WriteQueue:
     def parked_of(self, txn: Txn, uuid: str, after: int = 0, *, reverse: bool = False) -> Iterator[ParkedRow]:
         """Yield the parked writes of an image after the queue position `after`, in order or in reverse."""
         key = UUID(uuid).bytes
-        for index_key, _ in txn.scan("parked_images", key + u64(after + 1), key + u64(2**64 - 1), reverse=reverse):
-            if (row := txn.row("parked", index_key[16:])) is not None:  # it may be in quarantine
+        for index_key, _ in txn.scan(schema.PARKED_IMAGES, key + u64(after + 1), key + u64(2**64 - 1), reverse=reverse):
+            if (row := txn.row(schema.PARKED, NumberKey(index_key[16:]))) is not None:  # it may be in quarantine
                 yield row
 
     def unpark(self, txn: Txn, write: PendingWrite) -> None:
         """Delete `write` from the parked writes and from their index by image."""
-        _delete_row(txn, "parked", write)
-        txn.delete("parked_images", UUID(write.uuid).bytes + u64(write.position))
+        _delete_row(txn, schema.PARKED, write)
+        txn.delete(schema.PARKED_IMAGES, UUID(write.uuid).bytes + u64(write.position))
 
     def parked_count(self, txn: Txn) -> int:
-        return txn.count("parked")
+        return txn.count(schema.PARKED)
 
     def is_parked_indexed(self, txn: Txn) -> bool:
-        return txn.count("parked") == txn.count("parked_images")
+        return txn.count(schema.PARKED) == txn.count(schema.PARKED_IMAGES)
 
     def index_parked(self, txn: Txn) -> None:
         """Build the index of parked writes by image if it is incomplete, as in the database of an earlier release."""
         if not self.is_parked_indexed(txn):
             for row in self.parked(txn):
                 write = row["write"]
-                txn.put("parked_images", UUID(write["uuid"]).bytes + u64(write["position"]), b"")
+                txn.put(schema.PARKED_IMAGES, UUID(write["uuid"]).bytes + u64(write["position"]), b"")
 
     # Retention.
 
@@ -484,21 +499,21 @@ class WriteQueue:
         return began_us + int((self._clock() - began) * 1e6)
 
     def _newest_acked_us(self, txn: Txn) -> int:
-        for key, data in txn.scan("retained", reverse=True):
+        for key, data in txn.scan(schema.RETAINED, reverse=True):
             with suppress(DamagedRow):
                 return read_retained(txn, key, data)["acked_us"]
         return self._now_us()
 
-    def prunable(self, txn: Txn, *, under_pressure: bool = False) -> list[bytes]:
+    def prunable(self, txn: Txn, *, under_pressure: bool = False) -> list[NumberKey]:
         """Return the keys of the oldest completed writes in the table `retained` that exceed its age or count limit; at
         most `prune_batch_max`.
 
         With `under_pressure`, every retained write qualifies.
         """
         oldest_us = self._retention_clock_us(txn) - int(self._limits.queue_retain_h * 3_600_000_000)
-        surplus = txn.count("retained") - self._limits.queue_retain_max_writes
-        keys: list[bytes] = []
-        for key, data in txn.scan("retained"):
+        surplus = txn.count(schema.RETAINED) - self._limits.queue_retain_max_writes
+        keys: list[NumberKey] = []
+        for key, data in txn.scan(schema.RETAINED):
             due = under_pressure or surplus > len(keys) or read_retained(txn, key, data)["acked_us"] < oldest_us
             if not due or len(keys) >= self._limits.prune_batch_max:
                 break
@@ -513,7 +528,7 @@ class WriteQueue:
         if keys:
             _record_pruned(txn, keys)
         for key in keys:
-            txn.delete("retained", key)
+            txn.delete(schema.RETAINED, key)
         return len(keys)
 
 
@@ -528,43 +543,43 @@ class _RetainedForm(RetainedOperation):
     write: dict[str, Any] | None
 
 
-def read_retained(txn: Txn, key: bytes, data: bytes) -> RetainedRow:
+def read_retained(txn: Txn, key: NumberKey, data: bytes) -> RetainedRow:
     """Decode a row of the table `retained`. Raises DamagedRow."""
-    row: RetainedRow = txn.decode("retained", key, data)
+    row = txn.decode(schema.RETAINED, key, data)
     try:
         msgspec.convert(row, _RetainedForm)
     except msgspec.ValidationError:
-        raise txn.report_corrupt("retained", key, data) from None
+        raise txn.report_corrupt(schema.RETAINED, key, data) from None
     return row
 
 
 def last_pruned(txn: Txn) -> list[RetainedOperation]:
     """Return the last operation of each session that was pruned from the table `retained`, oldest session first."""
-    latest = txn.row("meta", PRUNED)
-    earlier = txn.row("meta", _PRUNED_EARLIER) or []
+    latest = txn.row(schema.PRUNED)
+    earlier = txn.row(schema.PRUNED_EARLIER) or []
     return [] if latest is None else [*earlier, latest]
 
 
-def _record_pruned(txn: Txn, keys: list[bytes]) -> None:
+def _record_pruned(txn: Txn, keys: list[NumberKey]) -> None:
     """Update `last_pruned` for the retained rows at `keys`, which are about to be deleted. Raises DamagedRow."""
 
-    def read_operation(key: bytes) -> RetainedOperation:
-        return msgspec.convert(read_retained(txn, key, txn.get("retained", key) or b""), RetainedOperation)
+    def read_operation(key: NumberKey) -> RetainedOperation:
+        return msgspec.convert(read_retained(txn, key, txn.get(schema.RETAINED, key) or b""), RetainedOperation)
 
     latest = read_operation(keys[-1])
     known = last_pruned(txn)
     if not known or known[-1]["session"] != latest["session"]:
         by_session = {operation["session"]: operation for operation in [*known, *map(read_operation, keys)]}
         del by_session[latest["session"]]
-        txn.put_row("meta", _PRUNED_EARLIER, list(by_session.values())[-_PRUNED_SESSIONS_MAX:])
-    txn.put_row("meta", PRUNED, latest)
+        txn.set_row(schema.PRUNED_EARLIER, list(by_session.values())[-_PRUNED_SESSIONS_MAX:])
+    txn.set_row(schema.PRUNED, latest)
 
 
 def _put_row(
     txn: Txn,
-    table: str,
+    table: StoredTable[NumberKey, Row],
     write: PendingWrite,
-    row: PendingWriteRow | ParkedRow,
+    row: Row,
     count: queue_shares.Add = queue_shares.add,
 ) -> None:
     """Store the row of a pending or parked write, and count it for its project."""
@@ -572,14 +587,16 @@ def _put_row(
     data = pack(row)
     old = txn.get(table, key)
     txn.put(table, key, data)
-    count(txn, write.command, int(old is None and table == "queue"), len(data) - len(old or b""))
+    count(txn, write.command, int(old is None and table is schema.QUEUE), len(data) - len(old or b""))
 
 
-def _delete_row(txn: Txn, table: str, write: PendingWrite, count: queue_shares.Add = queue_shares.add) -> None:
+def _delete_row(
+    txn: Txn, table: StoredTable[NumberKey, Any], write: PendingWrite, count: queue_shares.Add = queue_shares.add
+) -> None:
     key = u64(write.position)
     if (old := txn.get(table, key)) is not None:
         txn.delete(table, key)
-        count(txn, write.command, -int(table == "queue"), -len(old))
+        count(txn, write.command, -int(table is schema.QUEUE), -len(old))
 
 
 def _share_used_up(project: str) -> StorageFull:

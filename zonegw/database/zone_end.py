@@ -4,45 +4,30 @@ The records are rows of `meta`. They are read on each use, so they take effect w
 """
 
 import logging
-from typing import TypedDict
 
 from raftreg.service.logs import STATE_CHANGE
+from zonegw.database import schema
 from zonegw.database.store import Txn
-from zonegw.records import EarlierSession
+from zonegw.records import BeganEmpty, EarlierSession, Retired
 
 logger = logging.getLogger(__name__)
 
 # The state of a gateway whose zone is retired.
 RETIRED = "retired"
-_RETIRED = b"retired"
-_OTHERS_RETIRED = b"zones.retired"
-_BEGAN_EMPTY = b"began_empty"
-
-
-class Retired(TypedDict):
-    """The record that this zone is retired, with the time at which the gateway learnt it."""
-
-    at_us: int
-
-
-class BeganEmpty(EarlierSession):
-    """The record that this gateway lost an earlier database: that database's session, and when the loss was noticed."""
-
-    at_us: int
 
 
 # This zone.
 
 
 def is_retired(txn: Txn) -> bool:
-    return txn.get("meta", _RETIRED) is not None
+    return txn.get(schema.RETIRED) is not None
 
 
 def retire(txn: Txn, now_us: int) -> None:
     """Record permanently that this zone is retired."""
     if not is_retired(txn):
         row: Retired = {"at_us": now_us}
-        txn.put_row("meta", _RETIRED, row)
+        txn.set_row(schema.RETIRED, row)
 
 
 def retired_problem(txn: Txn) -> str | None:
@@ -60,11 +45,11 @@ def retired_problem(txn: Txn) -> str | None:
 
 def retired_zones(txn: Txn) -> list[str]:
     """Return the names of the zones that were retired when the registry last listed the zones."""
-    return txn.row("meta", _OTHERS_RETIRED) or []
+    return txn.row(schema.RETIRED_ZONES) or []
 
 
 def set_retired_zones(txn: Txn, zones: list[str]) -> None:
-    txn.put_row("meta", _OTHERS_RETIRED, zones)
+    txn.set_row(schema.RETIRED_ZONES, zones)
 
 
 # A lost database.
@@ -72,15 +57,14 @@ def set_retired_zones(txn: Txn, zones: list[str]) -> None:
 
 def began_empty(txn: Txn) -> BeganEmpty | None:
     """Return the record of the gateway's earlier session if this database replaces a lost database, else None."""
-    row: BeganEmpty | None = txn.row("meta", _BEGAN_EMPTY)
-    return row
+    return txn.row(schema.BEGAN_EMPTY)
 
 
 def note_empty_start(txn: Txn, earlier: EarlierSession, now_us: int) -> None:
     """Record and log, once, that this database started empty although the registry knows an `earlier` session."""
     if began_empty(txn) is None:
         row: BeganEmpty = {"session": earlier["session"], "last_sequence": earlier["last_sequence"], "at_us": now_us}
-        txn.put_row("meta", _BEGAN_EMPTY, row)
+        txn.set_row(schema.BEGAN_EMPTY, row)
         logger.error("%s", empty_start_message(row), extra=STATE_CHANGE)
 
 

@@ -18,6 +18,7 @@ from zonegw.blobs.stores import OwnStores
 from zonegw.blobs.subsystem import MachineBlobs
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.copies.copier import RunningCopies
+from zonegw.database import schema
 from zonegw.database.local_store import LocalStore
 from zonegw.database.store import Txn
 from zonegw.errors import ConfigError
@@ -28,9 +29,6 @@ from zonegw.key_manager.signatures import load_cursive
 from zonegw.metrics import GatewayMetrics
 from zonegw.notifications.reports import Reports
 from zonegw.sync.zones import known_zones
-
-# The row in `meta` of a machine's local database that marks the machine as a peer of a group.
-GROUP_ROW = b"group"
 
 
 def wall_clock_us() -> int:
@@ -43,7 +41,7 @@ def open_store(config: Config | WitnessConfig, *, sync: bool = True) -> LocalSto
     Call this before building any other part, because it locks the data directory against a second process.
     """
     store = LocalStore(config.data_dir / "store", config.limits, sync=sync)
-    if config.group is None and store.read().get("meta", GROUP_ROW) is not None:
+    if config.group is None and store.read().get(schema.IN_GROUP) is not None:
         store.close()
         raise ConfigError(
             f"{config.data_dir} belongs to a group of gateways, and the configuration has no [group]: restore that "

@@ -19,11 +19,11 @@ from zonegw.config.gateway import Config
 from zonegw.copies.lifecycle import DataLifecycle
 from zonegw.copies.subsystem import Copies
 from zonegw.data.subsystem import DataUseCases
-from zonegw.database import adoption, restrictions, usage
-from zonegw.database.catalogue import POSITION_ROW
+from zonegw.database import adoption, schema, usage
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import DamagedRow, Store, Txn
 from zonegw.database.subsystem import Database
+from zonegw.database.table import AnyTable
 from zonegw.errors import GatewayError
 from zonegw.gateway.machine import Machine, wall_clock_us
 from zonegw.gateway.status import Status
@@ -50,7 +50,7 @@ class Role:
     """
 
     # The tables that subsystems mirror in memory. A follower of a group reports their changes to `row_changed`.
-    FOLLOWED = ("staged", "imports", "uploads", "catalogue", "overlay", "meta")
+    FOLLOWED = (schema.STAGED, schema.IMPORTS, schema.UPLOADS, schema.CATALOGUE, schema.OVERLAY, schema.META)
 
     def __init__(
         self,
@@ -118,7 +118,7 @@ class Role:
     def _begin(self) -> None:
         db = self.db
         if not db.queue.is_parked_indexed(self.store.read()):
-            db.quarantine.quarantine_invalid_rows("parked", self.sync.retries.check)
+            db.quarantine.quarantine_invalid_rows(schema.PARKED, self.sync.retries.check)
         damaged = CorruptRowHandler(self.store, db.catalogue, db.queue, db.quarantine, self.sync.feed.fetch_lost_soon)
         while True:
             try:
@@ -145,15 +145,15 @@ class Role:
         usage.begin(txn, self.db.catalogue.all(txn))
         adoption.step(txn, self.db.catalogue, self.config.zone)
 
-    def row_changed(self, table: str, key: bytes) -> None:
+    def row_changed(self, table: AnyTable, key: bytes) -> None:
         """Update a follower's in-memory state after the leader has changed a row of a table in FOLLOWED."""
         with suppress(GatewayError), skip_bad_record(f"a changed row of {table}"):
-            if table == "meta":
-                if key == POSITION_ROW:
+            if table is schema.META:
+                if key == schema.FEED_POSITION.prefix:
                     self.sync.feed.position_moved()
-                elif key == restrictions.CATALOGUE_ROW:
+                elif key == schema.CATALOGUE_RESTRICTION.prefix:
                     self.copies.prefetch.scan()
-            elif table in ("catalogue", "overlay"):
+            elif table in (schema.CATALOGUE, schema.OVERLAY):
                 self.copies.prefetch.follow(str(UUID(bytes=key)))
             else:
                 self.activity.follow(self.store.read(), table, key)

@@ -23,9 +23,10 @@ from raftreg.storage.empty_disk import disk_id, forget_disk_id, forget_permit, p
 from raftreg.storage.identity import has_store, initialise_as, new_store
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
+from zonegw.database import schema
 from zonegw.database.local_store import LocalStore
 from zonegw.errors import ConfigError
-from zonegw.gateway.machine import GROUP_ROW, open_store
+from zonegw.gateway.machine import open_store
 from zonegw.group import offline
 from zonegw.group.directory import PeerDirectory, PeerRecord, declared_authority, issue_peer_files, replica_directory
 from zonegw.group.replica import PROGRAM
@@ -113,7 +114,7 @@ def _create_peer(
     if is_single:
         offline.bootstrap_from_single(config, rules, store, _own_member(rules))
     else:
-        offline.mark(store, GROUP_ROW)
+        offline.mark(store, schema.IN_GROUP)
         # The first voters all begin with the same log, which has their addresses.
         is_first = not (decision.recovering or identity.joined) and decision.membership.index == offline.FOUNDED_AT
         with new_store(replica_directory(config.data_dir)) as unfinished:

@@ -32,29 +32,29 @@ from raftreg.storage.records import LogEntry
 from raftreg.storage.store import Store as PeerStore
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.config.group import GroupRules
-from zonegw.database import store_identity
-from zonegw.database.id_pool import POOL_ROW
+from zonegw.database import schema, store_identity
 from zonegw.database.local_store import InUse, LocalStore
-from zonegw.database.store import TABLES, Txn
+from zonegw.database.store import Txn
+from zonegw.database.table import AnyTable, MetaRow
 from zonegw.errors import ConfigError
-from zonegw.gateway.machine import GROUP_ROW, open_store
+from zonegw.gateway.machine import open_store
 from zonegw.group import state
 from zonegw.group.control import JOINS_PATH, Invitation
 from zonegw.group.directory import PeerDirectory, PeerRecord, issue_peer_files, replica_directory
 from zonegw.group.replica import PROGRAM, engine_limits
 
-_FOUNDING_ROW = b"group.founding"
 # A log normally begins at index 1. A new group's begins later, so that a new peer gets the first rows as a snapshot.
 FOUNDED_AT = 3
 # Rows between two commits, which bounds the memory for changed pages.
 _COMMIT_ROWS = 50_000
 _FETCH_MAX_S = 10.0
+# Each also covers the rows whose key extends it, such as GROUP_FOUNDING.
+_LOCAL_PREFIXES = (schema.FORMAT.prefix, schema.IDENTITY.prefix, schema.STORE_IDS.prefix, schema.IN_GROUP.prefix)
 
 
-def _is_machine_local(table: str, key: bytes) -> bool:
+def _is_machine_local(table: AnyTable, key: bytes) -> bool:
     """Return whether a row stays in the machine's local database when a single gateway bootstraps a group."""
-    local_prefixes = (b"format", b"identity", b"data_store.", GROUP_ROW)
-    return table == "cache" or (table == "meta" and key.startswith(local_prefixes))
+    return table is schema.CACHE or (table is schema.META and key.startswith(_LOCAL_PREFIXES))
 
 
 @contextmanager
@@ -76,10 +76,10 @@ def _open_raft_store(config: Config | WitnessConfig, rules: GroupRules, director
     )
 
 
-def mark(store: LocalStore, *keys: bytes) -> None:
+def mark(store: LocalStore, *flags: MetaRow[bool]) -> None:
     with store.transaction() as txn:
-        for key in keys:
-            txn.put_row("meta", key, True)
+        for flag in flags:
+            txn.set_row(flag, True)
     store.commit()
 
 
@@ -97,14 +97,14 @@ def check_names(record: PeerRecord, config: Config) -> None:
 
 def is_single(store: LocalStore) -> bool:
     """Return whether the local database holds a single gateway's state: a registry session or queued writes."""
-    return store.read().get("meta", b"session") is not None or bool(store.read().count("queue"))
+    return store.read().get(schema.SESSION) is not None or bool(store.read().count(schema.QUEUE))
 
 
 def is_bootstrapping(store: LocalStore) -> bool:
     """Return whether the conversion of a single gateway into a group (`bootstrap_from_single`) was started but not
     finished.
     """
-    return store.read().get("meta", _FOUNDING_ROW) is not None
+    return store.read().get(schema.GROUP_FOUNDING) is not None
 
 
 def check_unfinished(store: LocalStore) -> None:
@@ -133,7 +133,7 @@ def bootstrap_group(config: Config, name: str, raft: str, api: str) -> None:
                 f"this gateway has been in a group before ({directory.path}, {target}). If its disk was lost, run "
                 "`zonegw rejoin`. If no peer of that group is left, move both directories away"
             )
-        mark(store, GROUP_ROW, _FOUNDING_ROW)
+        mark(store, schema.IN_GROUP, schema.GROUP_FOUNDING)
         if not directory.exists:
             _create_directory(directory, config, name, raft)
         bootstrap_from_single(config, rules, store, Member(raft, f"https://{api}"))
@@ -141,7 +141,7 @@ def bootstrap_group(config: Config, name: str, raft: str, api: str) -> None:
 
 def bootstrap_from_single(config: Config, rules: GroupRules, store: LocalStore, founder: Member) -> None:
     """Move a single gateway's database into the Raft store of a new one-peer group. `group.directory` must exist."""
-    mark(store, GROUP_ROW, _FOUNDING_ROW)
+    mark(store, schema.IN_GROUP, schema.GROUP_FOUNDING)
     target = replica_directory(config.data_dir)
     if not has_store(target):
         with store.transaction() as txn:
@@ -164,12 +164,12 @@ def write_initial_state(
 ) -> None:
     """Write a new group's initial state into an empty Raft store: the zone's `rows`, if any, and the membership."""
     with _open_raft_store(config, rules, directory) as replica:
-        head = state.Head(applied=FOUNDED_AT, counts=[0] * len(TABLES))
+        head = state.Head(applied=FOUNDED_AT, counts=[0] * len(schema.STORED))
         head.digest = 0
-        for table_index, table in enumerate(TABLES):
+        for table_index, table in enumerate(schema.STORED):
             for key, value in rows.scan(table) if rows is not None else ():
                 if not _is_machine_local(table, key):
-                    coded = state.CODES[table] + key
+                    coded = state.CODES[table.name] + key
                     row = state.with_checksum(coded, value)
                     replica.view().put(coded, row)
                     head.digest += state.checksum(row)
@@ -186,7 +186,7 @@ def write_initial_state(
 
 
 def _remove_zone_rows(store: LocalStore) -> None:
-    for table in TABLES:
+    for table in schema.STORED:
         while keys := list(
             islice((key for key, _ in store.read().scan(table) if not _is_machine_local(table, key)), _COMMIT_ROWS)
         ):
@@ -195,7 +195,7 @@ def _remove_zone_rows(store: LocalStore) -> None:
                     txn.delete(table, key)
             store.commit()
     with store.transaction() as txn:
-        txn.delete("meta", _FOUNDING_ROW)
+        txn.delete(schema.GROUP_FOUNDING)
 
 
 # Joining.
@@ -222,7 +222,7 @@ def join(config: Config | WitnessConfig, token_text: str) -> PeerRecord:
         is_repeated = directory.exists and directory.tls.cert.read_bytes() == invitation.files["cert.pem"]
         if not is_repeated and has_store(target):
             raise ConfigError(f"{target} belongs to an earlier peer: move it away, and {directory.path} too")
-        mark(store, GROUP_ROW)
+        mark(store, schema.IN_GROUP)
         if not is_repeated:
             directory.create(record, invitation.files)
         if not has_store(target):
@@ -258,7 +258,7 @@ def rejoin(config: Config | WitnessConfig) -> PeerRecord:
         check_unfinished(store)
         if has_store(target):
             raise ConfigError(f"{target} already has a Raft store. If that is corrupt, move it away and run this again")
-        mark(store, GROUP_ROW)
+        mark(store, schema.IN_GROUP)
         record.make_store(target, recovering=True)
         return record
 
@@ -314,7 +314,7 @@ def _uncertain_entries(replica: PeerStore) -> list[LogEntry]:
     """
     committed = max(replica.commit_index(), state.applied_index(replica.view()))
     tail = replica.log_after(committed)
-    return list(dropwhile(lambda entry: not state.may_change(payload_of(entry.command) or b"", "meta", POOL_ROW), tail))
+    return list(dropwhile(lambda entry: not state.may_change(payload_of(entry.command) or b"", schema.ID_POOL), tail))
 
 
 def _blank_uncertain_entries(replica: PeerStore) -> None:

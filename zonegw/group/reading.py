@@ -10,9 +10,9 @@ import lmdb
 from raftreg.storage.identity import has_store
 from raftreg.storage.state_reader import StateReader, committed_state
 from raftreg.storage.view import DamagedRecord, View
+from zonegw.database import schema
 from zonegw.database.store import DamagedRow, Txn
 from zonegw.errors import ConfigError
-from zonegw.gateway.machine import GROUP_ROW
 from zonegw.group.directory import replica_directory
 from zonegw.group.store import Rows
 
@@ -40,4 +40,4 @@ def zone_rows(data_dir: Path, own: Txn) -> Iterator[Txn | None]:
         with committed_state(replica_directory(data_dir)) as reader:
             yield Rows(_Committed(reader))
     else:
-        yield own if own.get("meta", GROUP_ROW) is None else None
+        yield own if own.get(schema.IN_GROUP) is None else None

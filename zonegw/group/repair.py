@@ -18,15 +18,16 @@ from raftreg.service.backoff import Backoff
 from zonegw.blobs.dedup.layout import id_of
 from zonegw.blobs.dedup.manifest import Manifest
 from zonegw.blobs.dedup.pack_store import Copy, PackStore
-from zonegw.blobs.ledger import owners, received_uploads
-from zonegw.blobs.ledger.garbage import COPIES_TABLE, Garbage, copy_of
+from zonegw.blobs.ledger import owners
+from zonegw.blobs.ledger.garbage import Garbage, copy_of
 from zonegw.blobs.remote.bandwidth import Bandwidth
 from zonegw.blobs.remote.expected import Expected
 from zonegw.config.group import GroupRules
-from zonegw.database import adoption
+from zonegw.database import adoption, schema
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.quarantine import skip_bad_record
-from zonegw.database.store import Store, unpack
+from zonegw.database.store import Store, pages
+from zonegw.database.table import AnyTable
 from zonegw.database.write_queue import WriteQueue
 from zonegw.errors import DataUnavailable, GatewayError
 from zonegw.group.copies import ReplicatedStores, placement_order
@@ -239,7 +240,12 @@ class Repair:
             return next((size for name, size in copies if name is None or name in self._stores.replicated), None)
         if self._stores.local.name not in self._stores.replicated or _is_gone(store, key):
             return None
-        return next((unpack(packed)["size"] for _, packed in read.scan("staged") if key.encode() in packed), 0)
+        staged = (
+            read.decode(schema.STAGED, image, packed)
+            for image, packed in read.scan(schema.STAGED)
+            if key.encode() in packed
+        )
+        return next((row["size"] for row in staged), 0)
 
     async def _wanted(self, store: Store) -> AsyncIterator[Wanted]:
         """Yield the keys and SHA-512 hashes of this zone's data that are staged for an import or belong to an image, in
@@ -248,15 +254,17 @@ class Repair:
         Staged data come first, so that data which an image takes over meanwhile are not missed.
         """
         await adoption.wait_until_complete(store)
-        for table in ("staged", owners.TABLE):
-            after = b""
-            while rows := list(islice(store.committed().scan(table, after), store.limits.list_chunk_rows)):
-                after = rows[-1][0] + b"\x00"
-                wanted = {}
+        tables: tuple[AnyTable, ...] = (schema.STAGED, schema.OWNERS)
+        for table in tables:
+            for rows in pages(store.committed, table, store.limits.list_chunk_rows):
+                wanted: Wanted = {}
                 for key, packed in rows:
                     with skip_bad_record(f"a row of {table}"):
-                        row = unpack(packed)
-                        wanted[row["key"] if table == "staged" else key.decode()] = row["sha512"]
+                        if table is schema.STAGED:
+                            staged = store.committed().decode(schema.STAGED, key, packed)
+                            wanted[staged["key"]] = staged["sha512"]
+                        else:
+                            wanted[key.decode()] = store.committed().decode(schema.OWNERS, key, packed)["sha512"]
                 yield {key: sha512 for key, sha512 in wanted.items() if is_key(key)}
                 await asyncio.sleep(_PAUSE_S)
 
@@ -335,9 +343,9 @@ class Repair:
         while True:
             await asyncio.sleep(store.limits.retry_delay_max_s)
             after = b""
-            while row := next(store.committed().scan(COPIES_TABLE, after), None):
+            while row := next(store.committed().scan_after(schema.GARBAGE_COPIES, after), None):
                 gateway, name, key = copy_of(row[0])
-                after = row[0] + b"\x00"
+                after = row[0]
                 is_here = gateway in (self._peers.name, *self._peers.linked())
                 is_removed = not is_here and gateway not in self._peers.others()
                 if is_removed or (is_here and await self._stores.delete_at(gateway, name, key)):
@@ -356,7 +364,7 @@ def _recorded_copies(store: Store, uuid: str, key: str) -> Iterator[tuple[str | 
     for location in _locations(store, uuid):
         if location["key"] == key and location["status"] == "active":
             yield location["store"], location["size"] or 0
-    if upload := store.committed().row(received_uploads.TABLE, key.encode()):
+    if upload := store.committed().row(schema.DEPOSITS, key.encode()):
         yield upload.get("store"), upload.get("size", 0)
 
 
@@ -369,9 +377,9 @@ def _locations(store: Store, uuid: str) -> Iterator[Location]:
     # The registry may refuse a pending delete.
     if image := catalogue.get(read, uuid) or catalogue.registered(read, uuid):
         yield from image["locations"]
-    if trashed := read.row("graves", key_of(uuid)):
+    if trashed := read.row(schema.GRAVES, key_of(uuid)):
         yield from trashed["locations"]
-    if unseen := read.row("unseen", key_of(uuid)):
+    if unseen := read.row(schema.UNSEEN, key_of(uuid)):
         yield from unseen["image"]["locations"]
     for parked in WriteQueue(store.limits).parked_of(read, uuid):
         command = parked["write"]["command"]
@@ -390,6 +398,8 @@ def _is_gone(store: Store, key: str) -> bool:
     if is_container(key):
         return False
     read = store.read()
-    if read.get(owners.TABLE, key.encode()) is not None:
+    if read.get(schema.OWNERS, key.encode()) is not None:
         return False
-    return not any(key.encode() in packed for table in ("staged", "imports") for _, packed in read.scan(table))
+    return not any(
+        key.encode() in packed for table in (schema.STAGED, schema.IMPORTS) for _, packed in read.scan(table)
+    )

@@ -17,8 +17,7 @@ from raftreg import errors as engine_errors
 from raftreg.service.logs import STATE_CHANGE
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
-from zonegw.database import store_identity
-from zonegw.database.store import TABLES
+from zonegw.database import schema, store_identity
 from zonegw.errors import BadRequest, Conflict, GatewayError, NotLeader, OutcomeUnknown
 from zonegw.gateway.machine import Machine, wall_clock_us
 from zonegw.gateway.role import Role
@@ -31,7 +30,7 @@ from zonegw.sync.uplink import Uplink
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
-_FOLLOWED = frozenset(state.CODES[table][0] for table in Role.FOLLOWED)
+_FOLLOWED = frozenset(state.CODES[table.name][0] for table in Role.FOLLOWED)
 
 
 class GroupRole(Role):
@@ -153,7 +152,7 @@ class Roles:
     def _follow(self, changes: state.Changes) -> None:
         for key, _ in changes:
             if key[0] in _FOLLOWED:
-                self.current.row_changed(TABLES[key[0] - 1], key[1:])
+                self.current.row_changed(schema.STORED[key[0] - 1], key[1:])
         raft = self._replica.raft
         if self._is_copy and changes and raft.leader not in (None, raft.name):
             self._record_store_identity()  # another disk issues the numbers
@@ -347,7 +346,7 @@ class Roles:
             async with asyncio.timeout(wait_s):
                 while self._busy[is_long]:
                     await self._changed.wait()
-                while is_long and not self._keeps_uploads() and self.current.store.read().count("uploads"):
+                while is_long and not self._keeps_uploads() and self.current.store.read().count(schema.UPLOADS):
                     await self.wait_for_change(self._rules.timing.tick_s)
 
     async def _resign(self) -> None:

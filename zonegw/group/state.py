@@ -11,12 +11,13 @@ state and take effect with the last one.
 
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
 from raftreg.storage.view import DamagedRecord, UnknownLevel, View
 from zonegw.database.store import TABLES
+from zonegw.database.table import MetaRow
 
 FORMAT: Final = 1
 HEAD: Final = b"\x00"
@@ -148,7 +149,7 @@ def entries(
         yield _encode(_Entry(FORMAT, base, commit, part, changes[start:end], last))
 
 
-def may_change(payload: bytes, table: str, key: bytes) -> bool:
+def may_change(payload: bytes, row: MetaRow[Any]) -> bool:
     """Return whether a log entry may change this row. A part of a split commit can't be decoded alone, so it always
     may.
     """
@@ -156,7 +157,7 @@ def may_change(payload: bytes, table: str, key: bytes) -> bool:
         return False
     entry = _entry(payload)
     is_whole = entry.part == 0 and entry.counts is not None
-    return not is_whole or any(coded == CODES[table] + key for coded, _ in _changes(entry.changes))
+    return not is_whole or any(coded == CODES[row.name] + row.prefix for coded, _ in _changes(entry.changes))
 
 
 def apply(view: View, index: int, payload: bytes | None) -> Changes | None:

@@ -20,7 +20,9 @@ import lmdb
 from raftreg.raft.clock import now
 from raftreg.storage.view import View
 from zonegw.config.limits import Limits
+from zonegw.database.schema import LOCATIONS
 from zonegw.database.store import TABLES, Callbacks, DamagedRow, Store, Tables, Txn, merge_rows, run_callbacks
+from zonegw.database.table import AnyStoredTable, AnyTable
 from zonegw.errors import NotLeader, OutcomeUnknown
 from zonegw.group import state
 from zonegw.group.state import CODES
@@ -71,10 +73,11 @@ class Rows(Txn):
         super().__init__(on_damage, callbacks)
         self._log = log
 
-    def get(self, table: str, key: bytes) -> bytes | None:
-        coded = CODES[table] + key
+    def get(self, table: AnyTable, key: bytes = b"") -> bytes | None:
+        name, prefix, _ = LOCATIONS[table]
+        coded = CODES[name] + prefix + key
         row = self._log.view().get(coded)
-        return None if row is None else self._value(table, coded, row)
+        return None if row is None else self._value(name, coded, row)
 
     def _value(self, table: str, coded: bytes, row: bytes) -> bytes:
         value = row[state.CHECKSUM_BYTES :]
@@ -82,22 +85,25 @@ class Rows(Txn):
             self._log.damaged(table)
         return value
 
-    def put(self, table: str, key: bytes, value: bytes) -> None:
+    def put(self, table: AnyTable, key: bytes, value: bytes) -> None:
         raise AssertionError("a read view can't be written to; open a transaction")
 
-    def delete(self, table: str, key: bytes) -> bool:
+    def delete(self, table: AnyTable, key: bytes = b"") -> bool:
         raise AssertionError("a read view can't be written to; open a transaction")
 
     def scan(
-        self, table: str, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
-    ) -> Iterator[tuple[bytes, bytes]]:
-        first = CODES[table] + start
-        last = _ENDS[table] if end is None else CODES[table] + end
-        for coded, row in self._log.view().scan(first, last, reverse=reverse):
-            yield coded[1:], self._value(table, coded, row)
+        self, table: AnyTable, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
+    ) -> Iterator[tuple[Any, bytes]]:
+        name, prefix, table_end = LOCATIONS[table]
+        base = CODES[name] + prefix
+        stored_end = table_end if end is None else prefix + end
+        last = _ENDS[name] if stored_end is None else CODES[name] + stored_end
+        skipped = len(base)
+        for coded, row in self._log.view().scan(base + start, last, reverse=reverse):
+            yield coded[skipped:], self._value(name, coded, row)
 
-    def count(self, table: str) -> int:
-        return state.read_head(self._log.view()).counts[_TABLE_INDEXES[table]]
+    def count(self, table: AnyStoredTable) -> int:
+        return state.read_head(self._log.view()).counts[_TABLE_INDEXES[LOCATIONS[table][0]]]
 
 
 class _Pending(Rows):
@@ -120,26 +126,31 @@ class _Pending(Rows):
         self._layers = layers
         self._counts = counts
 
-    def get(self, table: str, key: bytes) -> bytes | None:
+    def get(self, table: AnyTable, key: bytes = b"") -> bytes | None:
+        name, prefix, _ = LOCATIONS[table]
+        stored_key = prefix + key
         for layer in self._layers:
-            rows = layer.get(table)
-            if rows is not None and key in rows:
-                return rows[key]
+            rows = layer.get(name)
+            if rows is not None and stored_key in rows:
+                return rows[stored_key]
         return super().get(table, key)
 
-    def put(self, table: str, key: bytes, value: bytes) -> None:
+    def put(self, table: AnyTable, key: bytes, value: bytes) -> None:
+        name, prefix, _ = LOCATIONS[table]
+        stored_key = prefix + key
         # Refused now, as LMDB does. In the log, such a key would stop every gateway.
-        if not 0 < len(key) <= state.KEY_BYTES_MAX:
-            raise lmdb.BadValsizeError(f"a key must have 1 to {state.KEY_BYTES_MAX} bytes, not {len(key)}")
+        if not 0 < len(stored_key) <= state.KEY_BYTES_MAX:
+            raise lmdb.BadValsizeError(f"a key must have 1 to {state.KEY_BYTES_MAX} bytes, not {len(stored_key)}")
         if self.get(table, key) is None:
-            self._counts[_TABLE_INDEXES[table]] += 1
-        self._written(table)[key] = bytes(value)
+            self._counts[_TABLE_INDEXES[name]] += 1
+        self._written(name)[stored_key] = bytes(value)
 
-    def delete(self, table: str, key: bytes) -> bool:
+    def delete(self, table: AnyTable, key: bytes = b"") -> bool:
         if self.get(table, key) is None:
             return False
-        self._written(table)[key] = None
-        self._counts[_TABLE_INDEXES[table]] -= 1
+        name, prefix, _ = LOCATIONS[table]
+        self._written(name)[prefix + key] = None
+        self._counts[_TABLE_INDEXES[name]] -= 1
         return True
 
     def _written(self, table: str) -> dict[bytes, bytes | None]:
@@ -148,18 +159,24 @@ class _Pending(Rows):
         return self._layers[0].setdefault(table, {})
 
     def scan(
-        self, table: str, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
-    ) -> Iterator[tuple[bytes, bytes]]:
+        self, table: AnyTable, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
+    ) -> Iterator[tuple[Any, bytes]]:
+        name, prefix, table_end = LOCATIONS[table]
+        first = prefix + start
+        last = table_end if end is None else prefix + end
+        skipped = len(prefix)
         changed: dict[bytes, bytes | None] = {}
         for layer in reversed(self._layers):
-            changed |= layer.get(table, {})
-        newer = [row for row in changed.items() if start <= row[0] and (end is None or row[0] < end)]
+            changed |= layer.get(name, {})
+        newer = [
+            (key[skipped:], value) for key, value in changed.items() if first <= key and (last is None or key < last)
+        ]
         older = super().scan(table, start, end, reverse=reverse)
         newer.sort(key=itemgetter(0), reverse=reverse)
         yield from merge_rows(newer, older, reverse=reverse) if newer else older
 
-    def count(self, table: str) -> int:
-        return self._counts[_TABLE_INDEXES[table]]
+    def count(self, table: AnyStoredTable) -> int:
+        return self._counts[_TABLE_INDEXES[LOCATIONS[table][0]]]
 
 
 @dataclass(slots=True)

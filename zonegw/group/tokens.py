@@ -9,6 +9,7 @@ from itertools import islice
 
 import msgspec
 
+from zonegw.database import schema
 from zonegw.database.store import Store, Txn
 from zonegw.errors import GatewayError
 from zonegw.identity.seen_tokens import SeenTokens
@@ -43,7 +44,9 @@ class GroupTokens:
         """Return at once: unlike a single gateway's token cache, this cache never waits for a commit."""
 
     def get(self, key: bytes) -> SeenToken | None:
-        token: SeenToken | None = self._waiting[key].seen if key in self._waiting else self._rows.row("tokens", key)
+        token: SeenToken | None = (
+            self._waiting[key].seen if key in self._waiting else self._rows.row(schema.TOKENS, key)
+        )
         return token
 
     def put(self, key: bytes, seen: SeenToken, ended_before: int) -> None:

@@ -8,18 +8,19 @@ import asyncio
 import logging
 import time
 from collections import Counter
+from collections.abc import Iterable
 from contextlib import suppress
 from itertools import islice
 
 from raftreg.model import recovery_points
-from zonegw.blobs.ledger import owners, trash
-from zonegw.database import replicas
+from zonegw.blobs.ledger import trash
+from zonegw.database import replicas, schema
 from zonegw.database.catalogue import key_of
 from zonegw.database.quarantine import skip_bad_record
-from zonegw.database.store import Txn, uuid_text
+from zonegw.database.store import Txn, pages, uuid_text
 from zonegw.database.subsystem import Database
 from zonegw.identity.keystone import Keystone, KeystoneAway
-from zonegw.records import Image, TrashRow
+from zonegw.records import Image
 
 logger = logging.getLogger(__name__)
 
@@ -82,7 +83,7 @@ class CopyOwners:
             if time.monotonic() >= count_at:
                 self._noted.clear()
                 self._copies = await self._count()
-                count_at = time.monotonic() + _PAUSE_PER_ROW_S * self._store.committed().count(owners.TABLE)
+                count_at = time.monotonic() + _PAUSE_PER_ROW_S * self._store.committed().count(schema.OWNERS)
             self._copies.update(dict.fromkeys(self._noted, 0))
             if self.doubted is not None:  # Keystone may take long
                 self.doubted = set().union(*self._unconfirmed())
@@ -114,22 +115,24 @@ class CopyOwners:
         """
         copies: Counter[str] = Counter()
         # Read the backlog first: a copy that leaves it meanwhile is then found in the table `owners`.
-        for table, prefix in (("meta", replicas.BACKLOG), (owners.TABLE, b"")):
-            start = prefix
-            end = prefix + b"\xff" * 64
-            while True:
-                read = self._store.committed()
-                rows = list(islice(read.scan(table, start, end), _ROWS_AT_ONCE))
-                if not rows:
-                    break
-                for key, row in rows:
-                    with skip_bad_record("the owner of a copy"):
-                        uuid = uuid_text(key[-16:]) if prefix else read.decode(table, key, row)["uuid"]
-                        if (image := self._catalogue.get(read, uuid) or _last_copy(read, uuid)) is not None:
-                            copies.update(dict.fromkeys(self._projects_of(image), 0 if prefix else 1))
-                start = rows[-1][0] + b"\x00"
-                await asyncio.sleep(0)
+        for rows in pages(self._store.committed, schema.BACKLOG, _ROWS_AT_ONCE):
+            for key, _ in rows:
+                with skip_bad_record("the owner of a copy"):
+                    copies.update(dict.fromkeys(self._projects_with_copy(uuid_text(key[-16:])), 0))
+            await asyncio.sleep(0)
+        for rows in pages(self._store.committed, schema.OWNERS, _ROWS_AT_ONCE):
+            for key, row in rows:
+                with skip_bad_record("the owner of a copy"):
+                    uuid = self._store.committed().decode(schema.OWNERS, key, row)["uuid"]
+                    copies.update(dict.fromkeys(self._projects_with_copy(uuid), 1))
+            await asyncio.sleep(0)
         return copies
+
+    def _projects_with_copy(self, uuid: str) -> Iterable[str]:
+        """Return the projects for which a copy of the image counts; none if it is neither live nor a last copy."""
+        read = self._store.committed()
+        image = self._catalogue.get(read, uuid) or _last_copy(read, uuid)
+        return () if image is None else self._projects_of(image)
 
     async def _look_up_projects(self, copies: Counter[str]) -> None:
         now = time.monotonic()
@@ -178,5 +181,5 @@ class CopyOwners:
 
 
 def _last_copy(read: Txn, uuid: str) -> Image | None:
-    trashed: TrashRow | None = read.row("graves", key_of(uuid))
+    trashed = read.row(schema.GRAVES, key_of(uuid))
     return trashed["image"] if trashed is not None and trash.is_last(trashed) else None

@@ -6,6 +6,7 @@ keys are the expiry in microseconds, followed by the hash.
 
 from typing import Protocol
 
+from zonegw.database import schema
 from zonegw.database.store import Store, Txn, u64
 from zonegw.errors import StorageFull
 from zonegw.records import SeenToken
@@ -42,8 +43,7 @@ class SeenTokens:
 
     def get(self, key: bytes) -> SeenToken | None:
         """Return the last successful validation of the token whose SHA-256 hash is `key`, if one is stored."""
-        found: SeenToken | None = self._store.read().row("tokens", key)
-        return found
+        return self._store.read().row(schema.TOKENS, key)
 
     def put(self, key: bytes, seen: SeenToken, ended_before: int) -> None:
         """Store a token's validation, and drop a few tokens that expired before `ended_before` (microseconds)."""
@@ -56,11 +56,11 @@ class SeenTokens:
         try:
             with self._store.transaction() as txn:
                 self._drop(txn, key)
-                txn.put_row("tokens", key, seen)
-                txn.put("tokens_due", u64(seen["expires_at"]) + key, b"")
-                surplus = txn.count("tokens") - self._tokens_max
+                txn.put_row(schema.TOKENS, key, seen)
+                txn.put(schema.TOKENS_DUE, u64(seen["expires_at"]) + key, b"")
+                surplus = txn.count(schema.TOKENS) - self._tokens_max
                 due = u64(max(0, ended_before))
-                for row, _ in list(zip(txn.scan("tokens_due"), range(_DROPPED_MAX), strict=False)):
+                for row, _ in list(zip(txn.scan(schema.TOKENS_DUE), range(_DROPPED_MAX), strict=False)):
                     if row[0] < due or surplus > 0:
                         self._drop(txn, row[0][8:])
                         surplus -= 1
@@ -75,7 +75,7 @@ class SeenTokens:
 
     @staticmethod
     def _drop(txn: Txn, key: bytes) -> None:
-        seen: SeenToken | None = txn.row("tokens", key)
+        seen = txn.row(schema.TOKENS, key)
         if seen is not None:
-            txn.delete("tokens", key)
-            txn.delete("tokens_due", u64(seen["expires_at"]) + key)
+            txn.delete(schema.TOKENS, key)
+            txn.delete(schema.TOKENS_DUE, u64(seen["expires_at"]) + key)

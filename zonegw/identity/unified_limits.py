@@ -12,13 +12,12 @@ import msgspec
 from raftreg.service.mistakes import advice
 from zonegw.access.project_map import UNMAPPED, ProjectMap
 from zonegw.config.quotas import NAMES, UNBOUNDED, QuotaRules
+from zonegw.database import schema
 from zonegw.database.store import Store
 from zonegw.identity.keystone import Keystone, KeystoneAway
 
 logger = logging.getLogger(__name__)
 
-# The row of the table `meta` that holds the limits by project and name. The project EVERY has the defaults.
-_KEY = b"unified_limits"
 EVERY = ""
 Limits = dict[str, dict[str, int]]
 _LISTS = ("registered_limits", "limits")
@@ -73,7 +72,7 @@ class UnifiedLimits:
         self._keystone = keystone
         self._service_type = service_type
         self._store = store
-        self._known: Limits = (store.read().row("meta", _KEY) or {}) if rules.keystone else {}
+        self._known: Limits = (store.read().row(schema.UNIFIED_LIMITS) or {}) if rules.keystone else {}
         self._has_failed = False
         self.problem: str | None = None
 
@@ -111,7 +110,7 @@ class UnifiedLimits:
         self._has_failed = False
         if found != self._known:
             with self._store.transaction(reserved=True) as txn:
-                txn.put_row("meta", _KEY, found)
+                txn.set_row(schema.UNIFIED_LIMITS, found)
             self._known = found
 
     async def _fetch(self) -> tuple[list[_Limit], bool]:

@@ -7,9 +7,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from zonegw.blobs.ledger import Ledger, attempts
-from zonegw.database import withdrawals
+from zonegw.database import schema, withdrawals
+from zonegw.database.import_job import Job
 from zonegw.database.store import Store, Txn
-from zonegw.images.import_jobs import ImportJobs, Job
+from zonegw.database.table import AnyTable, UuidKey
+from zonegw.images.import_jobs import ImportJobs
 from zonegw.records import Image
 
 # Status of a queued image while its data are uploaded or staged.
@@ -37,14 +39,14 @@ class Activity:
         self.staged = ledger.staged
         self.jobs = jobs
 
-    def follow(self, txn: Txn, table: str, key: bytes) -> None:
+    def follow(self, txn: Txn, table: AnyTable, key: bytes) -> None:
         """Update the in-memory state after another gateway changed a row of `staged`, `imports` or `uploads`."""
-        if table == "uploads":
+        if table is schema.UPLOADS:
             self._arrivals.follow(txn, key)
-        elif table == "staged":
-            self.staged.follow(txn, key)
+        elif table is schema.STAGED:
+            self.staged.follow(txn, UuidKey(key))
         else:
-            self.jobs.follow(txn, key)
+            self.jobs.follow(txn, UuidKey(key))
 
     def transfer(self, uuid: str, txn: Txn | None = None) -> Transfer | None:
         """Return the upload or staging request that is in progress for the image, if any."""

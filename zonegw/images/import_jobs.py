@@ -5,75 +5,22 @@ After a restart the gateway continues the jobs that are `pending` or `processing
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import partial
 from typing import Any
 from uuid import UUID
 
 import msgspec
 
-from zonegw.access.identity import Identity
 from zonegw.config.limits import Limits
+from zonegw.database import schema
+from zonegw.database.catalogue_reads import key_of
+from zonegw.database.import_job import Job
 from zonegw.database.quarantine import Quarantine
-from zonegw.database.store import Txn
-from zonegw.records import ImportStatus, SignatureCheck, StoredLocation
+from zonegw.database.store import Txn, pack
+from zonegw.database.table import UuidKey
 
 HOUR_US = 3_600_000_000
-
-
-@dataclass(slots=True)
-class Job:
-    """The state of one image import, which runs on behalf of the client that started it.
-
-    `stores` are the target stores that still lack the data. `placed` are locations that were written but not yet added
-    to the image, and `owned` counts the added ones. The formats and `virtual_size` come from the inspection of the
-    data.
-    """
-
-    id: str
-    uuid: str
-    method: str
-    stores: list[str]
-    must_succeed: bool
-    user: str
-    project: str
-    roles: list[str]
-    created_us: int
-    updated_us: int
-    request_id: str | None = None
-    uri: str | None = None
-    status: ImportStatus = "pending"
-    message: str = ""
-    failed: list[str] = field(default_factory=list)
-    placed: list[StoredLocation] = field(default_factory=list)
-    owned: int = 0
-    virtual_size: int | None = None
-    disk_format: str | None = None
-    container_format: str | None = None
-    starts: int = 0
-    # Digest that the client announced.
-    sha512: str | None = None
-    # The client's full identity, for policy checks. Earlier releases stored only user, project and roles.
-    identity: Identity | None = None
-    # The process that runs the job, and the number of its last step.
-    holder: str = ""
-    steps: int = 0
-    # The queue position and the data keys of the last write that added locations to the image.
-    position: int = 0
-    registered: list[str] = field(default_factory=list)
-    # A description of the job's current work, which the client sees.
-    progress: str = ""
-    # What is needed to verify a signed image; kept until the job ends. The certificate was read during the client's
-    # request.
-    signature_check: SignatureCheck | None = None
-
-    @property
-    def who(self) -> Identity:
-        return self.identity or Identity(self.user, self.project, frozenset(self.roles))
-
-    @property
-    def done(self) -> bool:
-        return self.status in ("success", "failure")
 
 
 class ImportJobs:
@@ -85,7 +32,7 @@ class ImportJobs:
     def __init__(self, quarantine: Quarantine, limits: Limits) -> None:
         self._on_status: Callable[[Txn, Job], None] | None = None
         self._limits = limits
-        jobs = sorted((job for _, job in quarantine.readable("imports", Job)), key=lambda job: job.created_us)
+        jobs = sorted((job for _, job in quarantine.readable(schema.IMPORTS, Job)), key=lambda job: job.created_us)
         self._jobs = {job.id: job for job in jobs}
         self._latest = {job.uuid: job for job in jobs}
         self._cancelled: set[str] = set()
@@ -143,7 +90,7 @@ class ImportJobs:
     def save(self, txn: Txn, job: Job, **changes: Any) -> None:
         """Apply `changes` to the job and write its row. If the database is full, the job stays unchanged."""
         row = {name: getattr(job, name) for name in Job.__slots__} | changes
-        txn.put_row("imports", UUID(job.id).bytes, row | {"identity": msgspec.to_builtins(job.identity)})
+        txn.put(schema.IMPORTS, key_of(job.id), pack(row | {"identity": msgspec.to_builtins(job.identity)}))
         if self._on_status and (job.id not in self._jobs or row["status"] != job.status):
             self._on_status(txn, replace(job, **changes))
         for name, value in changes.items():
@@ -153,12 +100,12 @@ class ImportJobs:
         if job.done:
             self._cancelled.discard(job.id)
 
-    def follow(self, txn: Txn, key: bytes) -> None:
+    def follow(self, txn: Txn, key: UuidKey) -> None:
         """Reload a job into memory after another gateway of the group has changed or deleted its row."""
-        row = txn.row("imports", key)
+        job = txn.row(schema.IMPORTS, key)
         known = self._jobs.get(str(UUID(bytes=key)))
-        if row is not None:
-            job = self._jobs[str(UUID(bytes=key))] = msgspec.convert(row, Job)
+        if job is not None:
+            self._jobs[str(UUID(bytes=key))] = job
             if known is None or self._latest.get(job.uuid) is known:
                 self._latest[job.uuid] = job
             self._add_committed(job)
@@ -187,7 +134,7 @@ class ImportJobs:
                 self._delete(txn, job)
 
     def _delete(self, txn: Txn, job: Job) -> None:
-        txn.delete("imports", UUID(job.id).bytes)
+        txn.delete(schema.IMPORTS, key_of(job.id))
         self._forget(job)
         txn.after_commit(partial(self._remove_committed, job))
 

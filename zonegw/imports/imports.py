@@ -22,6 +22,7 @@ from zonegw.config.imports import COPY_IMAGE, GLANCE_DIRECT, LOCATION, WEB_DOWNL
 from zonegw.data.image_data import ImageData
 from zonegw.data.store_names import StoreNames, store_name
 from zonegw.database import prefetched
+from zonegw.database.import_job import Job
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.errors import (
     BadRequest,
@@ -32,7 +33,6 @@ from zonegw.errors import (
     Unavailable,
 )
 from zonegw.images.images import Images
-from zonegw.images.import_jobs import Job
 from zonegw.images.sizes import check_locations
 from zonegw.images.writes import Request
 from zonegw.imports.job_steps import action_of

@@ -20,10 +20,10 @@ from zonegw.config.imports import COPY_IMAGE, GLANCE_DIRECT, LOCATION, WEB_DOWNL
 from zonegw.config.quotas import STAGE
 from zonegw.data import completeness
 from zonegw.data.store_names import StoreNames, store_name
+from zonegw.database.import_job import Job
 from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, Conflict, GatewayError, LeaseLost, NotFound, Unavailable
 from zonegw.images.images import Images
-from zonegw.images.import_jobs import Job
 from zonegw.images.writes import Changes, Request
 from zonegw.records import Image, StoredLocation, UploadRow
 

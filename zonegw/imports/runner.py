@@ -27,6 +27,7 @@ from zonegw.copies.copier import Copier
 from zonegw.copies.steps import check_copy
 from zonegw.data.image_data import ImageData
 from zonegw.data.store_names import named, store_name
+from zonegw.database.import_job import Job
 from zonegw.database.store import Store
 from zonegw.errors import (
     BadRequest,
@@ -39,7 +40,7 @@ from zonegw.errors import (
     ZoneRetired,
 )
 from zonegw.images.images import Images
-from zonegw.images.import_jobs import ImportJobs, Job
+from zonegw.images.import_jobs import ImportJobs
 from zonegw.images.writes import Request
 from zonegw.imports import job_steps as steps
 from zonegw.imports.meter import Meter

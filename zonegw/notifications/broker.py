@@ -29,7 +29,7 @@ from raftreg.wan import outgoing
 from zonegw.config.notifications import OSLO_OPTIONS, NotificationRules
 from zonegw.errors import ConfigError
 from zonegw.http_client.external import create_tls_context
-from zonegw.notifications.outbox import Event
+from zonegw.records import Event
 
 if TYPE_CHECKING:
     from aiormq.abc import AbstractChannel, AbstractConnection

@@ -5,11 +5,12 @@ Changes from the changefeed produce no events, because the zone that made them h
 
 from zonegw.blobs.steps import Handlers
 from zonegw.config.imports import COPY_IMAGE
+from zonegw.database.import_job import Job
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.errors import GatewayError
 from zonegw.images.activity import Activity
-from zonegw.images.import_jobs import HOUR_US, Job
+from zonegw.images.import_jobs import HOUR_US
 from zonegw.notifications import payloads
 from zonegw.notifications.outbox import Outbox
 from zonegw.notifications.publisher import Publisher

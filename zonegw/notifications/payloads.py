@@ -5,8 +5,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from zonegw.data.store_names import store_name
+from zonegw.database.import_job import Job
 from zonegw.images import metadefs
-from zonegw.images.import_jobs import Job
 from zonegw.records import Image, Metadef
 
 Payload = dict[str, Any]

@@ -13,9 +13,8 @@ from zonegw.blobs.steps import SendStep, Step
 from zonegw.config.notifications import NotificationRules
 from zonegw.errors import GatewayError
 from zonegw.notifications import broker
-from zonegw.notifications.outbox import Event
 from zonegw.notifications.payloads import Payload, image_id
-from zonegw.records import Image
+from zonegw.records import Event, Image
 
 # How many events are buffered in memory while the zone has no leader. They take about 40 MiB.
 WAITING_MAX = 50_000

@@ -15,7 +15,7 @@ from zonegw.blobs.unconfirmed_deletes import Held
 from zonegw.data.store_names import store_name
 from zonegw.data.subsystem import DataUseCases
 from zonegw.data.undelete import PURGED
-from zonegw.database import former_names
+from zonegw.database import former_names, schema
 from zonegw.database.store import uuid_text
 from zonegw.errors import BadRequest, Conflict, NotFound, QuotaExceeded, RegistryAway, RegistryRefused
 from zonegw.images.images import Images
@@ -80,7 +80,7 @@ class DataHandlers:
         """
         _, held = await self._held.release(None)
         read = self._images.store.read()
-        unseen_rows = (unregistered.row_of(read, uuid_text(key)) for key, _ in read.scan("unseen"))
+        unseen_rows = (unregistered.row_of(read, uuid_text(key)) for key, _ in read.scan(schema.UNSEEN))
         lost = [row for row in unseen_rows if row]
         document = {"images": list(map(self._row, self._trash.all(read))), "held": list(map(_held, held))}
         return json_response(document | {"unregistered": list(map(_unregistered, lost))})

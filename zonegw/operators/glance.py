@@ -19,6 +19,7 @@ from zonegw.blobs.reader import Reader
 from zonegw.blobs.steps import Body, in_steps
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.gateway import Config
+from zonegw.database import schema
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store
 from zonegw.database.write_queue import WriteQueue
@@ -137,8 +138,8 @@ class GlanceHandlers:
         `named_after_others` lists those names that are not this image's own.
         """
         read = self._store.read()
-        start = body.after.bytes + b"\x00" if body.after else b""
-        rows = islice(read.scan("catalogue", start), _PAGE_IMAGES)
+        after = body.after.bytes if body.after else b""
+        rows, _ = read.page(schema.CATALOGUE, after, _PAGE_IMAGES)
         images = [self._catalogue.registered(read, str(UUID(bytes=key))) for key, _ in rows]
         return [self._catalogue_entry(image) for image in images if image is not None]
 

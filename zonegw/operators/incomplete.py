@@ -11,6 +11,7 @@ from aiohttp import web
 
 from zonegw.blobs.reader import Reader
 from zonegw.data import completeness
+from zonegw.database import schema
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.store import Store, uuid_text
 from zonegw.errors import BadRequest, DataUnavailable, GatewayError, Unavailable
@@ -41,7 +42,7 @@ class IncompleteHandlers:
         "checked", and those whose data are "elsewhere". "next" is the `after` for the next page, or null.
         """
         try:
-            start = key_of(request.query["after"]) + b"\0" if "after" in request.query else b""
+            after = key_of(request.query["after"]) if "after" in request.query else b""
         except ValueError:
             raise BadRequest(
                 f"the query parameter after must be the UUID of an image, not {request.query['after']!r:.60}"
@@ -50,7 +51,9 @@ class IncompleteHandlers:
         deadline = time.monotonic() + _PAGE_S
         if self._catalogue.position(read) is None:
             raise Unavailable("this gateway has not copied the catalogue yet; try again when `zonegw status` is online")
-        keys = heapq.merge(*((key for key, _ in read.scan(table, start)) for table in ("catalogue", "overlay")))
+        keys = heapq.merge(
+            *((key for key, _ in read.scan_after(table, after)) for table in (schema.CATALOGUE, schema.OVERLAY))
+        )
         page: dict[str, Any] = {"incomplete": [], "suspect": [], "unreadable": [], "checked": 0, "elsewhere": 0}
         page["next"] = None
         for uuid in [uuid_text(key) for key, _ in islice(groupby(keys), _PAGE_IMAGES)]:

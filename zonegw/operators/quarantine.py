@@ -5,10 +5,11 @@ from typing import Any
 
 from aiohttp import web
 
-from zonegw.database.quarantine import Quarantine, QuarantineRow
+from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store, unpack
 from zonegw.operators.app import json_response
 from zonegw.operators.parked import ROWS_MAX
+from zonegw.records import QuarantineRow
 from zonegw.sync.feed_consumer import FeedConsumer
 
 

@@ -5,6 +5,7 @@ from itertools import islice
 
 from aiohttp import web
 
+from zonegw.database import schema
 from zonegw.database.id_pool import IdPool
 from zonegw.database.store import Store
 from zonegw.database.write_queue import WriteQueue
@@ -57,7 +58,7 @@ class QueueHandlers:
                 "oldest_s": None if oldest is None else max(0.0, time.time() - oldest / 1e6),
                 "highest_position": self._queue.highest_position(read),
                 "parked": self._queue.parked_count(read),
-                "retained": read.count("retained"),
+                "retained": read.count(schema.RETAINED),
                 "session": None if session is None else session.uuid,
                 "sent": 0 if session is None else session.highest_sequence - session.acked_sequence,
                 "acked_sequence": 0 if session is None else session.acked_sequence,
@@ -77,7 +78,7 @@ class QueueHandlers:
                 "low": self._ids.low(read),
                 "highest": self._ids.highest(read),
                 "blocks": self._ids.blocks(read),
-                "renumbered_images": read.count("renumbered"),
+                "renumbered_images": read.count(schema.RENUMBERED),
                 "renumbered": self._retries.renumbered(read, RENUMBERED_SHOWN),
             }
         )

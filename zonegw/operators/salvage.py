@@ -14,16 +14,17 @@ from zonegw.blobs.keys import is_valid
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
-from zonegw.database import zone_end
+from zonegw.database import schema, zone_end
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.store import Store, Txn
+from zonegw.database.table import AnyTable
 from zonegw.database.write_queue import WriteQueue
 from zonegw.errors import BadRequest, NotFound
 from zonegw.operators.app import json_response
 from zonegw.records import Image, Location, PendingWriteRow
 
 # The keys of these tables begin with an image's UUID.
-_BY_IMAGE = ("catalogue", "overlay", "parked_images")
+_BY_IMAGE: tuple[AnyTable, ...] = (schema.CATALOGUE, schema.OVERLAY, schema.PARKED_IMAGES)
 _UUID_BYTES = 16
 _SETTABLE = (
     "name",
@@ -100,7 +101,7 @@ class SalvageHandlers:
         if create is not None and self._catalogue.has_uuid_collision(read, uuid):
             image = create["image"]  # readers see the registry's image, which may be another tenant's
         locations = [] if image is None else image["locations"]
-        staged = read.row("staged", key_of(uuid))
+        staged = read.row(schema.STAGED, key_of(uuid))
         # Locations that the registry never accepted come first, because their data are nowhere else.
         writes = [*pending, *(row["write"] for row in parked)]
         candidates = [*_added_locations(writes), *locations]

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Literal, NotRequired, TypedDict
 
+import msgspec
+
 from raftreg.model import copies
 from raftreg.model.images import (
     Location,
@@ -66,6 +68,38 @@ class GarbageRow(TypedDict):
     store: NotRequired[str]
     number: NotRequired[int | None]
     keys: NotRequired[list[str]]
+
+
+class UndeletedRow(TypedDict):
+    """The row in which release 32406e3 names the undeleted image that owns a data key."""
+
+    uuid: str
+
+
+class FarGarbageRow(TypedDict):
+    """The ledger row of data that this zone has uploaded to another `zone`, and must delete there."""
+
+    zone: str
+
+
+RemoteUploadRow = TypedDict(
+    "RemoteUploadRow",
+    {
+        "uuid": str,
+        "from": str,
+        "store": NotRequired[str],
+        "since_us": NotRequired[int],
+        "size": NotRequired[int],
+        "number": NotRequired[int | None],
+        "gone_us": NotRequired[int | None],
+        "epoch": NotRequired[int | None],
+    },
+)
+"""The ledger row of data that the zone `from` has uploaded here. `size` is 0 if the upload was interrupted.
+
+`number` is the image to which the data belonged in `epoch`. `gone_us` is when this zone learnt that the image was
+deleted or had lost this location.
+"""
 
 
 class StagedRow(StoredLocation):
@@ -136,3 +170,57 @@ class UnseenRow(TypedDict):
 
 
 ImportStatus = Literal["pending", "processing", "success", "failure"]
+
+
+class PrefetchedRow(TypedDict):
+    """This zone's record of its prefetched copy of an image.
+
+    `location` is None after the copy was removed. `registered` is the location that the registry lists for the copy.
+    """
+
+    location: Location | None
+    registered: Location | None
+    created_at: int
+
+
+class UploadAttempt(msgspec.Struct, frozen=True):
+    """The facts about an upload that are needed to recognize a truncated retry of it.
+
+    A later upload must have at least `size` bytes, or else its first `head_bytes` must have the digest `head`. If
+    neither is recorded, no retry passes. `key` is the data key of the recorded upload.
+    """
+
+    key: str
+    size: int | None = None
+    head_bytes: int = 0
+    head: str = ""
+
+
+class ScrubPosition(TypedDict):
+    """The saved progress of a scrub pass, and the results of earlier passes.
+
+    - `after`: the last key that was checked, or a marker for a later stage of the pass; None between two passes.
+    - `packs_us`: by store, the start time of the last pass that read all its packs.
+    - `verified_us`: by store, the start time of the last pass that read all its data.
+    - `gapless`: the stores in which the current pass has skipped nothing so far. Each value is the pass's `began_us`,
+      since an earlier release leaves this field unchanged when it starts a pass.
+    - `knows_keys`: at the pass's start, the database had caught up with the registry (at a follower: had a catalogue).
+    - `read_bytes`: the bytes that the current pass has read.
+    """
+
+    began_us: int
+    ended_us: int | None
+    after: str | None
+    packs_us: NotRequired[dict[str, int]]
+    verified_us: NotRequired[dict[str, int]]
+    gapless: NotRequired[dict[str, int]]
+    knows_keys: NotRequired[bool]
+    read_bytes: NotRequired[int]
+
+
+StoreAddress = list[str]
+"""A data store's address: its kind (such as "bucket"), its name, and the other settings that select it, such as the
+endpoint or additional directories.
+"""
+StoreAddresses = dict[str, StoreAddress]
+"""The addresses of data stores, by store name."""

@@ -14,17 +14,18 @@ import struct
 from bisect import bisect_right
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
-from itertools import islice, repeat
+from itertools import repeat
 from typing import Any
 from uuid import uuid4
 
 import msgspec
 
-from zonegw.database import listing, replicas, usage
+from zonegw.database import listing, replicas, schema, usage
 from zonegw.database.quarantine import skip_bad_record
-from zonegw.database.store import Txn, pack, u64, unpack, uuid_text
+from zonegw.database.store import Txn, pack, pages, u64, unpack, uuid_text
 from zonegw.database.subsystem import Database
-from zonegw.records import Image, Position
+from zonegw.database.table import AnyStoredTable, AnyTable, UuidKey
+from zonegw.records import BulkCopyProgress, Image, Position
 from zonegw.sync import registry_images
 from zonegw.sync.bulk_reads import Batch, BulkReads, NoBulkReads, OnFailure
 from zonegw.sync.intake import DataLifecycle, Intake
@@ -40,44 +41,14 @@ RUN_BYTES = 32 << 20
 STEP_IMAGES = 200
 STEP_ROWS = 2000
 
-_ROW = b"feed.copy"
-_TABLES = ("listing", "numbers", "catalogue")
+_TABLES: tuple[AnyStoredTable, ...] = (schema.LISTING, schema.NUMBERS, schema.CATALOGUE)
 # The header of a catalogue row in the spool: key, number, whether the zone has or needs the image's data, and usage.
 _HEAD = struct.Struct(f">16sQ?{usage.SHARE_BYTES}s")
 
 
-class _Progress(msgspec.Struct):
-    """The stored progress of a bulk copy, from which it resumes after a restart.
-
-    `after` is the last image number in the spool, or None once all images are fetched. `tables` counts the completely
-    written tables; the next table is written up to the record that begins with `last`. `spool` names the spool's
-    directory, and is empty while the copy is being abandoned.
-    """
-
-    spool: str
-    feed_pass: int
-    start: Position
-    images: int
-    after: int | None = 0
-    fetched: int = 0
-    runs: int = 0
-    spooled_bytes: int = 0
-    tables: int = 0
-    last: bytes = b""
-    written_bytes: int = 0
-
-    @classmethod
-    def read(cls, txn: Txn) -> "_Progress | None":
-        row = txn.row("meta", _ROW)
-        return None if row is None else msgspec.convert(row, cls)
-
-    def save(self, txn: Txn) -> None:
-        txn.put_row("meta", _ROW, msgspec.structs.asdict(self))
-
-
 def document(txn: Txn) -> dict[str, Any] | None:
     """Return the bulk copy's progress for the status, or None without a copy. Fetching and writing count 50 % each."""
-    if (progress := _Progress.read(txn)) is None:
+    if (progress := txn.row(schema.BULK_COPY)) is None:
         return None
     fetched = 1 if progress.after is None else min(1, progress.fetched / max(1, progress.images))
     percent = int(50 * (fetched + progress.written_bytes / max(1, progress.spooled_bytes)))
@@ -88,7 +59,7 @@ def end(txn: Txn) -> None:
     """Delete the bulk copy's progress row. After a complete copy, do so in the transaction that sets the feed
     position.
     """
-    txn.delete("meta", _ROW)
+    txn.delete(schema.BULK_COPY)
 
 
 async def batches(reads: BulkReads, on_failure: OnFailure, after: int, since: int = 0) -> AsyncGenerator[Batch]:
@@ -138,7 +109,7 @@ class BulkCopy:
         `images` is the number of images that the registry had at the position `start`.
         """
         await self.remove_files()
-        progress = _Progress(uuid4().hex, self._catalogue.present_pass(self._store.read()), start, images)
+        progress = BulkCopyProgress(uuid4().hex, self._catalogue.present_pass(self._store.read()), start, images)
         (self._directory / progress.spool).mkdir(mode=0o700, parents=True)
         await self._save(progress)
         logger.info("copying %d images from the registry; `zonegw status` shows the progress", images)
@@ -149,7 +120,7 @@ class BulkCopy:
         Returns None if there is no copy or it had to be abandoned, for example because `is_wanted` rejects its start
         position.
         """
-        if (progress := _Progress.read(self._store.read())) is None:
+        if (progress := self._store.read().row(schema.BULK_COPY)) is None:
             return None
         try:
             if not progress.spool or not (self._directory / progress.spool).is_dir():
@@ -166,7 +137,7 @@ class BulkCopy:
             return None
         return progress.start
 
-    def _check(self, progress: _Progress, is_wanted: Callable[[Position], bool]) -> None:
+    def _check(self, progress: BulkCopyProgress, is_wanted: Callable[[Position], bool]) -> None:
         if progress.feed_pass != self._catalogue.present_pass(self._store.read()):
             raise _Outdated("an earlier release of the gateway has started another bootstrap meanwhile")
         if not is_wanted(progress.start):
@@ -176,14 +147,14 @@ class BulkCopy:
         if self._directory.exists():
             await asyncio.to_thread(shutil.rmtree, self._directory, ignore_errors=True)
 
-    async def _save(self, progress: _Progress) -> None:
+    async def _save(self, progress: BulkCopyProgress) -> None:
         with self._store.transaction() as txn:
-            progress.save(txn)
+            txn.set_row(schema.BULK_COPY, progress)
         await self._store.durable()
 
     # From the registry to the spool.
 
-    async def _fetch(self, progress: _Progress, after: int) -> None:
+    async def _fetch(self, progress: BulkCopyProgress, after: int) -> None:
         run: tuple[list[bytes], ...] = [], [], []
         size = 0
         async with aclosing(batches(self._reads, self._on_failure, after)) as incoming:
@@ -200,7 +171,7 @@ class BulkCopy:
                 if size >= RUN_BYTES or batch.next is None:
                     self._store.check_free_space(self._store.limits.store_reserve_bytes)
                     for table, records in zip(_TABLES, run, strict=True):
-                        spool = Spool(self._directory / progress.spool, table)
+                        spool = Spool(self._directory / progress.spool, table.name)
                         await asyncio.to_thread(spool.write, progress.runs, records)
                     progress.after = batch.next
                     progress.runs += 1
@@ -209,7 +180,7 @@ class BulkCopy:
                     run = ([], [], [])
                     size = 0
 
-    def _records(self, images: list[msgspec.Raw], progress: _Progress) -> tuple[list[bytes], ...]:
+    def _records(self, images: list[msgspec.Raw], progress: BulkCopyProgress) -> tuple[list[bytes], ...]:
         """Convert encoded images into spool records, one list for each of _TABLES. Invalid images are quarantined."""
         entries: list[bytes] = []
         numbers = []
@@ -230,23 +201,23 @@ class BulkCopy:
 
     # From the spool to the database.
 
-    async def _write(self, progress: _Progress, table: str) -> None:
-        spool = Spool(self._directory / progress.spool, table)
+    async def _write(self, progress: BulkCopyProgress, table: AnyStoredTable) -> None:
+        spool = Spool(self._directory / progress.spool, table.name)
         merged = spool.merged(progress.runs)
         written = progress.last + b"\xff" if progress.last else b""
         while (records := await asyncio.to_thread(next, merged, None)) is not None:
             for first in range(bisect_right(records, written), len(records), STEP_ROWS):
                 step = records[first : first + STEP_ROWS]
                 with self._store.transaction(reserved=True) as txn:
-                    if table == "listing":
+                    if table is schema.LISTING:
                         txn.append(table, list(zip(step, repeat(b""))))
-                    elif table == "numbers":
+                    elif table is schema.NUMBERS:
                         txn.append(table, [(record[:8], record[8:]) for record in step])
                     else:
                         self._write_images(txn, step)
-                    progress.last = step[-1][: _HEAD.size] if table == "catalogue" else step[-1]
+                    progress.last = step[-1][: _HEAD.size] if table is schema.CATALOGUE else step[-1]
                     progress.written_bytes += sum(map(len, step))
-                    progress.save(txn)
+                    txn.set_row(schema.BULK_COPY, progress)
                 await self._store.pause()
         progress.tables = progress.tables + 1
         progress.last = b""
@@ -261,14 +232,14 @@ class BulkCopy:
         for record in records:
             key, _, is_here, share = _HEAD.unpack_from(record)
             # This zone has created it meanwhile, or it came twice, because its import was undone and repeated.
-            if key in rows or txn.get("overlay", key) or txn.get("catalogue", key):
+            if key in rows or txn.get(schema.OVERLAY, key) or txn.get(schema.CATALOGUE, key):
                 known.append(unpack(record[_HEAD.size :])[1])
             else:
                 rows[key] = record[_HEAD.size :]
                 shares.append(share)
             if is_here:
                 here.append(uuid_text(key))
-        txn.append("catalogue", list(rows.items()))
+        txn.append(schema.CATALOGUE, list(rows.items()))
         usage.add_packed(txn, shares)
         for image in known:
             self._merge(txn, image)
@@ -281,15 +252,15 @@ class BulkCopy:
 
         The index entries that the bulk copy wrote for it are removed first.
         """
-        txn.delete("numbers", u64(image["number"] or 0))
+        txn.delete(schema.NUMBERS, u64(image["number"] or 0))
         for entry in listing.keys(image, zone=self._zone):
-            txn.delete("listing", entry)
+            txn.delete(schema.LISTING, entry)
         listing.reindex(txn, None, self._catalogue.get(txn, image["uuid"]), self._zone)
         self._catalogue.put_bootstrapped(txn, image)
 
     # Giving up.
 
-    async def _give_up(self, progress: _Progress) -> None:
+    async def _give_up(self, progress: BulkCopyProgress) -> None:
         """Abandon the bulk copy: delete its spool, and the index entries of the images that it has not stored.
 
         Images that were already stored stay for the next bootstrap.
@@ -298,22 +269,22 @@ class BulkCopy:
         await self._save(progress)
         await self.remove_files()
         is_untouched = progress.feed_pass == self._catalogue.present_pass(self._store.read())
-        indexes = ("listing", "numbers") if progress.written_bytes else ()
+        indexes: tuple[AnyTable, ...] = (schema.LISTING, schema.NUMBERS) if progress.written_bytes else ()
         for table in indexes:
-            after = b""
-            while rows := list(islice(self._store.read().scan(table, after), STEP_ROWS)):
+            for rows in pages(self._store.read, table, STEP_ROWS):
                 with self._store.transaction() as txn:
                     for entry, value in rows:
-                        if not self._is_entry_valid(txn, entry, value or entry[-16:], is_untouched=is_untouched):
+                        if not self._is_entry_valid(
+                            txn, entry, UuidKey(value or entry[-16:]), is_untouched=is_untouched
+                        ):
                             txn.delete(table, entry)
-                after = rows[-1][0] + b"\x00"
                 await self._store.pause()
         with self._store.transaction() as txn:
             end(txn)
 
-    def _is_entry_valid(self, txn: Txn, entry: bytes, key: bytes, *, is_untouched: bool) -> bool:
-        if txn.get("overlay", key) is None and is_untouched:
-            return txn.get("catalogue", key) is not None
+    def _is_entry_valid(self, txn: Txn, entry: bytes, key: UuidKey, *, is_untouched: bool) -> bool:
+        if txn.get(schema.OVERLAY, key) is None and is_untouched:
+            return txn.get(schema.CATALOGUE, key) is not None
         if (image := self._catalogue.get(txn, uuid_text(key))) is None:
             return False
         return entry in {u64(image["number"] or 0), *listing.keys(image, zone=self._zone), *listing.keys(image)}

@@ -6,11 +6,12 @@ position, and only the numbers of the others. An image whose number it doesn't s
 
 from collections.abc import Callable
 from contextlib import aclosing
-from itertools import islice
 
+from zonegw.database import schema
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.quarantine import REGISTRY
-from zonegw.database.store import Store, Txn, u64, unpack
+from zonegw.database.store import Store, Txn, pages, u64, unpack
+from zonegw.database.table import UuidKey
 from zonegw.records import Image, Position
 from zonegw.sync import bulk_copy
 from zonegw.sync.bulk_reads import Batch, NoBulkReads, OnFailure
@@ -65,11 +66,9 @@ class CatchUp:
             self._intake.store_images(images, batch.start[1])
             live.update(u64(image["number"]) for image in images)
             await self._store.pause()
-        start = u64(after + 1)
         end = None if batch.next is None else u64(batch.next + 1)
-        while rows := list(islice(self._store.read().scan("numbers", start, end), bulk_copy.STEP_IMAGES)):
-            self._forget([(int.from_bytes(number), key) for number, key in rows if number not in live])
-            start = rows[-1][0] + b"\x00"
+        for rows in pages(self._store.read, schema.NUMBERS, bulk_copy.STEP_IMAGES, u64(after), end):
+            self._forget([(int.from_bytes(number), UuidKey(key)) for number, key in rows if number not in live])
             await self._store.pause()
 
     async def _check_overlaid_images(self) -> None:
@@ -78,8 +77,7 @@ class CatchUp:
         They need their own check, because an image that a pending write hides is missing from the table `numbers`.
         """
         store = self._store
-        after = b""
-        while rows := list(islice(store.read().scan("overlay", after), store.limits.deletions_batch_max)):
+        for rows in pages(store.read, schema.OVERLAY, store.limits.deletions_batch_max):
             stored = [self._catalogue.get_if_intact(store.read(), key) for key, _ in rows]
             images = [image for image in stored if image]
             if images:
@@ -88,10 +86,9 @@ class CatchUp:
                 )
                 gone = (image for image, status in zip(images, statuses, strict=True) if status != "live")
                 self._forget([(image["number"], key_of(image["uuid"])) for image in gone])
-            after = rows[-1][0] + b"\x00"
             await store.pause()
 
-    def _forget(self, images: list[tuple[int | None, bytes]]) -> None:
+    def _forget(self, images: list[tuple[int | None, UuidKey]]) -> None:
         for number, key in images:
             known = self._catalogue.get_if_intact(self._store.read(), key)
             if known is not None and known["number"] == number:

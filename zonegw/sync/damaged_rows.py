@@ -18,10 +18,11 @@ from contextlib import suppress
 from functools import partial
 from uuid import UUID
 
-from zonegw.database import overlay, usage
+from zonegw.database import overlay, schema, usage
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.quarantine import REGISTRY, Quarantine
 from zonegw.database.store import DamagedRow, Store, Txn
+from zonegw.database.table import StoredTable, UuidKey
 from zonegw.database.write_queue import PendingWrite, WriteQueue
 from zonegw.records import Image
 
@@ -53,24 +54,25 @@ class CorruptRowHandler:
         """Remove a corrupt row from its table if that is safe, and return whether it is gone. Call it outside a
         transaction.
         """
-        if row.table == "meta":
+        table = row.table
+        if table is schema.META or not isinstance(table, StoredTable):
             return False
-        if self._store.read().get(row.table, row.key) != row.data:
+        if self._store.read().get(table, row.key) != row.data:
             return True
-        is_of_image = row.table in ("catalogue", "overlay")
+        is_of_image = table in (schema.CATALOGUE, schema.OVERLAY)
         with self._store.transaction() as txn:
             if is_of_image:
-                registered = self._catalogue.get_if_intact(txn, row.key)
-                self._catalogue.drop_corrupt(txn, row.table, row.key)
-                if row.table == "overlay":
+                registered = self._catalogue.get_if_intact(txn, UuidKey(row.key))
+                self._catalogue.drop_corrupt(txn, table, UuidKey(row.key))
+                if table is schema.OVERLAY:
                     self._rebuild_overlay(txn, str(UUID(bytes=row.key)), registered)
                 self._quarantine.put(txn, REGISTRY, row.key, None, row)
-            elif row.table == "usage":
+            elif table is schema.USAGE:
                 logger.error("%s: the quota of one project is not exact until its images are counted again", row)
-                txn.delete("usage", row.key)
+                txn.delete(schema.USAGE, row.key)
                 usage.schedule_recount_hashed(txn, row.key)
             else:
-                return self._quarantine.move(txn, row.table, row.key, row)
+                return self._quarantine.move(txn, table, row.key, row)
         if is_of_image:
             self._fetch()
         return True

@@ -19,7 +19,7 @@ from raftreg.service.backoff import Backoff
 from raftreg.service.logs import log_request
 from raftreg.wan.paths import Paths
 from zonegw import errors
-from zonegw.database import overlay
+from zonegw.database import overlay, schema
 from zonegw.database.quarantine import is_caused_by_record
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
@@ -213,7 +213,7 @@ class Drainer:
                 await asyncio.sleep(backoff.next_s())
             except Exception as error:
                 if not is_caused_by_record(error) or not self._quarantine.quarantine_invalid_rows(
-                    "queue", self._batches.check_sendable
+                    schema.QUEUE, self._batches.check_sendable
                 ):
                     raise
 

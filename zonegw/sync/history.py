@@ -13,8 +13,10 @@ import time
 from collections.abc import Callable
 from typing import Protocol
 
+from zonegw.database import schema
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store
+from zonegw.database.table import MetaRow, Row
 from zonegw.errors import RegistryAway
 from zonegw.records import Position
 
@@ -25,8 +27,6 @@ _ADVICE = (
     "`raftreg recover --from-survivor DIR` for the peer with the newest state; the zones then resend the missing "
     "writes"
 )
-_KEY = b"history_lost"
-_CLUSTER_KEY = b"history_cluster"
 
 
 class Link(Protocol):
@@ -47,11 +47,11 @@ class History:
         self._catalogue = catalogue
         self._link = link
         self._clock = clock
-        lost = store.read().row("meta", _KEY)
+        lost = store.read().row(schema.HISTORY_LOST)
         self._lost: Position | None = None if lost is None else (lost[0], lost[1])
         self._seen = self.position(), clock()
         self._suspected_loss: Position | None = None
-        self._cluster: tuple[int, str] | None = store.read().row("meta", _CLUSTER_KEY)
+        self._cluster: tuple[int, str] | None = store.read().row(schema.HISTORY_CLUSTER)
         self._cluster_mismatch: str | None = None
 
     def position(self) -> Position | None:
@@ -86,7 +86,7 @@ class History:
         cluster_id = self._link.cluster_id
         if cluster_id is not None and (known is None or epoch > known[0]):
             self._cluster = known = epoch, cluster_id
-            self._store.when_ready(lambda: self._save(_CLUSTER_KEY, known))
+            self._store.when_ready(lambda: self._save(schema.HISTORY_CLUSTER, known))
         self._cluster_mismatch = None
         if known is not None and cluster_id not in (None, known[1]):
             self._cluster_mismatch = (
@@ -154,14 +154,14 @@ class History:
         self._seen = self.position(), self._clock()
         self._lost = lost
         self._suspected_loss = None
-        self._store.when_ready(lambda: self._save(_KEY, lost))
+        self._store.when_ready(lambda: self._save(schema.HISTORY_LOST, lost))
 
-    def _save(self, key: bytes, row: tuple[int, int | str] | None) -> None:
+    def _save(self, table: MetaRow[Row], row: Row | None) -> None:
         with self._store.transaction() as txn:
             if row is None:
-                txn.delete("meta", key)
+                txn.delete(table)
             else:
-                txn.put_row("meta", key, row)
+                txn.set_row(table, row)
 
 
 def _is_older(position: Position, seen: Position) -> bool:

@@ -14,6 +14,7 @@ from zonegw.database import overlay
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.quarantine import REGISTRY, Quarantine, is_caused_by_record, packed
 from zonegw.database.store import Store, Txn, unpack, uuid_text
+from zonegw.database.table import UuidKey
 from zonegw.records import Actor, Image, ImageChange, ImageGone, Location, Position
 from zonegw.sync import registry_images
 
@@ -268,9 +269,9 @@ def _field(record: Any, name: str) -> Any:
     return record.get(name) if isinstance(record, dict) else None
 
 
-def _key(uuid: Any) -> bytes:
+def _key(uuid: Any) -> UuidKey:
     """Return the catalogue key for `uuid`, or the start of its `repr` if it is not a valid UUID."""
     try:
         return key_of(uuid)
     except (AttributeError, TypeError, ValueError):
-        return repr(uuid).encode()[:64]
+        return UuidKey(repr(uuid).encode()[:64])

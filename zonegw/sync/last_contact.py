@@ -5,10 +5,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+from zonegw.database import schema
 from zonegw.database.store import DamagedRow, Store
 from zonegw.errors import StorageFull
 
-_KEY = b"feed.complete_at"
 # Each save costs an idle gateway a sync. After a crash the staleness is too high by at most this much.
 SAVE_EVERY_S = 60.0
 
@@ -41,7 +41,7 @@ class LastContact:
         self._saved: float | None = None
         self._recalled: float | None = None
         with suppress(DamagedRow, TypeError):
-            stored = store.read().row("meta", _KEY) or {}
+            stored = store.read().row(schema.FEED_COMPLETE_AT) or {}
             began = clock()
             age_s = max((now - stored[name] for name, now in lasting().items() if name in stored), default=-1)
             if age_s >= 0:  # otherwise there is none, or the clock was set back
@@ -63,4 +63,4 @@ class LastContact:
         clocks = self._lasting()
         age_s = self._clock() - complete_to
         with suppress(StorageFull), self._store.transaction() as txn:
-            txn.put_row("meta", _KEY, {name: now - age_s for name, now in clocks.items()})
+            txn.set_row(schema.FEED_COMPLETE_AT, {name: now - age_s for name, now in clocks.items()})

@@ -9,37 +9,16 @@ image's writes must leave the overlay in queue order.
 """
 
 from itertools import islice, takewhile
-from typing import TypedDict, final
 
 from zonegw.config.limits import SESSION_WINDOW_MAX, Limits
-from zonegw.database import overlay
+from zonegw.database import overlay, schema
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store, Txn
 from zonegw.database.write_queue import PARKED_BEHIND, PendingWrite, Session, WriteQueue
 from zonegw.errors import Conflict
-from zonegw.records import ParkedRow, Refusal
+from zonegw.records import ImageJob, ParkedRow, Refusal, SessionJob
 
 PREDECESSOR_REFUSED = "predecessor_refused"
-_JOBS = b"parking"
-
-
-@final
-class ImageJob(TypedDict):
-    """A job to park an image's pending writes after the position `after`, which depend on the parked write at
-    `head`.
-    """
-
-    uuid: str
-    head: int
-    after: int
-
-
-@final
-class SessionJob(TypedDict):
-    """A job to park all pending writes up to the position `upto`, because their session was lost."""
-
-    upto: int
-    reason: Refusal
 
 
 Job = ImageJob | SessionJob
@@ -47,7 +26,7 @@ Job = ImageJob | SessionJob
 
 def check_done(txn: Txn) -> None:
     """Raise Conflict if a job that parks writes is still unfinished."""
-    if txn.get("meta", _JOBS) is not None:
+    if txn.get(schema.PARKING_JOBS) is not None:
         raise Conflict("writes are still being parked: try again in a moment")
 
 
@@ -224,12 +203,11 @@ class Parking:
             )
 
     def _jobs(self, txn: Txn) -> list[Job]:
-        jobs: list[Job] = txn.row("meta", _JOBS) or []
-        return jobs
+        return txn.row(schema.PARKING_JOBS) or []
 
     @staticmethod
     def _save(txn: Txn, jobs: list[Job]) -> None:
         if jobs:
-            txn.put_row("meta", _JOBS, jobs)
+            txn.set_row(schema.PARKING_JOBS, jobs)
         else:
-            txn.delete("meta", _JOBS)
+            txn.delete(schema.PARKING_JOBS)

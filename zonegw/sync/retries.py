@@ -14,40 +14,37 @@ import logging
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain, islice
-from typing import Any, TypedDict
+from typing import TypedDict
 from uuid import UUID
 
 from zonegw.blobs.ledger import owners
 from zonegw.config.limits import Limits
-from zonegw.database import overlay
+from zonegw.database import overlay, schema
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.quarantine import Quarantine, is_caused_by_record
-from zonegw.database.store import Store, Txn, u64, unpack
+from zonegw.database.store import Store, Txn, u64
 from zonegw.database.write_queue import PARKED_BEHIND, PendingWrite, WriteQueue
 from zonegw.errors import Conflict, StorageFull
-from zonegw.records import Command, CreateImage, DeleteImage, Image, ImageReference, ParkedRow, Patch, UpdateImage
+from zonegw.records import (
+    Command,
+    CreateIdentity,
+    CreateImage,
+    DeleteImage,
+    Image,
+    ImageReference,
+    ParkedRow,
+    Patch,
+    RenumberedRow,
+    RetryJob,
+    UpdateImage,
+)
 from zonegw.sync import parking
 
 logger = logging.getLogger(__name__)
 
 
-_JOB = b"retrying"
 # The codes with which the registry refuses the image number itself.
 _NUMBER_REFUSED = ("block_not_held", "number_taken")
-
-
-class RetryJob(TypedDict):
-    """The progress of a bulk retry of the writes that were parked with the reason `code`, up to the position `upto`.
-
-    Positions up to `after` are done. `left` counts the writes that stay parked, without their dependents: for example
-    creates whose UUID another image has, and writes to images with newer pending writes.
-    """
-
-    code: str
-    after: int
-    upto: int
-    retried: int
-    left: int
 
 
 class Renumbered(TypedDict):
@@ -145,11 +142,11 @@ class Retries:
         return command
 
     def _note_renumbered(self, txn: Txn, number: int, image: Image) -> None:
-        created = {name: image[name] for name in ("number", "home_zone", "created_at")}
-        row = {"uuid": image["uuid"], "at_us": self.catalogue.now_us(), "created": created}
-        txn.put_row("renumbered", u64(number), row)
-        if txn.count("renumbered") > self.limits.renumbered_max:
-            txn.delete("renumbered", next(txn.scan("renumbered"))[0])
+        created = CreateIdentity(number=image["number"], home_zone=image["home_zone"], created_at=image["created_at"])
+        row: RenumberedRow = {"uuid": image["uuid"], "at_us": self.catalogue.now_us(), "created": created}
+        txn.put_row(schema.RENUMBERED, u64(number), row)
+        if txn.count(schema.RENUMBERED) > self.limits.renumbered_max:
+            txn.delete(schema.RENUMBERED, next(txn.scan(schema.RENUMBERED))[0])
 
     # All writes that were parked for one reason.
 
@@ -163,16 +160,15 @@ class Retries:
                 f"the writes parked with reason {job['code']} are being retried: wait until that has finished"
             )
         with self.store.transaction() as txn:
-            upto = next((int.from_bytes(key, "big") for key, _ in txn.scan("parked", reverse=True)), 0)
+            upto = next((int.from_bytes(key, "big") for key, _ in txn.scan(schema.PARKED, reverse=True)), 0)
             job = {"code": code, "after": 0, "upto": upto, "retried": 0, "left": 0}
-            txn.put_row("meta", _JOB, job)
+            txn.set_row(schema.RETRY_JOB, job)
         self._wake.set()
         return job
 
     def current_job(self) -> RetryJob | None:
         """Return the unfinished bulk retry job, or None."""
-        job: RetryJob | None = self.store.read().row("meta", _JOB)
-        return job
+        return self.store.read().row(schema.RETRY_JOB)
 
     async def run(self) -> None:
         """Carry out bulk retry jobs, including a job that a restart interrupted. Runs until cancelled."""
@@ -183,7 +179,7 @@ class Retries:
                     await self._step()
                 except Exception as error:
                     if not is_caused_by_record(error) or not self.quarantine.quarantine_invalid_rows(
-                        "parked", self.check
+                        schema.PARKED, self.check
                     ):
                         raise
             await self._wake.wait()
@@ -268,12 +264,12 @@ class Retries:
 
     def _save(self, begun: RetryJob, job: RetryJob, *, done: bool) -> None:
         with self.store.transaction() as txn:
-            if txn.row("meta", _JOB) != begun:
+            if txn.row(schema.RETRY_JOB) != begun:
                 return  # the operator has begun anew
             if done:
-                txn.delete("meta", _JOB)
+                txn.delete(schema.RETRY_JOB)
             else:
-                txn.put_row("meta", _JOB, job)
+                txn.set_row(schema.RETRY_JOB, job)
         if done:
             logger.warning(
                 "finished retrying the writes parked with reason %(code)s: %(retried)d writes retried, %(left)d left "
@@ -304,15 +300,18 @@ class Retries:
 
     def _was_renumbered(self, txn: Txn, number: int, image: Image) -> bool:
         """Return whether `image` had the image number `number` before its create was retried."""
-        row = txn.row("renumbered", u64(number))
+        row = txn.row(schema.RENUMBERED, u64(number))
         return bool(row and row["uuid"] == image["uuid"] and overlay.same_create(row["created"], image))
 
     def renumbered(self, txn: Txn, rows: int) -> list[Renumbered]:
         """Return up to `rows` images that lost their number in a retry, highest former number first."""
-        entries = islice(txn.scan("renumbered", reverse=True), rows)
-        return [self._renumbered(txn, int.from_bytes(key, "big"), unpack(data)) for key, data in entries]
+        entries = islice(txn.scan(schema.RENUMBERED, reverse=True), rows)
+        return [
+            self._renumbered(txn, int.from_bytes(key, "big"), txn.decode(schema.RENUMBERED, key, data))
+            for key, data in entries
+        ]
 
-    def _renumbered(self, txn: Txn, number: int, row: dict[str, Any]) -> Renumbered:
+    def _renumbered(self, txn: Txn, number: int, row: RenumberedRow) -> Renumbered:
         image = self.catalogue.get(txn, str(UUID(row["uuid"])))
         return {
             "was": number,

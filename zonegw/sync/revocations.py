@@ -11,11 +11,11 @@ import msgspec
 from raftreg.credentials.holder import CHECK_S, CertificateHolder
 from raftreg.credentials.revocations import Revocation
 from zonegw.config.limits import Limits
+from zonegw.database import schema
 from zonegw.database.store import Store, Txn
 from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.sync.uplink import Uplink
 
-_KEY = b"revocations"
 LEADER_EVERY_PERIODS = 20
 """The interval, in multiples of `zones_refresh_s`, at which revocations are fetched from the registry's leader too.
 
@@ -81,7 +81,7 @@ class Revocations:
         known = self._holder.revocations
         if known != _stored(self._store.read()):
             with self._store.transaction() as txn:
-                txn.put_row("meta", _KEY, [msgspec.structs.asdict(revocation) for revocation in known])
+                txn.set_row(schema.REVOCATIONS, [msgspec.structs.asdict(revocation) for revocation in known])
         is_settled = spare_leader and not self._lost and set(known) <= set(fetched)
         if known and self._uplink.up and not is_settled:
             with contextlib.suppress(RegistryAway, RegistryRefused):
@@ -89,4 +89,4 @@ class Revocations:
 
 
 def _stored(txn: Txn) -> list[Revocation]:
-    return msgspec.convert(txn.row("meta", _KEY) or [], list[Revocation])
+    return msgspec.convert(txn.row(schema.REVOCATIONS) or [], list[Revocation])

@@ -12,12 +12,12 @@ refused since the backup have sequences as well and must not be sent again, so t
 
 import logging
 import time
-from typing import TypedDict
 
 from zonegw.config.limits import Limits
-from zonegw.database import overlay, quarantine
+from zonegw.database import overlay, quarantine, schema
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store, Txn, unpack
+from zonegw.database.table import NumberKey
 from zonegw.database.write_queue import PendingWrite, Session, WriteQueue, last_pruned, read_retained
 from zonegw.records import (
     Ack,
@@ -27,34 +27,13 @@ from zonegw.records import (
     Reoffer,
     RetainedOperation,
     RetainedRow,
-    SessionLoss,
+    RewindState,
 )
 
 logger = logging.getLogger(__name__)
 
 # Rewinds that the status lists.
 REOFFERS_MAX = 100
-_STATE = b"rewind"
-_REOFFERS = b"reoffers"
-
-
-class RewindState(TypedDict):
-    """The progress of a rewind, which requeues the writes that a restored registry has lost.
-
-    The registry has the operations of `session` up to the sequence `last`, and all sessions with an ordinal below
-    `known_from`. `follows` is the preceding session. `writes` counts the requeued writes, and `missing` those that are
-    no longer retained or can't be read.
-    """
-
-    epoch: int
-    session: str
-    ordinal: int
-    last: int
-    last_hash: bytes
-    follows: EarlierSession | None
-    known_from: int
-    writes: int
-    missing: int
 
 
 class Contradiction(Exception):
@@ -71,7 +50,7 @@ class Rewind:
         self._limits = limits
 
     def is_under_way(self, txn: Txn) -> bool:
-        return txn.get("meta", _STATE) is not None
+        return txn.get(schema.REWIND) is not None
 
     def begin(self, txn: Txn, session: Session, response: HandshakeAnswer) -> None:
         """Start to requeue this zone's writes if the handshake's response shows that a restored registry has lost them.
@@ -80,7 +59,7 @@ class Rewind:
         """
         last = response["last_sequence"]
         follows = response["follows"]
-        unfinished: RewindState | None = txn.row("meta", _STATE)
+        unfinished = txn.row(schema.REWIND)
         state: RewindState = {
             "epoch": response["epoch"],
             "session": session.uuid,
@@ -93,11 +72,11 @@ class Rewind:
             "missing": 0,
         }
         state["missing"] = self._missing(txn, state)
-        newest = next(txn.scan("retained", reverse=True), None)
+        newest = next(txn.scan(schema.RETAINED, reverse=True), None)
         if last >= session.acked_sequence and (newest is None or not _lacks(state, read_retained(txn, *newest))):
             return
         self._queue.reset_session(txn, session, last, response["last_hash"])
-        txn.put_row("meta", _STATE, state)
+        txn.set_row(schema.REWIND, state)
 
     def _known_from(self, txn: Txn, session: Session, follows: EarlierSession | None) -> int:
         """Return the ordinal of the oldest session of which the restored registry may lack writes.
@@ -107,7 +86,7 @@ class Rewind:
         """
         if follows is None:
             return 0
-        losses: list[SessionLoss] = txn.row("meta", b"losses") or []
+        losses = txn.row(schema.SESSION_LOSSES) or []
         return next((loss["ordinal"] for loss in losses if loss["session"] == follows["session"]), session.ordinal)
 
     def _missing(self, txn: Txn, state: RewindState) -> int:
@@ -121,12 +100,12 @@ class Rewind:
         Raises Contradiction, which ends the rewind, or DamagedRow, which changes nothing.
         """
         read = self._store.read()
-        state: RewindState | None = read.row("meta", _STATE)
+        state = read.row(schema.REWIND)
         if state is None:
             return False
-        lacking: list[tuple[bytes, RetainedRow]] = []
+        lacking: list[tuple[NumberKey, RetainedRow]] = []
         previous: RetainedRow | None = None
-        for key, data in read.scan("retained", reverse=True):
+        for key, data in read.scan(schema.RETAINED, reverse=True):
             row = read_retained(read, key, data)
             if not _lacks(state, row):
                 previous = row
@@ -143,12 +122,14 @@ class Rewind:
                         self._put_back(txn, row["write"], row["result"])
                     except Exception as error:
                         if quarantine.is_caused_by_record(error):
-                            raise txn.report_corrupt("retained", key, txn.get("retained", key) or b"") from error
+                            raise txn.report_corrupt(
+                                schema.RETAINED, key, txn.get(schema.RETAINED, key) or b""
+                            ) from error
                         raise
                     state["writes"] += 1
-                txn.delete("retained", key)
+                txn.delete(schema.RETAINED, key)
             if more:
-                txn.put_row("meta", _STATE, state)
+                txn.set_row(schema.REWIND, state)
             else:
                 self._end(txn, state, report=not contradicts)
         if contradicts:
@@ -180,10 +161,10 @@ class Rewind:
         )
 
     def _end(self, txn: Txn, state: RewindState, *, report: bool) -> None:
-        txn.delete("meta", _STATE)
+        txn.delete(schema.REWIND)
         if not report:
             return
-        state["missing"] += quarantine.count_of(txn, "retained")
+        state["missing"] += quarantine.count_of(txn, schema.RETAINED)
         reoffer: Reoffer = {
             "epoch": state["epoch"],
             "session": state["session"],
@@ -192,7 +173,7 @@ class Rewind:
             "at_us": time.time_ns() // 1000,
         }
         listed = [*self.reoffers(txn), reoffer]
-        txn.put_row("meta", _REOFFERS, listed[-REOFFERS_MAX:])
+        txn.set_row(schema.REOFFERS, listed[-REOFFERS_MAX:])
         logger.warning(
             "the restored registry (epoch %(epoch)d) lacks %(writes)d writes that it had acknowledged: they are sent "
             "again",
@@ -209,7 +190,7 @@ class Rewind:
     @staticmethod
     def reoffers(txn: Txn) -> list[Reoffer]:
         """Return summaries of the last REOFFERS_MAX times that writes were requeued for a restored registry."""
-        return txn.row("meta", _REOFFERS) or []
+        return txn.row(schema.REOFFERS) or []
 
 
 def _lacks(state: RewindState, row: RetainedOperation) -> bool:

@@ -15,11 +15,11 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, cast
 from uuid import UUID
 
-from zonegw.database import origin, zone_end
+from zonegw.database import origin, schema, zone_end
 from zonegw.database.subsystem import Database
 from zonegw.database.write_queue import Session
 from zonegw.errors import RegistryFull, RegistryRefused
-from zonegw.records import BlockGrant, Handshake, HandshakeAnswer, Position, SessionLoss
+from zonegw.records import BlockGrant, Handshake, HandshakeAnswer, Position
 from zonegw.sync.history import History
 from zonegw.sync.parking import Parking
 from zonegw.sync.rewind import Contradiction, Rewind
@@ -229,7 +229,7 @@ class Sessions:
             lost_ids = self._ids.seal(txn, reason)
             pending = self._queue.depth(txn)
             self.parking.park_lost_session(txn, {"code": "session_lost", "message": reason, "session": session.uuid})
-            losses: list[SessionLoss] = txn.row("meta", b"losses") or []
+            losses = txn.row(schema.SESSION_LOSSES) or []
             losses.append(
                 {
                     "session": session.uuid,
@@ -240,7 +240,7 @@ class Sessions:
                     "ids_given_up": lost_ids,
                 }
             )
-            txn.put_row("meta", b"losses", losses[-LOSSES_MAX:])
+            txn.set_row(schema.SESSION_LOSSES, losses[-LOSSES_MAX:])
             new = Session(str(self._new_uuid()), session.ordinal + 1)
             new.epoch = session.epoch
             new.epoch_revision = session.epoch_revision

@@ -11,12 +11,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from zonegw.config.tenants import Tenants, query_bytes
-from zonegw.database import learnt_projects
+from zonegw.database import learnt_projects, schema
+from zonegw.records import TenantsRow
 
 if TYPE_CHECKING:
     from zonegw.database.store import Txn
-
-_KEY = learnt_projects.TENANTS_ROW
 
 
 class TenantSet:
@@ -65,16 +64,16 @@ class TenantSet:
         """Record that the catalogue is changing to the configured tenants, and may hold only a part of their images."""
         held, filling = self._noted(txn)
         if held != self._wanted or filling is not None:
-            txn.put_row("meta", _KEY, {"held": sorted(held), "filling": sorted(self._wanted)})
+            txn.set_row(schema.TENANTS, TenantsRow(held=sorted(held), filling=sorted(self._wanted)))
 
     def done(self, txn: Txn) -> None:
         """Record that the catalogue now holds all images of the configured tenants."""
-        txn.put_row("meta", _KEY, {"held": sorted(self._wanted), "filling": None})
+        txn.set_row(schema.TENANTS, TenantsRow(held=sorted(self._wanted), filling=None))
         if learnt_projects.MARK not in self._wanted:
             learnt_projects.forget_all(txn)
 
     @staticmethod
     def _noted(txn: Txn) -> tuple[Tenants, Tenants | None]:
-        row = txn.row("meta", _KEY) or {"held": [], "filling": None}
+        row = txn.row(schema.TENANTS) or {"held": [], "filling": None}
         filling = row["filling"]
         return frozenset(row["held"]), None if filling is None else frozenset(filling)

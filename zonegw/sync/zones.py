@@ -18,7 +18,7 @@ import msgspec
 from raftreg.client.relays import Directory
 from zonegw.config.gateway import INTERZONE_URL
 from zonegw.config.limits import Limits
-from zonegw.database import zone_end
+from zonegw.database import schema, zone_end
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import DamagedRow, Store, Txn
 from zonegw.errors import RegistryAway, RegistryRefused, StorageFull
@@ -27,9 +27,6 @@ from zonegw.sync.restrictions import Restrictions, RestrictionsLink
 
 logger = logging.getLogger(__name__)
 
-_KEY = b"zones"
-# The row with the registry's digest of the last list, and the `_hash_of_rows` of the rows stored from that list.
-_DIGEST_KEY = b"zones_digest"
 # A cache of the last decoded row, because decoding 5,000 zones takes milliseconds.
 _decoded: dict[bytes | None, dict[str, list[str]]] = {}
 FEED_TRUSTED_PERIODS = 20
@@ -46,11 +43,11 @@ class Source(RestrictionsLink, Protocol):
 
 def known_zones(txn: Txn) -> dict[str, list[str]]:
     """Return the stored gateway URLs by zone. The result is cached and shared: don't modify it."""
-    data = txn.get("meta", _KEY)
+    data = txn.get(schema.ZONES)
     for last, zones in list(_decoded.items()):
         if last == data:
             return zones
-    zones = txn.row("meta", _KEY) or {}
+    zones = txn.row(schema.ZONES) or {}
     _decoded.clear()
     _decoded[data] = zones
     return zones
@@ -60,7 +57,7 @@ def _hash_of_rows(txn: Txn) -> bytes:
     """Return a hash of the stored zone rows, to detect that the changefeed or an older release has changed them."""
     retired = msgspec.msgpack.encode(zone_end.retired_zones(txn))
     # The prefix invalidates the digest of a release that ignored the restrictions in the list.
-    return hashlib.sha256(b"restrictions" + retired + (txn.get("meta", _KEY) or b"")).digest()
+    return hashlib.sha256(b"restrictions" + retired + (txn.get(schema.ZONES) or b"")).digest()
 
 
 class Zones:
@@ -102,7 +99,7 @@ class Zones:
         """Fetch the list of zones from the registry if it has changed, and store it."""
         self._taken = {}
         read = self._store.read()
-        digest, stored_hash = read.row("meta", _DIGEST_KEY) or (None, None)
+        digest, stored_hash = read.row(schema.ZONES_DIGEST) or (None, None)
         digest, listed = await self._source.directory(digest if stored_hash == _hash_of_rows(read) else None)
         if listed is None:
             return
@@ -122,10 +119,10 @@ class Zones:
         known |= newer
         retired.sort()
         with self._store.transaction() as txn:
-            if (known, retired) != (txn.row("meta", _KEY), zone_end.retired_zones(txn)):
-                txn.put_row("meta", _KEY, known)
+            if (known, retired) != (txn.row(schema.ZONES), zone_end.retired_zones(txn)):
+                txn.set_row(schema.ZONES, known)
                 zone_end.set_retired_zones(txn, retired)
-            txn.put_row("meta", _DIGEST_KEY, (digest if is_settled else None, _hash_of_rows(txn)))
+            txn.set_row(schema.ZONES_DIGEST, (digest if is_settled else None, _hash_of_rows(txn)))
         await self._store.durable()
 
     def _warn_of_other_gateways(self, zone: str, gateways: dict[str, Any]) -> None:
@@ -161,7 +158,7 @@ class Zones:
                 return
             known = known_zones(txn)
             if known.get(name) != endpoints:
-                txn.put_row("meta", _KEY, known | {name: endpoints})
+                txn.set_row(schema.ZONES, known | {name: endpoints})
             if "retired" in zone and name not in zone_end.retired_zones(txn):
                 self.refresh_soon()
             self._warn_of_other_gateways(name, zone.get("gateways") or {})

@@ -1,7 +1,7 @@
 """Copies the data of Glance's images that no store of this zone has, such as data in the stores `http` and `cinder`.
 
 A copy is written before its image is registered, so no client sees the image without data. Until then, and after an
-undo, no image owns the copy. The next import finds it again by a row of the table `meta`.
+undo, no image owns the copy. The next import finds it again in `schema.GLANCE_COPIES`.
 """
 
 from collections.abc import AsyncIterator
@@ -14,6 +14,7 @@ from zonegw.blobs.ledger import owners
 from zonegw.blobs.ledger.arrivals import Ticket
 from zonegw.blobs.steps import FINISH_TIMEOUT_S, Handlers, Step
 from zonegw.blobs.subsystem import Blobs
+from zonegw.database import schema
 from zonegw.database.store import Store, Txn
 from zonegw.errors import BadRequest
 from zonegw.records import Location, StoredLocation
@@ -84,19 +85,19 @@ class GlanceCopies:
             with self._store.transaction() as txn:
                 uuid = arrivals.finish(txn, step.ticket)["uuid"]
                 owners.record(txn, uuid, [step.placed])
-                txn.put_row("meta", _row(uuid), step.placed)
+                txn.put_row(schema.GLANCE_COPIES, _key(uuid), step.placed)
         self._ledger.garbage.note_named([step.ticket.key])
 
 
 def made_for(txn: Txn, uuid: str) -> list[Location]:
     """Return a list with the location of the image's latest copy from Glance, or an empty list if there is none."""
-    placed: Location | None = txn.row("meta", _row(uuid))
+    placed = txn.row(schema.GLANCE_COPIES, _key(uuid))
     return [placed] if placed and owners.owner(txn, placed["key"]) == uuid.lower() else []
 
 
 def forget(txn: Txn, uuid: str) -> None:
-    txn.delete("meta", _row(uuid))
+    txn.delete(schema.GLANCE_COPIES, _key(uuid))
 
 
-def _row(uuid: str) -> bytes:
-    return f"glance.copy.{uuid.lower()}".encode()
+def _key(uuid: str) -> bytes:
+    return uuid.lower().encode()

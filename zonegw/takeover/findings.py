@@ -4,6 +4,7 @@ import hashlib
 
 import orjson
 
+from zonegw.database import schema
 from zonegw.database.store import Txn
 from zonegw.takeover.documents import Document
 
@@ -15,7 +16,6 @@ NO_DATA = (
     "Glance has no data for it at this address: import it with --endpoint from the machine of Glance that has them, "
     "import it in the zone whose store has them, delete it, or give its data up with --waive"
 )
-_FINISHED = b"glance.finished"
 _EMPTY_MD5 = hashlib.md5(usedforsecurity=False).hexdigest()
 
 
@@ -57,35 +57,26 @@ def is_empty(image: Document) -> bool:
 
 def accept(txn: Txn, record: Document) -> None:
     """Record an operator's decision that an image's data are right, and the hashes in Glance's `record` wrong."""
-    txn.put_row("meta", _accepted(record["uuid"]), [record["checksum"], record["os_hash_value"]])
+    txn.put_row(schema.GLANCE_ACCEPTED, record["uuid"].lower().encode(), [record["checksum"], record["os_hash_value"]])
 
 
 def wrong_hashes(txn: Txn, uuid: str) -> list[str | None] | None:
     """Return the image's `checksum` and `os_hash_value` from Glance that an operator has declared wrong, if any."""
-    found: list[str | None] | None = txn.row("meta", _accepted(uuid))
-    return found
+    return txn.row(schema.GLANCE_ACCEPTED, uuid.lower().encode())
 
 
 def is_accepted(txn: Txn, record: Document) -> bool:
     return wrong_hashes(txn, record["uuid"]) == [record["checksum"], record["os_hash_value"]]
 
 
-def _accepted(uuid: str) -> bytes:
-    return f"glance.accepted.{uuid.lower()}".encode()
-
-
 def note_namespace(txn: Txn, name: str, definition: Document) -> None:
     """Record the digest of a namespace that was imported from Glance, so that later changes here can be detected."""
-    txn.put_row("meta", _namespace(name), _digest(definition))
+    txn.put_row(schema.GLANCE_NAMESPACES, name.encode(), _digest(definition))
 
 
 def is_imported_namespace(txn: Txn, name: str, definition: Document) -> bool:
     """Return whether a namespace of the catalogue is unchanged since this zone imported it from Glance."""
-    return bool(txn.row("meta", _namespace(name)) == _digest(definition))
-
-
-def _namespace(name: str) -> bytes:
-    return f"glance.namespace.{name}".encode()
+    return txn.row(schema.GLANCE_NAMESPACES, name.encode()) == _digest(definition)
 
 
 def _digest(definition: Document) -> bytes:
@@ -94,9 +85,8 @@ def _digest(definition: Document) -> bytes:
 
 def note_finish(txn: Txn, now_us: int) -> None:
     """Record the time of `zonegw glance finish`. What Glance had by then was verified, or given up by the operator."""
-    txn.put_row("meta", _FINISHED, now_us)
+    txn.set_row(schema.GLANCE_FINISHED, now_us)
 
 
 def finished_us(txn: Txn) -> int | None:
-    found: int | None = txn.row("meta", _FINISHED)
-    return found
+    return txn.row(schema.GLANCE_FINISHED)

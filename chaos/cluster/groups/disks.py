@@ -11,7 +11,7 @@ from pathlib import Path
 
 from raftreg.storage.state_reader import committed_state
 from raftreg.storage.view import View
-from zonegw.blobs.ledger import owners
+from zonegw.database import schema
 from zonegw.database.store import unpack
 from zonegw.group.directory import replica_directory
 from zonegw.group.state import CHECKSUM_BYTES, CODES
@@ -52,6 +52,6 @@ def with_too_few_copies(leader: Path, data_dirs: Iterable[Path], copies: int) ->
     """
     with committed_state(replica_directory(leader)) as reader:
         kept = [unpack(row)["key"] for _, row in _rows(reader.view(), "staged")]
-        kept += [key.decode() for key, _ in _rows(reader.view(), owners.TABLE)]
+        kept += [key.decode() for key, _ in _rows(reader.view(), schema.OWNERS.name)]
     copy_counts = Counter(file.name for data_dir in data_dirs for file in data_dir.glob("data/??/*"))
     return [key for key in kept if copy_counts[key] < copies]

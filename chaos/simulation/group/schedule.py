@@ -32,6 +32,8 @@ from raftreg.raft import engine
 from raftreg.state import commands, machine, queries
 from raftreg.state.encoding.tables import FEATURE_LEVEL
 from raftreg.storage.view import View
+from zonegw.database import schema
+from zonegw.database.table import AnyTable
 from zonegw.gateway.role import Role
 from zonegw.group import state
 
@@ -448,7 +450,7 @@ class GroupSchedule:
         if len({index for raft in rafts for index in (raft.applied, raft.journal.last_index)}) != 1:
             return False
         rows = role.store.committed()
-        if rows.count("uploads"):
+        if rows.count(schema.UPLOADS):
             return False
         if any(peer.roles.current.blobs.ingest.transfers.arrivals for peer in members if peer.roles):
             return False
@@ -490,7 +492,8 @@ class GroupSchedule:
         role = self._leading_role()
         assert role is not None
         self.uploads.check(role.store.committed(), view)
-        for table in ("parked", "quarantine"):
+        tables: tuple[AnyTable, ...] = (schema.PARKED, schema.QUARANTINE)
+        for table in tables:
             for key, value in role.store.read().scan(table):
                 raise Violation(
                     f"the table {table} should be empty, but has a row: {role.store.read().decode(table, key, value)}"

@@ -24,6 +24,8 @@ from zonegw.blobs.steps import Step
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.gateway import Config
 from zonegw.data.upload_steps import NewImage, Upload
+from zonegw.database import schema
+from zonegw.database.catalogue_reads import key_of
 from zonegw.database.store import Txn
 from zonegw.errors import GatewayError, LeaseLost, NoQuorum, OutcomeUnknown
 from zonegw.group import leader
@@ -198,7 +200,7 @@ class Uploads:
             if key is None:
                 continue
             image: Any = queries.get_image(registry, {"uuid": uuid}) or {"locations": [], "version": 0}
-            staged = rows.row("staged", bytes.fromhex(uuid.replace("-", "")))
+            staged = rows.row(schema.STAGED, key_of(uuid))
             keys = [location["key"] for location in (*image["locations"], *filter(None, [staged]))]
             if len(keys) > 1 or image["version"] > 2:
                 raise Violation(
@@ -208,7 +210,7 @@ class Uploads:
                 raise Violation(
                     f"upload {name} was {'acknowledged' if sent.is_taken else 'refused'}, but its image has keys {keys}"
                 )
-            if (key in keys) == (rows.get("garbage", key.encode()) is not None):
+            if (key in keys) == (rows.get(schema.GARBAGE, key.encode()) is not None):
                 raise Violation(f"the data of upload {name} are both its image's and garbage, or neither")
             if (owners.owner(rows, key) == uuid) != (key in keys and staged is None):
                 raise Violation(f"the ledger has the wrong owner for the data of upload {name}")

@@ -20,7 +20,7 @@ from zonegw.blobs.dedup.repair import Repair
 from zonegw.blobs.dedup.sweep import Sweep
 from zonegw.blobs.dedup.trust import Trust
 from zonegw.blobs.ledger import manifests, owners
-from zonegw.database import level
+from zonegw.database import schema
 from zonegw.errors import DataUnavailable, NotFound
 from zonegw.stores import hashing
 
@@ -290,7 +290,7 @@ class World:
                     txn.delete(table, key)
                 for key, row in rows.get(table, ()):
                     txn.put(table, key, row)
-            txn.put_row("meta", level._ROW, self.level)
+            txn.set_row(schema.FEATURE_LEVEL, self.level)
 
     async def ended(self):
         """Wait until all tasks have ended."""

@@ -9,6 +9,8 @@ from tests.harness.registry import from_level_1, until
 from tests.harness.restoring import restorable
 from tests.harness.server_backups import finding
 from zonegw.copies import findings
+from zonegw.database import schema
+from zonegw.records.findings import _TIME_US_MAX
 
 __all__ = ["site"]  # a fixture
 
@@ -76,7 +78,7 @@ async def test_the_largest_findings_outlast_a_partition_and_a_restart(site):
     await site.fra.wait_degraded()
     long = "\N{GRINNING FACE}" * 254
     largest = {"project": long, "name": long + "\0", "reason": long + "\0", "lacks": ["vtpm"] * 3}
-    rows = [finding(f"{number:0255}", time=findings._TIME_US_MAX, **largest) for number in range(400)]
+    rows = [finding(f"{number:0255}", time=_TIME_US_MAX, **largest) for number in range(400)]
     for first in range(0, 400, 40):
         assert (await post(site.fra, *rows[first : first + 40], run="ended"))["level"] >= 6
     await site.stop("fra")
@@ -108,7 +110,7 @@ async def test_findings_wait_for_the_level_and_those_of_servers_long_gone_are_pr
     old = [finding(result, result, time=1) for result in ("deleted", "unknown", "failed")]
     assert (await post(fra, *old, finding("recent", "deleted"), finding("corrupt")))["level"] < 6
     with fra.gateway.store.transaction() as txn:
-        txn.put("meta", findings._ROWS + b"corrupt", b"\xc1")
+        txn.put(schema.FINDINGS, b"corrupt", b"\xc1")
     await client.raise_level()
 
     async def are_pruned():

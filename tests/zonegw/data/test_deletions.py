@@ -20,6 +20,7 @@ from tests.harness.restoring import PROMPT, in_epoch, restorable, zone_of
 from tests.harness.stores.data_files import files, no_bytes
 from tests.harness.uplink import LossyLink, hold, lose
 from zonegw.blobs.evidence import OFFERS_LEVEL
+from zonegw.database import schema
 from zonegw.database.store import unpack
 from zonegw.records import OperationResult, SessionOperation
 from zonegw.stores.interface import DEFAULT_STORE
@@ -183,18 +184,18 @@ async def test_data_of_images_unknown_to_the_registry_are_kept_and_checked_again
         await in_epoch(fra, 3)
         key = UUID(image["id"]).bytes
         await until(
-            lambda: fra.gateway.store.committed().row("unseen", key)["fate"] == "unknown", "the registry's word"
+            lambda: fra.gateway.store.committed().row(schema.UNSEEN, key)["fate"] == "unknown", "the registry's word"
         )
         assert [path.read_bytes() for path in files(fra)] == [b"bytes"]
         async with registry.cluster.client() as client:
             assert await fra.data(image) == b"bytes"
             again = {name: image[name] for name in ("name",)}
-            location = fra.gateway.store.committed().row("unseen", key)["image"]["locations"][0]
+            location = fra.gateway.store.committed().row(schema.UNSEEN, key)["image"]["locations"][0]
             await client.create_image(uuid=image["id"], attributes=again, locations=[location])
             fra.gateway.blobs.unseen.wake()
             await until(lambda: fra.known(image)["status"] == "queued", "it")
             # The same UUID under another number: this may be another image.
-            assert fra.gateway.store.committed().row("unseen", key)["fate"] == "unknown"
+            assert fra.gateway.store.committed().row(schema.UNSEEN, key)["fate"] == "unknown"
         assert [path.read_bytes() for path in files(fra)] == [b"bytes"]
 
 
@@ -339,7 +340,9 @@ async def test_data_of_an_image_outside_the_tenant_set_are_removed_only_after_it
         await until(lambda: rows(fra, "unseen") == 1, "the image to leave the catalogue")
         fra.gateway.blobs.unseen.wake()
         key = UUID(image["id"]).bytes
-        await until(lambda: fra.gateway.store.committed().row("unseen", key)["fate"] == "live", "the registry's word")
+        await until(
+            lambda: fra.gateway.store.committed().row(schema.UNSEEN, key)["fate"] == "live", "the registry's word"
+        )
         assert await fra.status("GET", image["self"]) == 404
         assert len(files(fra)) == 1
         await client.delete_image(image["id"], force=True)

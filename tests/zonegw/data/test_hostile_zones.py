@@ -21,7 +21,7 @@ from tests.harness.registry import Registry
 from tests.harness.stores.data_files import files
 from tests.harness.stores.streams import evil
 from zonegw.blobs.remote.client import RESPONSE_BYTES_MAX, STORE_NAMES_MAX
-from zonegw.database import usage
+from zonegw.database import schema, usage
 from zonegw.errors import DataUnavailable, StorageFull
 from zonegw.stores.interface import mint_key
 
@@ -228,7 +228,7 @@ async def test_data_that_are_registered_falsely_still_count_as_the_senders(
     await fra.seen(image, stores={lie.get("zone", "fra")})
     with pytest.raises(StorageFull):
         await ams.gateway.machine.blobs.link.client.write("fra", mint_key(), image["id"], evil())
-    assert fra.gateway.store.read().row("deposits", key.encode())["size"] == 4
+    assert fra.gateway.store.read().row(schema.DEPOSITS, key.encode())["size"] == 4
 
 
 # -- sums ---------------------------------------------------------------------------------------------------------

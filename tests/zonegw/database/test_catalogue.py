@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from tests.harness.database.catalogue import UUID, DrivenCatalogue, image, update
-from zonegw.database import listing, overlay
+from zonegw.database import listing, overlay, schema
 from zonegw.database.catalogue import key_of
 from zonegw.database.store import Store, Txn
 from zonegw.records import Image, Location, Patch
@@ -283,7 +283,7 @@ def test_own_versions_of_an_epoch_that_ended_are_remembered_as_such(side: Driven
     with side.store.transaction() as txn:
         side.catalogue.acknowledge(txn, UUID, 1, 9, 3, image(3))
         side.catalogue.forget_epoch(txn, b"", 99)
-        row = txn.row("overlay", key_of(UUID))
+        row = txn.row(schema.OVERLAY, key_of(UUID))
     assert (row["own_versions"], row["own_before"]) == ([], [3])
 
 

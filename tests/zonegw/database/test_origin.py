@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from tests.harness.gateway import running
-from zonegw.database import origin
+from zonegw.database import origin, schema
 
 
 async def effective(zone):
@@ -22,6 +22,6 @@ async def test_a_new_database_holds_the_public_images_and_an_upgraded_one_does_n
     async with running(tmp_path / "fra", registry=cluster) as fra:
         assert await effective(fra) == [True, False, True]
         with fra.gateway.store.transaction() as txn:
-            txn.delete("meta", origin._ROW)  # as release 0.3.0 leaves the database
+            txn.delete(schema.HOLDS_PUBLIC)  # as release 0.3.0 leaves the database
     async with running(tmp_path / "fra", registry=cluster) as fra:
         assert await effective(fra) == [True, False, False]

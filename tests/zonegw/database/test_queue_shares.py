@@ -8,7 +8,7 @@ import pytest
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
 from tests.harness.parked import operator
 from tests.harness.registry import Registry
-from zonegw.database import queue_shares
+from zonegw.database import queue_shares, schema
 from zonegw.database.store import u64, unpack
 
 PROJECTS = ("demo", "other")
@@ -104,7 +104,7 @@ async def test_the_sums_follow_writes_that_are_withdrawn_parked_retried_and_sent
 async def test_a_write_that_was_set_aside_counts_no_longer_than_until_the_queue_is_empty(zone: Zone) -> None:
     await zone.create()
     with zone.gateway.store.transaction() as txn:
-        zone.gateway.db.quarantine.move(txn, "queue", u64(1), ValueError("damaged"))
+        zone.gateway.db.quarantine.move(txn, schema.QUEUE, u64(1), ValueError("damaged"))
     other = await zone.create(user="bob")
     assert await zone.status("DELETE", other["self"], user="bob") == 204
     assert kept(zone) == [(0, 0), (0, 0)]

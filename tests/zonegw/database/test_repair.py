@@ -8,7 +8,7 @@ import pytest
 
 from tests.harness.database.catalogue import image
 from tests.harness.database.group_log import log
-from zonegw.database import listing, repair, usage
+from zonegw.database import listing, repair, schema, usage
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.group.store import ReplicatedStore
 
@@ -48,7 +48,7 @@ def test_lists_are_right_during_a_repair_and_all_rows_after_it(store, log, tmp_p
                     catalogue.hide(txn, key_of(uuid))
                 else:
                     txn.put("catalogue", key_of(uuid), b"\xc1")
-                    catalogue.drop_corrupt(txn, "catalogue", key_of(uuid))
+                    catalogue.drop_corrupt(txn, schema.CATALOGUE, key_of(uuid))
             else:
                 repair.step(txn, catalogue.get, "fra")
             scopes = listing.with_unlisted([listing.owner_scope("p")])
@@ -82,7 +82,7 @@ def test_neither_the_drop_of_an_image_nor_a_step_reads_the_whole_index(store, mo
         for number, uuid in enumerate(uuids, 1):
             catalogue.put_bootstrapped(txn, image(uuid=uuid, number=number))
         entries, steps = txn.count("listing"), 0
-        catalogue.drop_corrupt(txn, "catalogue", key_of(uuids[0]))
+        catalogue.drop_corrupt(txn, schema.CATALOGUE, key_of(uuids[0]))
         assert txn.count("listing") == entries
         while repair.is_due(txn):
             repair.step(txn, catalogue.get, "fra")

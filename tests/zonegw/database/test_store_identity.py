@@ -2,7 +2,7 @@
 
 import pytest
 
-from zonegw.database import store_identity
+from zonegw.database import schema, store_identity
 
 BEFORE = {"machine": "m", "device": 1, "inode": 12, "born": 1000}
 
@@ -31,4 +31,4 @@ def test_with_another_device_number(store, monkeypatch, before, changes, file_sy
     assert start(BEFORE | before, file_systems[0])
     after = BEFORE | before | changes | {"device": 2}
     assert start(after, file_systems[1]) == is_same
-    assert store.read().row("meta", b"identity") == after
+    assert store.read().row(schema.IDENTITY) == after

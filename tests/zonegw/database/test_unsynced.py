@@ -9,7 +9,7 @@ import pytest
 from tests.harness.gateway import until
 from tests.harness.seeds import SEED
 from zonegw.config.limits import Limits
-from zonegw.database import local_store, unsynced
+from zonegw.database import local_store, schema, unsynced
 from zonegw.database.local_store import LocalStore
 
 
@@ -73,7 +73,8 @@ async def test_only_a_crash_undoes_them(tmp_path, end):
         assert is_shown(store, b"key") == (end != "crash")
 
 
-async def test_clients_read_the_same_rows_as_after_a_commit(store):
+@pytest.mark.parametrize("table", [schema.LISTING, schema.WITHDRAWALS], ids=repr)
+async def test_clients_read_the_same_rows_as_after_a_commit(store, table):
     chance = random.Random(SEED)
     keys = [bytes([number]) for number in range(1, 30)]
     for step in range(300):
@@ -81,18 +82,18 @@ async def test_clients_read_the_same_rows_as_after_a_commit(store):
             for key in chance.sample(keys, 3):
                 chance.choice(
                     [
-                        lambda key: txn.put("listing", key, chance.randbytes(2)),
-                        lambda key: txn.put_keys("listing", iter([key])),
-                        lambda key: txn.delete("listing", key),
+                        lambda key: txn.put(table, key, chance.randbytes(2)),
+                        lambda key: txn.put_keys(schema.LISTING, iter([key])),
+                        lambda key: txn.delete(table, key),
                     ]
                 )(key)
         start, end, reverse = chance.choice([b"", *keys]), chance.choice([None, *keys]), chance.random() < 0.5
         shown, written = store.committed(), store.read()
-        assert list(shown.scan("listing", start, end, reverse=reverse)) == list(
-            written.scan("listing", start, end, reverse=reverse)
+        assert list(shown.scan(table, start, end, reverse=reverse)) == list(
+            written.scan(table, start, end, reverse=reverse)
         )
-        assert [shown.get("listing", key) for key in keys] == [written.get("listing", key) for key in keys]
-        assert shown.count("listing") == written.count("listing")
+        assert [shown.get(table, key) for key in keys] == [written.get(table, key) for key in keys]
+        assert shown.count(table.name) == written.count(table.name)
         if step % 20 == 0:
             await store.durable()
         await asyncio.sleep(0)

@@ -13,7 +13,7 @@ from raftreg.raft.pace import Pace
 from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, until
 from tests.harness.group import Group, group
 from tests.harness.images_api.imports import DIRECT, status_becomes
-from zonegw.blobs.ledger.garbage import COPIES_TABLE
+from zonegw.database import schema
 from zonegw.group.copies import COPIES_PATH
 
 pytestmark = pytest.mark.slow
@@ -188,10 +188,10 @@ async def test_a_gateway_that_was_away_during_a_delete_removes_its_copy_later(tm
         for image in images.values():
             assert await zone["b"].status("DELETE", image["self"]) == 204
         rows = zone.gateway("a").replica.rows
-        await until(lambda: rows.count(COPIES_TABLE) == len(images), "the other copies to go")
+        await until(lambda: rows.count(schema.GARBAGE_COPIES) == len(images), "the other copies to go")
         assert {holder for data in images for holder in zone.holders(data)} == {"c"}
         await zone.start("c")
-        await until(lambda: not rows.count(COPIES_TABLE), "its copies to go")
+        await until(lambda: not rows.count(schema.GARBAGE_COPIES), "its copies to go")
         assert not any(zone.holders(data) for data in images)
 
 
@@ -257,6 +257,6 @@ async def test_an_import_waits_for_the_restart_of_the_gateway_that_must_take_its
         assert "uploads are refused" in (await zone["a"].get("/zonegw/v1/status"))["errors"]["copies"]
         assert await zone["a"].status("POST", f"{image['self']}/import", json=DIRECT) == 202
         rows = zone.gateway("a").replica.rows
-        await until(lambda: rows.count(COPIES_TABLE) > 0, "an attempt to fail")
+        await until(lambda: rows.count(schema.GARBAGE_COPIES) > 0, "an attempt to fail")
         await zone.start("b")
         await status_becomes(zone["a"], image, "active")

@@ -16,6 +16,7 @@ from tests.harness.gateway import FORMATS, OCTETS, running, until
 from tests.harness.group import Group, group
 from tests.harness.keystone import scripted
 from tests.harness.registry import Registry, free_ports
+from zonegw.database import schema
 from zonegw.errors import ConfigError, DiskDamaged
 from zonegw.group import offline, state
 from zonegw.group.directory import PeerDirectory
@@ -357,12 +358,12 @@ async def test_a_learner_whose_api_cannot_be_reached_gets_no_vote(tmp_path: Path
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("table", ["queue", "overlay"])
-async def test_a_row_that_is_damaged_on_the_leaders_disk_stays_intact_at_the_others(three: Group, table: str) -> None:
+@pytest.mark.parametrize("table", [schema.QUEUE, schema.OVERLAY], ids=repr)
+async def test_a_row_that_is_damaged_on_the_leaders_disk_stays_intact_at_the_others(three: Group, table) -> None:
     image, leader, ended = await three["a"].create(), three.gateway("a"), list[str]()
     leader.replica.raft.damage._end_process = ended.append
     view = leader.replica.view()
-    key, row = next(view.scan(state.CODES[table], state.PARTS))
+    key, row = next(view.scan(state.CODES[table.name], state.PARTS))
     view.put(key, row[:-1] + b"\xc1")
     with pytest.raises(DiskDamaged):
         leader.roles.current.db.quarantine.quarantine_invalid_rows(table, lambda _row: None)

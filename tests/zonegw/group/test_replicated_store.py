@@ -12,6 +12,7 @@ import pytest
 from raftreg.storage.view import UnknownLevel
 from tests.harness.database.group_log import Log, log
 from zonegw.config.limits import Limits
+from zonegw.database import schema
 from zonegw.database.local_store import LocalStore
 from zonegw.database.store import TABLES, Txn
 from zonegw.errors import NotLeader, OutcomeUnknown
@@ -20,7 +21,7 @@ from zonegw.group.store import ReplicatedStore, Rows
 
 __all__ = ["log"]  # a fixture
 
-NEIGHBOURS = (TABLES[1], TABLES[2], TABLES[-1])
+NEIGHBOURS = (TABLES[1], TABLES[2], TABLES[-1], schema.DELETED_MANIFESTS, schema.DEFERRED_PACKS)
 KEYS = [b"\x00", b"a", b"a\x00", b"ab", b"b", b"\xff", b"\xff\xff"]
 
 
@@ -33,7 +34,7 @@ def seen(txn: Txn, chance: random.Random) -> list[Any]:
     found: list[Any] = []
     for table in NEIGHBOURS:
         start, end = chance.choice([b"", *KEYS]), chance.choice([None, *KEYS])
-        found += [txn.count(table), [txn.get(table, key) for key in KEYS], list(txn.scan(table))]
+        found += [txn.count(schema.LOCATIONS[table][0]), [txn.get(table, key) for key in KEYS], list(txn.scan(table))]
         found += [list(txn.scan(table, start, end, reverse=reverse)) for reverse in (False, True)]
     return found
 
@@ -43,6 +44,8 @@ def seen(txn: Txn, chance: random.Random) -> list[Any]:
 async def test_use_cases_read_the_same_as_at_a_single_gateway(log: Log, tmp_path: Path, seed: int) -> None:
     chance, replicated = random.Random(seed), leader(log, tmp_path)
     with contextlib.closing(LocalStore(tmp_path / "single", Limits(), sync=False)) as single:
+        with single.transaction() as txn:
+            txn.delete(schema.FORMAT)  # the only row that a group lacks
         states = [seen(single.read(), random.Random(0))]
         for step in range(300):
             results = []

@@ -15,7 +15,7 @@ from tests.harness.gateway import running, until
 from tests.harness.group import group
 from tests.harness.registry import registry
 from zonegw.blobs.ledger import owners
-from zonegw.database import listing, usage
+from zonegw.database import listing, schema, usage
 from zonegw.database.store import u64
 from zonegw.sync import bulk_copy, spool
 from zonegw.sync.bulk_copy import BulkCopy
@@ -100,7 +100,7 @@ class Hold:
 
     async def durable(self):
         await self.store.durable()
-        if not self.reached.is_set() and self.when(self.store.committed().row("meta", b"feed.copy")):
+        if not self.reached.is_set() and self.when(self.store.committed().row(schema.META, b"feed.copy")):
             self.reached.set()
             await self.released.wait()
 

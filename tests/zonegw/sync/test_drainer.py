@@ -10,7 +10,7 @@ from raftreg.client.client import Client
 from tests.harness.gateway import Zone, running, until
 from tests.harness.registry import Registry, registry
 from tests.harness.uplink import LossyLink, fence, hold, lose
-from zonegw.database.write_queue import PRUNED
+from zonegw.database import schema
 from zonegw.errors import RegistryRefused
 from zonegw.records import OperationResult, SessionOperation
 
@@ -105,7 +105,7 @@ async def test_a_zone_whose_queue_is_never_empty_deletes_old_drained_writes(clus
     async with running(tmp_path / "fra", registry=cluster, queue_retain_h=1e-6) as zone:
         link = zone.gateway.sync.drainer._link = BusyLink(zone)
         await zone.create(name="first")
-        await until(lambda: zone.gateway.store.read().row("meta", PRUNED) is not None, "a drained write to be deleted")
+        await until(lambda: zone.gateway.store.read().row(schema.PRUNED) is not None, "a drained write to be deleted")
         await link.end()
 
 

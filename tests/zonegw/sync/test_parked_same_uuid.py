@@ -15,6 +15,7 @@ from tests.harness.registry import Registry, registry
 from tests.harness.restoring import in_epoch, restorable, zone_of
 from tests.harness.uplink import hold
 from zonegw.cli import main as cli
+from zonegw.database import schema
 from zonegw.database.store import u64
 
 
@@ -243,7 +244,7 @@ async def test_writes_whose_create_is_damaged_reach_no_other_image(
         (first, _), *_ = parked_positions(zone)
         with zone.gateway.store.transaction() as txn:
             txn.put("parked", u64(first), b"damaged")
-        assert zone.gateway.db.quarantine.quarantine_invalid_rows("parked", zone.gateway.sync.retries.check)
+        assert zone.gateway.db.quarantine.quarantine_invalid_rows(schema.PARKED, zone.gateway.sync.retries.check)
     await client.create_image(uuid=uuid, attributes={"name": "theirs", "owner": "other", **FORMATS})
     async with running(tmp_path / "fra", registry=cluster) as zone:
         await zone.seen({"id": uuid})

@@ -16,6 +16,7 @@ from raftreg.protocol import wire
 from tests.harness.gateway import Zone, running, until
 from tests.harness.restoring import Restorable, files, garbage, in_epoch, parked, restorable, zone_of
 from tests.harness.uplink import HeldLink, fence, hold
+from zonegw.database import schema
 from zonegw.records import Handshake, HandshakeAnswer
 
 pytestmark = pytest.mark.slow  # a cluster and its restore for each; `test_reoffers` has a quick one for all
@@ -340,7 +341,7 @@ async def test_a_gateway_whose_store_is_older_than_the_backup_is_fenced_in_a_new
     await registry.stop(zone)
     with zone.gateway.store.transaction() as txn:
         first, _ = next(txn.scan("retained"))
-        txn.put_row("retained", first, txn.row("retained", first) | {"hash": bytes(16)})
+        txn.put_row("retained", first, txn.row(schema.RETAINED, first) | {"hash": bytes(16)})
     await registry.start_from(file)
     await in_epoch(zone, 3)
     status = zone.gateway.status.document()

@@ -8,6 +8,7 @@ from uuid import UUID
 import pytest
 
 from zonegw.config.limits import Limits
+from zonegw.database import schema
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.local_store import LocalStore
 from zonegw.database.quarantine import Quarantine
@@ -186,14 +187,14 @@ def test_a_different_operation_in_the_registry_ends_the_rewind_with_a_contradict
 def test_a_damaged_write_is_named_and_the_others_are_rewound_without_it(side: Side, position: int, damage: str) -> None:
     quarantine = Quarantine(side.store, LIMITS, lambda: 0)
     with side.store.transaction() as txn:
-        row = txn.row("retained", u64(position))
+        row = txn.row(schema.RETAINED, u64(position))
         txn.put("retained", u64(position), b"\xc1" if damage == "row" else pack(row | {"write": {"uuid": 1}}))
     try:
         side.begin()
         side.rewind_all()
     except DamagedRow as error:
         with side.store.transaction() as txn:
-            quarantine.move(txn, "retained", error.key, error)
+            quarantine.move(txn, schema.RETAINED, error.key, error)
     if not side.rewind.reoffers(side.store.read()):
         if not side.rewind.is_under_way(side.store.read()):
             side.begin()

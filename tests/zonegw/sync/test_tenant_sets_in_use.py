@@ -10,6 +10,7 @@ import pytest
 from raftreg.client.client import Client
 from tests.harness.gateway import Zone, running, seed_block, until
 from tests.harness.registry import Registry
+from zonegw.database import schema
 
 
 async def register(client: Client, name: str, owner: str, visibility: str = "private") -> dict[str, Any]:
@@ -30,7 +31,7 @@ async def all_names(zone: Zone) -> list[str]:
 
 def pass_of(zone: Zone) -> int:
     """Counts bootstraps."""
-    return int(zone.gateway.store.committed().row("meta", b"feed.pass"))
+    return int(zone.gateway.store.committed().row(schema.FEED_PASS))
 
 
 @pytest.mark.slow

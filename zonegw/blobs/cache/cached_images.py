@@ -4,38 +4,17 @@ The rows are few and kept in memory too, because the cache consults them when it
 """
 
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
+from dataclasses import replace
 from functools import partial
-from typing import Any
-from uuid import UUID
 
+from zonegw.database import schema
+from zonegw.database.catalogue_reads import key_of
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store
-from zonegw.records import Image
+from zonegw.records import CachedImage, Image
 
 OPERATOR = "operator"
 POLICY = "policy"
-
-
-@dataclass(slots=True)
-class CachedImage:
-    """The data cache's record of one image.
-
-    - `key`, `since_us`, `sha512`: the key of its cached data (None if not cached), their fetch time and digest.
-    - `pinned`: who has protected the data from eviction, an operator or the prefetch policy.
-    - `prefetched`: the policy has fetched it before, and repeats that only with its setting `again`.
-    - `asked`: an operator has requested the data, and they are not fetched yet.
-    """
-
-    uuid: str
-    size: int
-    since_us: int
-    key: str | None = None
-    pinned: str | None = None
-    prefetched: bool = False
-    asked: bool = False
-    sha512: str | None = None
-    md5: str | None = None  # only if the catalogue had no sha512
 
 
 class CachedImages:
@@ -50,7 +29,7 @@ class CachedImages:
         self._store = store
         self.find = find
         self._now_us = now_us
-        self._by_uuid = {image.uuid: image for _, image in quarantine.readable("cache", CachedImage)}
+        self._by_uuid = {image.uuid: image for _, image in quarantine.readable(schema.CACHE, CachedImage)}
         self._by_key = {image.key: image for image in self._by_uuid.values() if image.key is not None}
 
     def reconcile(self, keys: Collection[str]) -> None:
@@ -156,12 +135,12 @@ class CachedImages:
         if image.key is None and image.pinned is None and not image.prefetched and not image.asked:
             self.forget(image.uuid)
             return
-        row = {name: getattr(image, name) for name in CachedImage.__slots__}
+        row = replace(image)
         self._store.when_ready(partial(self._write, image.uuid, row))  # a download must not wait for a commit
 
-    def _write(self, uuid: str, row: dict[str, Any] | None) -> None:
+    def _write(self, uuid: str, row: CachedImage | None) -> None:
         with self._store.transaction() as txn:
             if row is None:
-                txn.delete("cache", UUID(uuid).bytes)
+                txn.delete(schema.CACHE, key_of(uuid))
             else:
-                txn.put_row("cache", UUID(uuid).bytes, row)
+                txn.put_row(schema.CACHE, key_of(uuid), row)

@@ -16,6 +16,7 @@ from zonegw.blobs.dedup.sweep import Sweep
 from zonegw.blobs.ledger import manifests, owners, pack_references
 from zonegw.blobs.ledger.manifests import DEFERRED, DUE, UNINDEXED
 from zonegw.database.store import Txn
+from zonegw.records import DedupUsage
 from zonegw.stores.interface import is_container, is_key
 
 
@@ -82,8 +83,8 @@ class FullPass:
             manifests.count(txn, self._name, stored_bytes=stored_bytes - before.stored_bytes)
         await self._database.durable()
 
-    def _usage(self) -> manifests.Usage:
-        return manifests.usage(self._database.read()).get(self._name) or manifests.Usage()
+    def _usage(self) -> DedupUsage:
+        return manifests.usage(self._database.read()).get(self._name) or DedupUsage()
 
     def _is_young(self, container: Counted, serial: int) -> bool:
         """Return whether the upload that wrote this pack or manifest was unfinished when the pass started.

@@ -7,6 +7,7 @@ complete (they have every live chunk), or if both have the same slots. The leade
 from zonegw.blobs.dedup.chunks import Damaged
 from zonegw.blobs.dedup.layout import GENERATIONS, Slots
 from zonegw.blobs.dedup.maintained_store import MaintainedStore
+from zonegw.database import schema
 from zonegw.database.store import Txn
 
 COMPLETE: Slots = -1
@@ -14,7 +15,7 @@ _LAST = GENERATIONS - 1
 
 
 def _key(store: MaintainedStore, pack: bytes) -> bytes:
-    return f"dedup.generation.{store.name}.{pack.hex()}".encode()
+    return f"{store.name}.{pack.hex()}".encode()
 
 
 async def reserve(store: MaintainedStore, pack: bytes, lowest: int, slots: Slots) -> int:
@@ -25,11 +26,11 @@ async def reserve(store: MaintainedStore, pack: bytes, lowest: int, slots: Slots
     """
     content = f"{slots:x}"
     with store.database.transaction() as txn:
-        reserved, reserved_for = txn.row("meta", _key(store, pack)) or (0, content)
+        reserved, reserved_for = txn.row(schema.PACK_GENERATIONS, _key(store, pack)) or (0, content)
         first_usable = reserved if reserved_for == content else reserved + 1
-        generation: int = min(max(lowest, first_usable), _LAST)
+        generation = min(max(lowest, first_usable), _LAST)
         if generation < _LAST:
-            txn.put_row("meta", _key(store, pack), [generation, content])
+            txn.put_row(schema.PACK_GENERATIONS, _key(store, pack), (generation, content))
         elif slots != COMPLETE:
             raise Damaged(f"pack {pack.hex()} has been rewritten too often to allow a partial repair")
     await store.database.durable()
@@ -42,6 +43,6 @@ def release(txn: Txn, store: MaintainedStore, pack: bytes, stored: int | None) -
     `stored` is the generation that now has all used chunks, or None if the pack was deleted. A higher reservation
     stays.
     """
-    row = txn.row("meta", _key(store, pack))
+    row = txn.row(schema.PACK_GENERATIONS, _key(store, pack))
     if row is not None and (stored is None or row[0] <= stored):
-        txn.delete("meta", _key(store, pack))
+        txn.delete(schema.PACK_GENERATIONS, _key(store, pack))

@@ -13,9 +13,10 @@ from raftreg.model import server_disks
 from zonegw.blobs.dedup import samples
 from zonegw.blobs.dedup.layout import Description
 from zonegw.blobs.ledger import manifests, owners, series
+from zonegw.database import schema
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.store import Txn
-from zonegw.records import Image, TrashRow
+from zonegw.records import Image
 from zonegw.stores.interface import is_key
 
 # How many parents to choose. Two of the same server, since its latest image may be of another kind: a snapshot between
@@ -181,7 +182,7 @@ def _usable(read: Txn, uuid: str, project: str | None) -> Image | None:
     """
     image = Catalogue().get(read, uuid)
     if image is None:
-        trashed: TrashRow | None = read.row("graves", key_of(uuid))
+        trashed = read.row(schema.GRAVES, key_of(uuid))
         image = None if trashed is None else trashed["image"]
     elif image["status"] != "active":
         return None

@@ -9,9 +9,10 @@ from raftreg.model import server_disks
 from zonegw.blobs.dedup.layout import Description
 from zonegw.blobs.dedup.pack_store import PackStore
 from zonegw.blobs.dedup.parents import entries_of, family_of, index_build, may_build_on, parents_of
-from zonegw.blobs.ledger import arrivals, manifests, series
+from zonegw.blobs.ledger import manifests, series
 from zonegw.blobs.ledger.arrivals import Ticket
 from zonegw.blobs.steps import FINISH_TIMEOUT_S, Handlers, SendStep, Step
+from zonegw.database import schema
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store, Txn
 from zonegw.errors import GatewayError, LeaseLost
@@ -192,7 +193,7 @@ class ManifestSteps:
 
 
 def _held(txn: Txn, ticket: Ticket) -> UploadRow:
-    row: UploadRow | None = txn.row(arrivals.TABLE, ticket.key.encode())
+    row = txn.row(schema.UPLOADS, ticket.key.encode())
     if row is None or row.get("holder") != ticket.holder:
         raise LeaseLost
     return row

@@ -20,8 +20,10 @@ from zonegw.blobs.dedup.parents import entries_of, family_of
 from zonegw.blobs.deletions import Deletions
 from zonegw.blobs.ledger import manifests, owners, pack_references
 from zonegw.blobs.ledger.manifests import DAMAGED, DEFERRED, DELETED, DUE, UNINDEXED
+from zonegw.database import schema
 from zonegw.database.catalogue import Catalogue
 from zonegw.errors import StorageFull
+from zonegw.records import ManifestRow
 from zonegw.stores.interface import is_container, is_key
 
 # One round removes the deleted manifests of at most this many families, and then frees their space.
@@ -151,7 +153,7 @@ class Sweep:
         store = self._store
         database = self._database
         listed = dict[str, int]()
-        row = manifests.get(database.read(), key) or manifests.Row(self._name)
+        row = manifests.get(database.read(), key) or ManifestRow(self._name)
         if is_unread or row.size is None:
             for place in store.pack_store.places():
                 async with aclosing(place.names(key)) as names:
@@ -233,9 +235,16 @@ class Sweep:
         row = manifests.get(read, key)
         if row is None or row.size is None:
             return False
-        has_row = any(read.get(table, key.encode()) for table in (owners.TABLE, "uploads", "deposits", "garbage"))
+        has_row = any(
+            read.get(table, key.encode()) for table in (schema.OWNERS, schema.UPLOADS, schema.DEPOSITS, schema.GARBAGE)
+        )
         is_checkpoint = row.added_bytes == 0
-        return has_row or row.is_deleted or is_checkpoint or any(key.encode() in job for _, job in read.scan("imports"))
+        return (
+            has_row
+            or row.is_deleted
+            or is_checkpoint
+            or any(key.encode() in job for _, job in read.scan(schema.IMPORTS))
+        )
 
     async def recheck_unreadable(self) -> None:
         """Reread the manifests that block garbage collection, and request a full pass once none does."""

@@ -22,6 +22,7 @@ from zonegw.blobs.steps import SendStep
 from zonegw.blobs.stores import OwnStores
 from zonegw.database.subsystem import Database
 from zonegw.errors import DataUnavailable, GatewayError
+from zonegw.records import DedupUsage
 from zonegw.stores.interface import is_container, is_key
 
 logger = logging.getLogger(__name__)
@@ -198,7 +199,7 @@ class Upkeep:
         has_more = False
         while True:
             await asyncio.sleep(0 if has_more else POLL_S)
-            chores = manifests.usage(self._database.read()).get(name, manifests.Usage()).chores
+            chores = manifests.usage(self._database.read()).get(name, DedupUsage()).chores
             if chores == seen and time.monotonic() < due_at:
                 continue
             try:
@@ -300,7 +301,7 @@ class _Sweeper:
         name = self._store.name
         if (last := manifests.last_pass(rows, name)) is None:
             return True
-        images = manifests.usage(rows).get(name, manifests.Usage()).images
+        images = manifests.usage(rows).get(name, DedupUsage()).images
         return last.removals > _PASS_REMOVALS * images or abs(self._db.now_us() - last.ended_us) > _PASS_PERIOD_US
 
     async def _full_pass(self) -> None:

@@ -11,21 +11,22 @@ from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.blobs.ledger.staged import StagedData
 from zonegw.blobs.ledger.trash import Trash
 from zonegw.blobs.ledger.unregistered import Unregistered
+from zonegw.database import schema
 from zonegw.database.running_clock import RunningClock
 from zonegw.database.subsystem import Database
 
 TABLES = (
-    "uploads",
-    "staged",
-    "deposits",
-    "owners",
-    "unseen",
-    "graves",
-    "graves_due",
-    "garbage",
-    "far_garbage",
-    "garbage_copies",
-    "confirmations",
+    schema.UPLOADS,
+    schema.STAGED,
+    schema.DEPOSITS,
+    schema.OWNERS,
+    schema.UNSEEN,
+    schema.GRAVES,
+    schema.GRAVES_DUE,
+    schema.GARBAGE,
+    schema.FAR_GARBAGE,
+    schema.GARBAGE_COPIES,
+    schema.CONFIRMATIONS,
 )
 
 

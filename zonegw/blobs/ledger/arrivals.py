@@ -14,17 +14,12 @@ import msgspec
 from zonegw.blobs import keys
 from zonegw.blobs.ledger import owners, received_uploads
 from zonegw.blobs.ledger.garbage import Garbage
-from zonegw.database.catalogue import POSITION_ROW
+from zonegw.database import schema
 from zonegw.database.quarantine import Quarantine
-from zonegw.database.store import Txn, unpack
+from zonegw.database.store import Txn
 from zonegw.errors import Conflict, LeaseLost
 from zonegw.records import UploadRow
 from zonegw.stores.interface import DEFAULT_STORE, Target
-
-TABLE = "uploads"
-# Receipts are rows of the table `meta` between these keys.
-_RECEIPTS = b"receipt."
-_RECEIPTS_END = b"receipt/"
 
 
 class Ticket(msgspec.Struct, frozen=True):
@@ -41,8 +36,7 @@ def gateway_of(holder: str) -> str:
 
 def of_object(txn: Txn, name: str) -> UploadRow | None:
     """Return the row of the running transfer that writes the object `name`, which may be a pack; None if none does."""
-    row: UploadRow | None = txn.row(TABLE, name[:32].encode())
-    return row
+    return txn.row(schema.UPLOADS, name[:32].encode())
 
 
 class Arrivals:
@@ -54,7 +48,7 @@ class Arrivals:
         # By image, the keys that have a row in the committed or the pending view. Every read of an image checks this.
         self._keys: dict[str, set[bytes]] = {}
         self._images: dict[bytes, str] = {}
-        for key, row in quarantine.readable(TABLE, UploadRow):
+        for key, row in quarantine.readable(schema.UPLOADS, UploadRow):
             self._index(key, row["uuid"])
 
     # Reads.
@@ -70,14 +64,14 @@ class Arrivals:
         """Return the image's running uploads and imports by key. Copies of existing data are left out, and so are
         uploads that other zones send here.
         """
-        rows = ((key, txn.row(TABLE, key)) for key in sorted(self._keys.get(uuid, ())))
+        rows = ((key, txn.row(schema.UPLOADS, key)) for key in sorted(self._keys.get(uuid, ())))
         return {
             key.decode(): row for key, row in rows if row is not None and "from" not in row and "is_copy" not in row
         }
 
     def is_writing(self, txn: Txn, uuid: str, store: str) -> bool:
         """Return whether a transfer that this zone started is writing the image's data to this zone's `store`."""
-        rows = (txn.row(TABLE, key) for key in self._keys.get(uuid, ()))
+        rows = (txn.row(schema.UPLOADS, key) for key in self._keys.get(uuid, ()))
         return any(row is not None and "from" not in row and row.get("store") == store for row in rows)
 
     @staticmethod
@@ -85,20 +79,23 @@ class Arrivals:
         """Yield the key and the writing process of each running transfer. Rows of releases without leases have "" as
         process.
         """
-        for key, packed in list(txn.scan(TABLE)):
+        for key, packed in list(txn.scan(schema.UPLOADS)):
             with suppress(ValueError, TypeError, AttributeError):  # the next start quarantines the row
-                yield Ticket(key.decode(), unpack(packed).get("holder", ""))
+                yield Ticket(key.decode(), txn.decode(schema.UPLOADS, key, packed).get("holder", ""))
 
     # Changes.
 
     def begin(self, txn: Txn, ticket: Ticket, target: Target, row: UploadRow) -> None:
         """Record data that are about to be written. Raises Conflict if the ledger already has a record of the key."""
-        if self._is_used(txn, ticket.key) or txn.get("garbage", ticket.key.encode()) is not None:
+        if self._is_used(txn, ticket.key) or txn.get(schema.GARBAGE, ticket.key.encode()) is not None:
             raise Conflict("this data key is already in use")
         zone, store = target
-        place = {"store": store} if zone == self._zone else {"zone": zone}
-        epoch, _ = txn.row("meta", POSITION_ROW) or (0, 0)
-        txn.put_row(TABLE, ticket.key.encode(), {**row, **place, "holder": ticket.holder, "epoch": epoch})
+        if zone != self._zone:
+            row = row | {"zone": zone}
+        elif store is not None:
+            row = row | {"store": store}
+        epoch, _ = txn.row(schema.FEED_POSITION) or (0, 0)
+        txn.put_row(schema.UPLOADS, ticket.key.encode(), row | {"holder": ticket.holder, "epoch": epoch})
         self._index(ticket.key.encode(), row["uuid"])
         if "from" not in row:
             self._garbage.note_new(ticket.key)
@@ -109,7 +106,7 @@ class Arrivals:
         Call this before the checks for a `begin`, in the same transaction, so that a retry doesn't conflict with
         itself.
         """
-        return self._held(txn, ticket) is not None and txn.delete(TABLE, ticket.key.encode())
+        return self._held(txn, ticket) is not None and txn.delete(schema.UPLOADS, ticket.key.encode())
 
     def finish(self, txn: Txn, ticket: Ticket) -> UploadRow:
         """End a successful transfer, and return its row. Raises LeaseLost if the ticket no longer holds it.
@@ -144,19 +141,19 @@ class Arrivals:
         An upload from another zone is kept for its sender instead (`received_uploads`): if this database was rolled
         back, an image may own the data.
         """
-        row: UploadRow = txn.row(TABLE, key.encode())
+        row = txn.required_row(schema.UPLOADS, key.encode())
         self._remove(txn, key)
         if "from" in row:
             received_uploads.hold(txn, key, row, 0)
         elif owners.owner(txn, key) is None:
             self._list_as_garbage(txn, key, self._target(row))
-            if txn.get("garbage", key.encode()) is not None:
+            if txn.get(schema.GARBAGE, key.encode()) is not None:
                 ground = "the transfer was interrupted, and the registry has no such copy" if "is_copy" in row else None
                 self._garbage.annotate(txn, key, ground, row["uuid"], row.get("epoch"))
 
     def follow(self, txn: Txn, key: bytes) -> None:
         """Update the in-memory index after the group's leader has changed the row `key`."""
-        row = txn.row(TABLE, key)
+        row = txn.row(schema.UPLOADS, key)
         if row is None:
             self._unindex(key)
         else:
@@ -171,35 +168,34 @@ class Arrivals:
         Only a group keeps this record (a *receipt*), for retries after a change of leader.
         """
         if gateway_of(ticket.holder):
-            txn.put_row("meta", _RECEIPTS + ticket.key.encode(), position)
+            txn.put_row(schema.RECEIPTS, ticket.key.encode(), position)
 
     def receipt(self, txn: Txn, key: str) -> int | None:
         """Return the write queue position that was recorded for a recently finished transfer.
 
         The result is 0 if the transfer finished without a position, and None if there is no record of it.
         """
-        position: int | None = txn.row("meta", _RECEIPTS + key.encode())
-        return position
+        return txn.row(schema.RECEIPTS, key.encode())
 
     @staticmethod
     def receipts(txn: Txn) -> list[bytes]:
-        return [key for key, _ in txn.scan("meta", _RECEIPTS, _RECEIPTS_END)]
+        return [key for key, _ in txn.scan(schema.RECEIPTS)]
 
     @staticmethod
     def drop_receipts(txn: Txn, receipts: list[bytes]) -> None:
         for key in receipts:
-            txn.delete("meta", key)
+            txn.delete(schema.RECEIPTS, key)
 
     # Rows.
 
     @staticmethod
     def _held(txn: Txn, ticket: Ticket) -> UploadRow | None:
-        row: UploadRow | None = txn.row(TABLE, ticket.key.encode())
+        row = txn.row(schema.UPLOADS, ticket.key.encode())
         return row if row is not None and row.get("holder") == ticket.holder else None
 
     def _is_used(self, txn: Txn, key: str) -> bool:
         has_row = any(
-            txn.get(table, key.encode()) is not None for table in (TABLE, received_uploads.TABLE, owners.TABLE)
+            txn.get(table, key.encode()) is not None for table in (schema.UPLOADS, schema.DEPOSITS, schema.OWNERS)
         )
         return has_row or self.receipt(txn, key) is not None
 
@@ -216,7 +212,7 @@ class Arrivals:
             self._garbage.add_far(txn, key, zone)
 
     def _remove(self, txn: Txn, key: str) -> None:
-        txn.delete(TABLE, key.encode())
+        txn.delete(schema.UPLOADS, key.encode())
         txn.after_commit(partial(self._unindex, key.encode()))
 
     def _index(self, key: bytes, uuid: str) -> None:

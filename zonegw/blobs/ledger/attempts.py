@@ -6,34 +6,21 @@ The row outlives the failure of such an upload, because its client may retry wit
 
 import msgspec
 
+from zonegw.database import schema
 from zonegw.database.store import Txn
-
-_PREFIX = b"attempt."
-
-
-class Attempt(msgspec.Struct, frozen=True):
-    """The facts about an upload that are needed to recognize a truncated retry of it.
-
-    A later upload must have at least `size` bytes, or else its first `head_bytes` must have the digest `head`. If
-    neither is recorded, no retry passes. `key` is the data key of the recorded upload.
-    """
-
-    key: str
-    size: int | None = None
-    head_bytes: int = 0
-    head: str = ""
+from zonegw.records import UploadAttempt
 
 
-def get(txn: Txn, uuid: str) -> Attempt | None:
+def get(txn: Txn, uuid: str) -> UploadAttempt | None:
     try:
-        return msgspec.convert(txn.row("meta", _PREFIX + uuid.encode()), Attempt | None)
+        return txn.row(schema.ATTEMPTS, uuid.encode())
     except msgspec.ValidationError:
-        return Attempt("")
+        return UploadAttempt("")
 
 
-def note(txn: Txn, uuid: str, attempt: Attempt) -> None:
-    txn.put_row("meta", _PREFIX + uuid.encode(), attempt)
+def note(txn: Txn, uuid: str, attempt: UploadAttempt) -> None:
+    txn.put_row(schema.ATTEMPTS, uuid.encode(), attempt)
 
 
 def forget(txn: Txn, uuid: str) -> None:
-    txn.delete("meta", _PREFIX + uuid.encode())
+    txn.delete(schema.ATTEMPTS, uuid.encode())

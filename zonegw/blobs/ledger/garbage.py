@@ -9,13 +9,16 @@ released.
 
 import asyncio
 from collections.abc import Callable, Iterable
+from typing import Any
 
 from zonegw.blobs.ledger import owners
+from zonegw.database import schema
 from zonegw.database.store import Txn, pack
-from zonegw.records import KEY_MAX_BYTES, GarbageRow, Location
+from zonegw.database.table import DataKey, StoredTable
+from zonegw.records import KEY_MAX_BYTES, FarGarbageRow, GarbageRow, Location
 
-# Copies at gateways of a group that were unreachable when the data were deleted. Rows have only a key (`copy_of`).
-COPIES_TABLE = "garbage_copies"
+GarbageTable = StoredTable[DataKey, Any]
+"""One of the two lists of garbage: `schema.GARBAGE` or `schema.FAR_GARBAGE`."""
 
 
 def copy_of(row_key: bytes) -> tuple[str, str, str]:
@@ -27,8 +30,8 @@ def copy_of(row_key: bytes) -> tuple[str, str, str]:
 class Garbage:
     """The ledger's lists of the data that garbage collection must delete.
 
-    The table `garbage` has a `GarbageRow` for each key in this zone. `far_garbage` has {"zone"} for each key that this
-    zone uploaded to another. The events `listed` and `far_listed` are set after a commit that adds to them.
+    The table `garbage` has the keys in this zone, and `far_garbage` the keys that this zone uploaded to another. The
+    events `listed` and `far_listed` are set after a commit that adds to them.
     """
 
     def __init__(self, zone: str, now_us: Callable[[], int], has_caught_up: Callable[[], bool]) -> None:
@@ -96,7 +99,7 @@ class Garbage:
         `placed_by` is the other zone that uploaded them, if any. `number` and `keys` are the number and all local data
         keys of the deleted image that they belonged to.
         """
-        listed: GarbageRow | None = txn.row("garbage", key.encode())
+        listed = txn.row(schema.GARBAGE, key.encode())
         row: GarbageRow = listed or {"since_us": self._now_us(), "store": store}
         if placed_by is not None:
             row["placed_by"] = placed_by
@@ -107,8 +110,8 @@ class Garbage:
         if keys is not None:
             row["number"] = number
             row["keys"] = keys
-        txn.put_row("garbage", key.encode(), row)
-        txn.delete("deposits", key.encode())
+        txn.put_row(schema.GARBAGE, key.encode(), row)
+        txn.delete(schema.DEPOSITS, key.encode())
         owners.forget(txn, key)
         txn.after_commit(self.listed.set)
 
@@ -117,10 +120,16 @@ class Garbage:
         """Add the given fields to the key's existing garbage row. `ground` is the reason to log when the data are
         removed.
         """
-        fields = (("ground", ground), ("image", image), ("epoch", epoch))
-        more = {name: value for name, value in fields if value}
-        if more:
-            txn.put_row("garbage", key.encode(), txn.row("garbage", key.encode()) | more)
+        if not (ground or image or epoch):
+            return
+        row = txn.required_row(schema.GARBAGE, key.encode())
+        if ground:
+            row["ground"] = ground
+        if image:
+            row["image"] = image
+        if epoch:
+            row["epoch"] = epoch
+        txn.put_row(schema.GARBAGE, key.encode(), row)
 
     @staticmethod
     def note_spare(txn: Txn, key: str) -> None:
@@ -128,26 +137,26 @@ class Garbage:
 
         The registry would only repeat what this zone has reported.
         """
-        txn.put_row("garbage", key.encode(), txn.row("garbage", key.encode()) | {"is_spare": True})
+        txn.put_row(schema.GARBAGE, key.encode(), txn.required_row(schema.GARBAGE, key.encode()) | {"is_spare": True})
 
     @staticmethod
     def is_spare(txn: Txn, key: bytes) -> bool:
-        return pack("is_spare") + pack(True) in (txn.get("garbage", key) or b"")  # a corrupt row fails later
+        return pack("is_spare") + pack(True) in (txn.get(schema.GARBAGE, key) or b"")  # a corrupt row fails later
 
     def add_orphan(self, txn: Txn, key: str, store: str) -> None:
         """List an orphan, which is an object that belongs to no image, as garbage at an operator's request."""
         self.add(txn, key, store)
-        txn.put_row("garbage", key.encode(), txn.row("garbage", key.encode()) | {"is_orphan": True})
+        txn.put_row(schema.GARBAGE, key.encode(), txn.required_row(schema.GARBAGE, key.encode()) | {"is_orphan": True})
         self.annotate(txn, key, "an operator has deleted the orphan")
 
     @staticmethod
-    def keep(txn: Txn, table: str, key: str, uuid: str) -> None:
+    def keep(txn: Txn, table: GarbageTable, key: str, uuid: str) -> None:
         """Remove the key from the garbage `table`, because the registry reports that the image `uuid` owns the data."""
-        if table == "garbage":
+        if table is schema.GARBAGE:
             owners.restore(txn, uuid, key)
         txn.delete(table, key.encode())
 
-    def note_removed(self, txn: Txn, table: str, key: str) -> None:
+    def note_removed(self, txn: Txn, table: GarbageTable, key: str) -> None:
         """Delete the key's row from the garbage `table`, once garbage collection is done with it."""
         txn.delete(table, key.encode())
         self._unsent.discard(key)
@@ -156,13 +165,13 @@ class Garbage:
     def add_copies(txn: Txn, key: str, store: str, gateways: Iterable[str]) -> None:
         """Record that these gateways of the group may still have a copy of deleted data, to be removed later."""
         for gateway in gateways:
-            txn.put(COPIES_TABLE, f"{gateway}\x00{store}\x00{key}".encode(), b"")
+            txn.put(schema.GARBAGE_COPIES, f"{gateway}\x00{store}\x00{key}".encode(), b"")
 
     @staticmethod
     def copy_removed(txn: Txn, row_key: bytes) -> None:
-        txn.delete(COPIES_TABLE, row_key)
+        txn.delete(schema.GARBAGE_COPIES, row_key)
 
     def add_far(self, txn: Txn, key: str, zone: str) -> None:
         """List data in another zone as garbage. That zone will be asked to delete them, unless an image owns them."""
-        txn.put_row("far_garbage", key.encode(), {"zone": zone})
+        txn.put_row(schema.FAR_GARBAGE, key.encode(), FarGarbageRow(zone=zone))
         txn.after_commit(self.far_listed.set)

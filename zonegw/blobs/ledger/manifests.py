@@ -1,4 +1,4 @@
-"""Records each deduplicated image's manifest, and the totals of each store, in the table `meta`.
+"""Records each deduplicated image's manifest, and the totals of each store.
 
     writing ─► written ─► deleted ─► no row
 
@@ -14,100 +14,52 @@ from typing import NamedTuple
 import msgspec
 
 from zonegw.blobs.ledger import pack_references, series
+from zonegw.database import schema
 from zonegw.database.store import Txn
-
-_ROWS = b"dedup.key."
-_TOTALS = b"dedup.store."
-_PASSES = b"dedup.pass."
-_CHECKPOINTS = b"dedup.checkpoint."
-
-
-class Row(msgspec.Struct):
-    """The ledger's record of one manifest.
-
-    - `size`: the image's size; None until the manifest is durable.
-    - `serial`: orders the writes to a store.
-    - `entries`: its keys in the index `series`.
-    - `added_bytes`: the bytes that its write added to the store, if known.
-    - `verified_us`: all its packs were verified at this time or later.
-    - `is_indexed`: the index `pack_references` lists it under its `family`.
-    - `is_listed`: it was copied from another zone's chunk lists, without computing its sha512.
-    - `revocable`: the image's UUID, if the copy was deleted only because it was not a last copy.
-
-    A leader of release 0.2.0 drops `verified_us`, `family`, `is_indexed` and `is_listed` from a row that it changes.
-    """
-
-    store: str
-    parents: list[str] = []
-    size: int | None = None
-    serial: int = 0
-    is_deleted: bool = False
-    entries: list[str] = []
-    added_bytes: int | None = None
-    verified_us: int = 0
-    family: str = ""
-    is_indexed: bool = False
-    is_listed: bool = False
-    revocable: str = ""
-
-
-class Usage(msgspec.Struct):
-    """The totals of one deduplicating store. `stored_bytes` counts one copy of each object.
-
-    `serial` grows with each write. `chores` grows with each event that calls for garbage collection.
-    """
-
-    images: int = 0
-    uploaded_bytes: int = 0
-    stored_bytes: int = 0
-    serial: int = 0
-    chores: int = 0
+from zonegw.database.table import CompoundKey, MetaTable
+from zonegw.records import DedupUsage, ManifestRow
 
 
 @dataclass(frozen=True, slots=True)
 class Marks:
-    """A persistent set of pack and manifest IDs for each store, such as the corrupt ones. Its rows share `prefix`."""
+    """A persistent set of pack and manifest IDs for each store, such as the corrupt ones."""
 
-    prefix: bytes
+    table: MetaTable[CompoundKey, bool]
 
     def _key(self, store: str, container: bytes) -> bytes:
-        return self.prefix + f"{store}.{container.hex()}".encode()
+        return f"{store}.{container.hex()}".encode()
 
     def of(self, txn: Txn, store: str, after: bytes = b"") -> Iterator[bytes]:
-        return map(bytes.fromhex, pack_references.keys_below(txn, self._key(store, b""), after.hex()))
+        return map(bytes.fromhex, pack_references.keys_below(txn, self.table, self._key(store, b""), after.hex()))
 
     def has(self, txn: Txn, store: str, container: bytes) -> bool:
-        return txn.get("meta", self._key(store, container)) is not None
+        return txn.get(self.table, self._key(store, container)) is not None
 
     def add(self, txn: Txn, store: str, container: bytes) -> bool:
         """Add a pack or manifest ID to the store's set, and return whether it was not yet in it."""
         is_new = not self.has(txn, store, container)
         if is_new:
-            txn.put_row("meta", self._key(store, container), True)
+            txn.put_row(self.table, self._key(store, container), True)
         return is_new
 
     def remove(self, txn: Txn, store: str, container: bytes) -> None:
         if self.has(txn, store, container):
-            txn.delete("meta", self._key(store, container))
+            txn.delete(self.table, self._key(store, container))
 
 
-# Packs and manifests that a gateway has found corrupt or missing.
-DAMAGED = Marks(b"dedup.damaged.")
-# Manifests that garbage collection must remove; and manifests that it must read, since `pack_references` lacks them.
-DELETED = Marks(b"dedup.deleted.")
-UNINDEXED = Marks(b"dedup.unindexed.")
-# Packs that may have unused chunks: for the next garbage collection, and for the next full pass.
-DUE = Marks(b"dedup.due.")
-DEFERRED = Marks(b"dedup.deferred.")
+DAMAGED = Marks(schema.CORRUPT_CONTAINERS)
+DELETED = Marks(schema.DELETED_MANIFESTS)
+UNINDEXED = Marks(schema.UNINDEXED_MANIFESTS)
+DUE = Marks(schema.DUE_PACKS)
+DEFERRED = Marks(schema.DEFERRED_PACKS)
 
 
-def get(txn: Txn, key: str) -> Row | None:
-    row = txn.row("meta", _ROWS + key.encode())
-    return None if row is None else msgspec.convert(row, Row)
+def get(txn: Txn, key: str) -> ManifestRow | None:
+    return txn.row(schema.MANIFESTS, key.encode())
 
 
-def _put(txn: Txn, key: str, row: Row) -> None:
-    txn.put_row("meta", _ROWS + key.encode(), msgspec.to_builtins(row))
+def _put(txn: Txn, key: str, row: ManifestRow) -> None:
+    txn.put_row(schema.MANIFESTS, key.encode(), row)
 
 
 def change(txn: Txn, key: str, **fields: object) -> None:
@@ -116,7 +68,7 @@ def change(txn: Txn, key: str, **fields: object) -> None:
 
 
 def keys(txn: Txn, after: str) -> Iterator[str]:
-    return pack_references.keys_below(txn, _ROWS, after)
+    return pack_references.keys_below(txn, schema.MANIFESTS, b"", after)
 
 
 def is_written(txn: Txn, store: str, key: str) -> bool:
@@ -124,24 +76,26 @@ def is_written(txn: Txn, store: str, key: str) -> bool:
     return row is not None and row.store == store and row.size is not None and not row.is_deleted
 
 
-def is_writing(txn: Txn, key: str, row: Row) -> bool:
+def is_writing(txn: Txn, key: str, row: ManifestRow) -> bool:
     """Return whether the manifest's upload is still in progress and can finish."""
-    return row.size is None and not row.is_deleted and txn.get("uploads", key.encode()) is not None
+    return row.size is None and not row.is_deleted and txn.get(schema.UPLOADS, key.encode()) is not None
 
 
 def pinned(txn: Txn) -> set[str]:
     """Return the keys of the manifests that must be kept, because running uploads may reuse their chunks."""
-    rows = (get(txn, key.decode(errors="replace")) for key, _ in txn.scan("uploads"))
+    rows = (get(txn, key.decode(errors="replace")) for key, _ in txn.scan(schema.UPLOADS))
     return {parent for row in rows if row is not None for parent in row.parents}
 
 
-def begin(txn: Txn, store: str, key: str, parents: list[str], entries: Sequence[str] = (), family: str = "") -> Row:
+def begin(
+    txn: Txn, store: str, key: str, parents: list[str], entries: Sequence[str] = (), family: str = ""
+) -> ManifestRow:
     """Create the manifest row of an upload, before it writes its first pack, and return the row.
 
     `parents` are the manifests whose chunks the upload may reuse. Unfinished and deleted ones are left out.
     """
     usable = [parent for parent in parents if is_written(txn, store, parent)]
-    row = Row(store, usable, entries=list(entries), family=family)
+    row = ManifestRow(store, usable, entries=list(entries), family=family)
     _put(txn, key, row)
     count(txn, store)
     return row
@@ -167,11 +121,15 @@ def note_written(
     Garbage collection passes `stored_bytes=None` for a manifest that it has discovered in the store. It then counts the
     bytes itself, and supplies the index `entries`.
     """
-    row = get(txn, key) or Row(store, entries=list(entries))
+    row = get(txn, key) or ManifestRow(store, entries=list(entries))
     if row.size is None and not row.is_deleted:
         totals = count(txn, store, images=1, uploaded_bytes=size, stored_bytes=stored_bytes or 0, serial=1)
         serial = 0 if stored_bytes is None else totals.serial
-        _put(txn, key, Row(store, [], size, serial, entries=row.entries, added_bytes=stored_bytes, family=row.family))
+        _put(
+            txn,
+            key,
+            ManifestRow(store, [], size, serial, entries=row.entries, added_bytes=stored_bytes, family=row.family),
+        )
         series.add(txn, row.entries)
         UNINDEXED.add(txn, store, bytes.fromhex(key))
 
@@ -184,7 +142,7 @@ def index(txn: Txn, key: str, family: str, uploads: Iterable[bytes]) -> None:
         UNINDEXED.remove(txn, row.store, bytes.fromhex(key))
 
 
-def members(txn: Txn, family: str) -> dict[str, Row]:
+def members(txn: Txn, family: str) -> dict[str, ManifestRow]:
     """Return, by key, the manifest rows of a family: the backups of one server's disk, or the copies of one image.
 
     Deleted manifests are included until garbage collection has removed them.
@@ -194,7 +152,7 @@ def members(txn: Txn, family: str) -> dict[str, Row]:
 
 def delete(txn: Txn, store: str, key: str, revocable: str = "") -> None:
     """Mark the manifest as deleted, for garbage collection. Its data are garbage, or are now stored as one object."""
-    row = get(txn, key) or Row(store)
+    row = get(txn, key) or ManifestRow(store)
     if not row.is_deleted:
         _put(txn, key, msgspec.structs.replace(row, is_deleted=True, revocable=revocable))
         series.remove(txn, row.entries)
@@ -216,7 +174,7 @@ def undelete(txn: Txn, key: str) -> None:
 def note_removed(txn: Txn, store: str, key: str) -> None:
     if (row := get(txn, key)) is not None:
         pack_references.remove_member(txn, row.family, key)
-        txn.delete("meta", _ROWS + key.encode())
+        txn.delete(schema.MANIFESTS, key.encode())
     for marks in (DELETED, UNINDEXED, DAMAGED):
         marks.remove(txn, store, bytes.fromhex(key))
 
@@ -230,7 +188,7 @@ class Checkpoint(NamedTuple):
 
 
 def checkpoint(txn: Txn, store: str, uuid: str) -> Checkpoint | None:
-    row = txn.row("meta", _CHECKPOINTS + f"{store}.{uuid}".encode())
+    row = txn.row(schema.CHECKPOINTS, f"{store}.{uuid}".encode())
     return None if row is None else Checkpoint(*row)
 
 
@@ -238,39 +196,39 @@ def with_checkpoints(txn: Txn, store: str) -> list[str]:
     """Return the UUIDs of the images whose unfinished copy in `store` has a checkpoint: a manifest of the data stored
     so far.
     """
-    return list(pack_references.keys_below(txn, _CHECKPOINTS + f"{store}.".encode()))
+    return list(pack_references.keys_below(txn, schema.CHECKPOINTS, f"{store}.".encode()))
 
 
 def set_checkpoint(txn: Txn, store: str, uuid: str, new: Checkpoint | None) -> None:
     """Replace the checkpoint from which the image's unfinished copy can resume, or clear it with None. The old
     checkpoint's manifest is marked as deleted.
     """
-    row = _CHECKPOINTS + f"{store}.{uuid}".encode()
+    row = f"{store}.{uuid}".encode()
     old = checkpoint(txn, store, uuid)
     if old is not None and (new is None or old.key != new.key):
         delete(txn, store, old.key)
-        txn.delete("meta", row)
+        txn.delete(schema.CHECKPOINTS, row)
     if new is not None:
-        txn.put_row("meta", row, list(new))
+        txn.put_row(schema.CHECKPOINTS, row, (new.key, new.written_us))
 
 
 # Totals.
 
 
-def usage(txn: Txn) -> dict[str, Usage]:
+def usage(txn: Txn) -> dict[str, DedupUsage]:
     """Return the totals of each store that has or had deduplicated data, by store name."""
     return {
-        store: msgspec.convert(txn.row("meta", _TOTALS + store.encode()), Usage)
-        for store in pack_references.keys_below(txn, _TOTALS)
+        store: txn.required_row(schema.DEDUP_USAGE, store.encode())
+        for store in pack_references.keys_below(txn, schema.DEDUP_USAGE, b"")
     }
 
 
-def count(txn: Txn, store: str, **changes: int) -> Usage:
-    """Add `changes` to the fields of the store's `Usage`, and return the new totals. No field drops below zero."""
-    before = msgspec.structs.asdict(usage(txn).get(store) or Usage())
-    after = {name: max(0, value + changes.get(name, 0)) for name, value in before.items()}
-    txn.put_row("meta", _TOTALS + store.encode(), after)
-    return Usage(**after)
+def count(txn: Txn, store: str, **changes: int) -> DedupUsage:
+    """Add `changes` to the fields of the store's `DedupUsage`, and return the new totals. No field drops below zero."""
+    before = msgspec.structs.asdict(usage(txn).get(store) or DedupUsage())
+    after = DedupUsage(**{name: max(0, value + changes.get(name, 0)) for name, value in before.items()})
+    txn.put_row(schema.DEDUP_USAGE, store.encode(), after)
+    return after
 
 
 # Full passes.
@@ -285,14 +243,14 @@ class Pass(NamedTuple):
 
 def last_pass(txn: Txn, store: str) -> Pass | None:
     """Return the store's last full garbage collection pass; None if none has run, or a new one was requested."""
-    row = txn.row("meta", _PASSES + store.encode())
+    row = txn.row(schema.DEDUP_PASSES, store.encode())
     return None if row is None else Pass(*row)
 
 
 def set_pass(txn: Txn, store: str, last: Pass) -> None:
-    txn.put_row("meta", _PASSES + store.encode(), list(last))
+    txn.put_row(schema.DEDUP_PASSES, store.encode(), (last.ended_us, last.removals))
 
 
 def request_full_pass(txn: Txn, store: str) -> None:
-    txn.delete("meta", _PASSES + store.encode())
+    txn.delete(schema.DEDUP_PASSES, store.encode())
     count(txn, store, chores=1)

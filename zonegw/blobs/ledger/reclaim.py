@@ -11,7 +11,7 @@ from zonegw.blobs.keys import is_adopted, is_valid
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.blobs.ledger.staged import StagedData
-from zonegw.database import prefetched
+from zonegw.database import prefetched, schema
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Txn
 from zonegw.records import Image, Location
@@ -68,9 +68,9 @@ class Reclaim:
         data.
         """
         key = location["key"].encode()
-        deposit = txn.row("deposits", key)
+        deposit = txn.row(schema.DEPOSITS, key)
         if deposit and deposit["from"] == location.get("placed_by") and owners.describes(txn, location, deposit):
-            txn.delete("deposits", key)
+            txn.delete(schema.DEPOSITS, key)
             owners.claim(txn, image["uuid"], location)
 
     def _claim_local_data(self, txn: Txn, image: Image, location: Location) -> None:

@@ -1,7 +1,7 @@
 """An index of manifests by creation time, which finds earlier images whose chunks a new upload could reuse.
 
 A *series* lists the manifests of one server, of one project, or of the project's builds that have a certain sample
-(`dedup.samples`). Entries are keys in the table `meta`. They show where to search for chunks, not who may use them. The
+(`dedup.samples`). Entries are keys. They show where to search for chunks, not who may use them. The
 value is true or, in a project's series, the image's samples.
 """
 
@@ -10,9 +10,8 @@ from contextlib import suppress
 from hashlib import blake2b
 from itertools import islice
 
+from zonegw.database import schema
 from zonegw.database.store import Txn, pack, unpack
-
-_ENTRIES = b"dedup.series."
 
 
 def name(store: str, project: str | None, server: str | None) -> str:
@@ -34,13 +33,13 @@ def entry(series: str, created_us: int, uuid: str, key: str) -> str:
 
 def add(txn: Txn, entries: list[str]) -> None:
     for entry in entries:
-        txn.put_row("meta", _ENTRIES + entry.encode(), True)
+        txn.put_row(schema.MANIFEST_SERIES, entry.encode(), True)
 
 
 def put_samples(txn: Txn, series: str, entries: list[str], samples: bytes) -> None:
     for entry in entries:
         if entry.startswith(series):
-            txn.put_row("meta", _ENTRIES + entry.encode(), samples)
+            txn.put_row(schema.MANIFEST_SERIES, entry.encode(), samples)
 
 
 def latest(txn: Txn, series: str, before: str | None, count: int) -> list[tuple[str, bytes]]:
@@ -49,10 +48,10 @@ def latest(txn: Txn, series: str, before: str | None, count: int) -> list[tuple[
 
     With `before`, start with the entry that precedes it.
     """
-    first = _ENTRIES + series.encode()
-    end = first + b"\xff" if before is None else _ENTRIES + before.encode()
-    rows = txn.scan("meta", first, end, reverse=True)
-    return [(key.removeprefix(_ENTRIES).decode(), _samples_in(data)) for key, data in islice(rows, count)]
+    first = series.encode()
+    end = first + b"\xff" if before is None else before.encode()
+    rows = txn.scan(schema.MANIFEST_SERIES, first, end, reverse=True)
+    return [(key.decode(), _samples_in(data)) for key, data in islice(rows, count)]
 
 
 def _samples_in(data: bytes) -> bytes:
@@ -71,15 +70,15 @@ def image_of(entry: str) -> tuple[str, str]:
 
 def remove(txn: Txn, entries: list[str]) -> None:
     for entry in entries:
-        txn.delete("meta", _ENTRIES + entry.encode())
+        txn.delete(schema.MANIFEST_SERIES, entry.encode())
 
 
 def around(txn: Txn, series: str, created_us: int) -> Iterator[tuple[str, str]]:
     """Yield (image UUID, data key) for the manifests in a series, such as one server's backups: first backwards in time
     from `created_us`, then forwards.
     """
-    first = _ENTRIES + series.encode()
-    middle = _ENTRIES + entry(series, created_us + 1, "", "").encode()
+    first = series.encode()
+    middle = entry(series, created_us + 1, "", "").encode()
     for start, end, reverse in ((first, middle, True), (middle, first + b"\xff", False)):
-        for row_key, _ in txn.scan("meta", start, end, reverse=reverse):
+        for row_key, _ in txn.scan(schema.MANIFEST_SERIES, start, end, reverse=reverse):
             yield image_of(row_key.decode())

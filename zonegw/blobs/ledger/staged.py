@@ -9,9 +9,11 @@ from uuid import UUID
 
 from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.config.limits import Limits
+from zonegw.database import schema
 from zonegw.database.catalogue import key_of
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Txn
+from zonegw.database.table import UuidKey
 from zonegw.records import StagedRow, StoredLocation
 
 HOUR_US = 3_600_000_000
@@ -26,7 +28,7 @@ class StagedData:
     def __init__(self, quarantine: Quarantine, garbage: Garbage, limits: Limits) -> None:
         self._garbage = garbage
         self._keep_us = int(limits.staged_keep_h * HOUR_US)
-        self._staged = {str(UUID(bytes=key)): row for key, row in quarantine.readable("staged", StagedRow)}
+        self._staged = {str(UUID(bytes=key)): row for key, row in quarantine.readable(schema.STAGED, StagedRow)}
         self._committed_sizes = self.sizes()
 
     def __contains__(self, uuid: str) -> bool:
@@ -42,10 +44,10 @@ class StagedData:
             return None
         return cast("StoredLocation", {name: value for name, value in row.items() if name != "since_us"})
 
-    def follow(self, txn: Txn, key: bytes) -> None:
+    def follow(self, txn: Txn, key: UuidKey) -> None:
         """Update the in-memory copy of the row `key` after another gateway of the group has changed it."""
         uuid = str(UUID(bytes=key))
-        row = txn.row("staged", key)
+        row = txn.row(schema.STAGED, key)
         self._staged.pop(uuid, None)
         if row is not None:
             self._staged[uuid] = row
@@ -76,7 +78,7 @@ class StagedData:
 
     def put(self, txn: Txn, uuid: str, placed: StoredLocation, now_us: int) -> None:
         row: StagedRow = {**placed, "since_us": now_us}
-        txn.put_row("staged", UUID(uuid).bytes, row)
+        txn.put_row(schema.STAGED, key_of(uuid), row)
         self._staged[uuid] = row
         txn.after_commit(partial(self._set_committed_size, uuid, row))
 
@@ -84,20 +86,20 @@ class StagedData:
         """Transfer the staged data of the image `uuid`, if it has any, to the image `heir`."""
         row = self._staged.get(uuid)
         if row is not None:
-            txn.put_row("staged", UUID(heir).bytes, row)
+            txn.put_row(schema.STAGED, key_of(heir), row)
             self.take(txn, uuid)
             self._staged[heir] = row
             txn.after_commit(partial(self._set_committed_size, heir, row))
 
     def take(self, txn: Txn, uuid: str) -> None:
         """Delete the record of the image's staged data, but keep the data, as when the image becomes their owner."""
-        txn.delete("staged", UUID(uuid).bytes)
+        txn.delete(schema.STAGED, key_of(uuid))
         self._staged.pop(uuid, None)
         txn.after_commit(partial(self._set_committed_size, uuid, None))
 
     def discard(self, txn: Txn, uuid: str) -> None:
         """List the image's staged data, if it has any, as garbage."""
-        row: StagedRow | None = txn.row("staged", key_of(uuid))  # unlike memory, it survives a failed transaction
+        row = txn.row(schema.STAGED, key_of(uuid))  # unlike memory, it survives a failed transaction
         if row is not None:
             self._garbage.discard(txn, [row])
             self.take(txn, uuid)

@@ -9,16 +9,16 @@ from raftreg.model import recovery_points
 from zonegw.blobs.ledger import manifests
 from zonegw.blobs.retention import Evidence, reasons
 from zonegw.config.deletion import DeletionRules
-from zonegw.database import former_names, level, listing, replicas
+from zonegw.database import former_names, level, listing, replicas, schema
+from zonegw.database.catalogue_reads import key_of
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.running_clock import RunningClock
-from zonegw.database.store import Txn, u64, unpack
+from zonegw.database.store import Txn, u64
+from zonegw.database.table import UuidKey
 from zonegw.records import Image, Location, Standing, TrashRow
 
 HOUR_MS = 3_600_000
 _NEVER_MS = 1 << 53  # the `due_ms` of a last copy, which doesn't expire
-_LOST_ZONES = b"kept.lost_zones"
-_REVOKED = b"kept.revoked"
 
 
 class RetainedUsage(NamedTuple):
@@ -109,7 +109,7 @@ class Trash:
         """Record that a purged copy must be retained after all, so that `zonegw.blobs.last_copies` returns it to the
         trash.
         """
-        txn.put_row("meta", _REVOKED, revoked_removals(txn) + 1)
+        txn.set_row(schema.REVOKED_REMOVALS, revoked_removals(txn) + 1)
         self.request_review(txn)
 
     def request_review(self, txn: Txn) -> None:
@@ -125,37 +125,35 @@ class Trash:
 
     def last_copies(self, txn: Txn, after: str = "") -> Iterator[TrashRow]:
         """Yield the rows of the actual and possible last copies in UUID order, starting after the UUID `after`."""
-        for key, _ in txn.scan("graves_due", u64(_NEVER_MS) + bytes.fromhex(after.replace("-", "")) + b"\x00"):
+        for key, _ in txn.scan_after(schema.GRAVES_DUE, u64(_NEVER_MS) + bytes.fromhex(after.replace("-", ""))):
             trashed = None
             with skip_bad_record("a last copy"):
-                trashed = self.get_by_due_key(txn, key)
+                trashed = txn.row(schema.GRAVES, UuidKey(key[8:]))
             if trashed is not None:
                 yield trashed
 
     def get(self, txn: Txn, uuid: str) -> TrashRow | None:
-        trashed: TrashRow | None = txn.row("graves", UUID(uuid).bytes)
-        return trashed
+        return txn.row(schema.GRAVES, key_of(uuid))
 
     def all(self, txn: Txn) -> Iterator[TrashRow]:
         """Yield all rows of the trash, in the order in which their retention periods end."""
-        for key, _ in txn.scan("graves_due"):
-            yield unpack(txn.get("graves", key[8:]) or b"")
+        for key, _ in txn.scan(schema.GRAVES_DUE):
+            yield self.get_by_due_key(txn, key)
 
     def remove(self, txn: Txn, trashed: TrashRow) -> None:
         """Delete the image's row from the trash. The caller decides what happens to the data."""
-        txn.delete("graves", UUID(trashed["image"]["uuid"]).bytes)
-        txn.delete("graves_due", _due_key(trashed))
+        txn.delete(schema.GRAVES, key_of(trashed["image"]["uuid"]))
+        txn.delete(schema.GRAVES_DUE, _due_key(trashed))
         _count(txn, trashed, -1)
 
     def expired(self, txn: Txn, rows_max: int) -> list[bytes]:
         """Return the keys in the index `graves_due` of up to `rows_max` images whose retention period has ended."""
-        due = txn.scan("graves_due", b"", u64(self.clock.now_ms() + 1))
+        due = txn.scan(schema.GRAVES_DUE, b"", u64(self.clock.now_ms() + 1))
         return [key for key, _ in islice(due, rows_max)]
 
     def get_by_due_key(self, txn: Txn, due: bytes) -> TrashRow:
-        """Return the trash row for a key of the expiry index `graves_due`."""
-        trashed: TrashRow = txn.row("graves", due[8:])
-        return trashed
+        """Return the trash row for a key of the expiry index `graves_due`. Raises LookupError if it is missing."""
+        return txn.required_row(schema.GRAVES, UuidKey(due[8:]))
 
     def left_s(self, trashed: TrashRow) -> float:
         """Return the seconds that remain of the image's retention period, if the gateway keeps running.
@@ -190,14 +188,14 @@ def is_last(trashed: TrashRow) -> bool:
 
 def note_found(txn: Txn, uuid: str, *, is_there: bool) -> None:
     """Record whether a trashed image's data were found in the store, so that a restore skips a copy without data."""
-    if (trashed := txn.row("graves", UUID(uuid).bytes)) is not None:
+    if (trashed := txn.row(schema.GRAVES, key_of(uuid))) is not None:
         locations = [location | {"status": "active" if is_there else "pending"} for location in trashed["locations"]]
-        txn.put_row("graves", UUID(uuid).bytes, trashed | {"locations": locations})
+        txn.put_row(schema.GRAVES, key_of(uuid), trashed | {"locations": locations})
 
 
 def grant_temporary_access(txn: Txn, trashed: TrashRow, until_us: int) -> None:
     """Let clients read a retained copy of a deleted image until `until_us`, in Unix microseconds."""
-    txn.put_row("graves", UUID(trashed["image"]["uuid"]).bytes, trashed | {"lent_until_us": until_us})
+    txn.put_row(schema.GRAVES, key_of(trashed["image"]["uuid"]), trashed | {"lent_until_us": until_us})
 
 
 def readable(txn: Txn, uuid: str, now_us: int) -> Image | None:
@@ -206,7 +204,7 @@ def readable(txn: Txn, uuid: str, now_us: int) -> Image | None:
     They may while temporary access is granted, or if it is or may be a last copy, and its original home zone is
     unreachable.
     """
-    trashed: TrashRow | None = txn.row("graves", UUID(uuid).bytes)
+    trashed = txn.row(schema.GRAVES, key_of(uuid))
     if trashed is None:
         return None
     image = trashed["image"]
@@ -221,23 +219,23 @@ def readable(txn: Txn, uuid: str, now_us: int) -> Image | None:
 
 
 def revoked_removals(txn: Txn) -> int:
-    return txn.row("meta", _REVOKED) or 0
+    return txn.row(schema.REVOKED_REMOVALS) or 0
 
 
 def lost_zones(txn: Txn) -> list[str]:
-    return txn.row("meta", _LOST_ZONES) or []
+    return txn.row(schema.LOST_ZONES) or []
 
 
 def set_lost_zones(txn: Txn, zones: list[str]) -> None:
-    txn.put_row("meta", _LOST_ZONES, zones)
+    txn.set_row(schema.LOST_ZONES, zones)
 
 
 def retained_usage(txn: Txn, project: str | None) -> RetainedUsage:
-    return RetainedUsage(*txn.row("meta", _sums_key(project)) or ())
+    return RetainedUsage(*txn.row(schema.RETAINED_USAGE, _sums_key(project)) or ())
 
 
 def _sums_key(project: str | None) -> bytes:
-    return b"kept.sums." + listing.hashed(project or "")
+    return listing.hashed(project or "")
 
 
 def stored_bytes(txn: Txn, location: Location) -> int:
@@ -246,8 +244,8 @@ def stored_bytes(txn: Txn, location: Location) -> int:
 
 
 def _add(txn: Txn, trashed: TrashRow) -> None:
-    txn.put_row("graves", UUID(trashed["image"]["uuid"]).bytes, trashed)
-    txn.put("graves_due", _due_key(trashed), b"")
+    txn.put_row(schema.GRAVES, key_of(trashed["image"]["uuid"]), trashed)
+    txn.put(schema.GRAVES_DUE, _due_key(trashed), b"")
     _count(txn, trashed, 1)
 
 
@@ -256,11 +254,13 @@ def _count(txn: Txn, trashed: TrashRow, sign: int) -> None:
         return
     owner = trashed["image"]["owner"]
     share = RetainedUsage(1, size, size if is_last(trashed) else 0)
-    sums = [had + sign * more for had, more in zip(retained_usage(txn, owner), share, strict=True)]
-    if sums[0] > 0:
-        txn.put_row("meta", _sums_key(owner), sums)
+    images, size_bytes, last_bytes = [
+        had + sign * more for had, more in zip(retained_usage(txn, owner), share, strict=True)
+    ]
+    if images > 0:
+        txn.put_row(schema.RETAINED_USAGE, _sums_key(owner), (images, size_bytes, last_bytes))
     else:
-        txn.delete("meta", _sums_key(owner))
+        txn.delete(schema.RETAINED_USAGE, _sums_key(owner))
 
 
 def _due_key(trashed: TrashRow) -> bytes:

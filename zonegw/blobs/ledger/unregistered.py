@@ -10,10 +10,10 @@ from typing import Any, cast
 from zonegw.blobs.hashes import sha512_of
 from zonegw.blobs.keys import is_valid
 from zonegw.blobs.ledger import deletion_status, owners
-from zonegw.database import overlay, replicas
+from zonegw.database import overlay, replicas, schema
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.store import Txn
-from zonegw.records import Image, Location, OverlayRow, TrashRow, UnseenRow
+from zonegw.records import Image, Location, OverlayRow, UnseenRow
 
 WITH_DATA = ("active", "deactivated")
 _DATA_FIELDS = (
@@ -30,7 +30,7 @@ _DATA_FIELDS = (
 
 def row_of(txn: Txn, uuid: str) -> UnseenRow | None:
     """Return the image's row in the table `unseen` if it has copies that the registry has lost; otherwise None."""
-    row: UnseenRow | None = txn.row("unseen", key_of(uuid))
+    row = txn.row(schema.UNSEEN, key_of(uuid))
     return row if row is not None and "registered" in row else None
 
 
@@ -49,7 +49,7 @@ class Unregistered:
         """
         uuid = image["uuid"]
         row = row_of(txn, image["uuid"])
-        trashed: TrashRow | None = txn.row("graves", key_of(uuid))
+        trashed = txn.row(schema.GRAVES, key_of(uuid))
         if row is None and trashed is None and not in_new_epoch:
             return image
         known = self._catalogue.get_if_intact(txn, key_of(uuid))
@@ -152,7 +152,7 @@ class Unregistered:
                 if (
                     is_here
                     and owners.owns(txn, record, location)
-                    and txn.get("garbage", location["key"].encode()) is None
+                    and txn.get(schema.GARBAGE, location["key"].encode()) is None
                 ):
                     own.setdefault(location["key"], location)
         if not own:
@@ -198,7 +198,7 @@ class Unregistered:
 
 def _with_pending(txn: Txn, image: Image) -> Image:
     """Return the image with its locations as they are after this zone's pending writes."""
-    row: OverlayRow = txn.row("overlay", key_of(image["uuid"])) or overlay.empty()
+    row: OverlayRow = txn.row(schema.OVERLAY, key_of(image["uuid"])) or overlay.empty()
     patched = image
     if not overlay.pending_create(row):
         for patch in row["patches"]:

@@ -1,0 +1,66 @@
+"""Rows that accompany the catalogue: its tenants, what it remembers of former images, and its quarantine."""
+
+from typing import NotRequired, TypedDict
+
+from zonegw.records.images import Image
+
+
+class FormerName(TypedDict):
+    """The record that a public image had `name` at `revision`, and may since have lost it to a newer build, its
+    successor.
+
+    `is_recent` is set for a short time after the change, in which the successor may yet be renamed to `name`.
+    `is_awaited` is whether tenants keep getting this image until the successor's data arrive; it is missing until the
+    leader has decided. `deleted` is the last known version of a deleted image whose data are retained.
+    `tombstone_epoch` is the epoch in which the changefeed delivered the tombstone. Only within that epoch is `deleted`
+    certain to be the last version.
+    """
+
+    uuid: str
+    owner: str
+    name: str
+    revision: int
+    is_recent: bool
+    is_awaited: NotRequired[bool]
+    deleted: NotRequired[Image]
+    tombstone_epoch: NotRequired[int]
+
+
+Marker = Image
+"""A removed image, reduced to the fields that determine its sort position and who could see it."""
+
+
+class QuarantineRow(TypedDict):
+    """A quarantined record with its reason. `data` is the encoded record; None if it did not fit or is lost."""
+
+    source: str
+    key: bytes
+    data: bytes | None
+    reason: str
+    since_us: int
+
+
+class TenantsRow(TypedDict):
+    """The tenants whose images the catalogue has `held`, and those that it is `filling` in after a changed setting.
+
+    An empty list means all tenants.
+    """
+
+    held: list[str]
+    filling: list[str] | None
+
+
+class CreateIdentity(TypedDict):
+    """The fields by which an image is recognized as the result of a create."""
+
+    number: int | None
+    home_zone: str | None
+    created_at: int
+
+
+class RenumberedRow(TypedDict):
+    """An image that lost its number at the time `at_us`, when its parked create was retried."""
+
+    uuid: str
+    at_us: int
+    created: CreateIdentity

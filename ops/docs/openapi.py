@@ -76,7 +76,12 @@ def _resolve(node: Node, shared: Node) -> Node:
 
 
 def _meaning(node: Node, shared: Node) -> str:
-    return prose(_resolve(node, shared).get("description"))
+    """Return a node's description. A value that may also be null has the description of its other choice."""
+    resolved = _resolve(node, shared)
+    choices = [choice for choice in _choices(resolved) if choice != {"type": "null"}]
+    if "description" not in resolved and len(choices) == 1:
+        return _meaning(choices[0], shared)
+    return prose(resolved.get("description"))
 
 
 def _anchor(reference: Node) -> str:

@@ -35,18 +35,23 @@ Name = Annotated[str, Meta(min_length=1, max_length=MEMBER_CHARS_MAX)]
 
 
 class Part(Body):
-    """One index lookup in a request to the `selection` route, such as the images whose owner (`scope`) is `value`.
-
-    `after` is the position at which an earlier response ended.
-    """
+    """One index lookup in a request to the `selection` route, such as the images whose owner (`scope`) is `value`."""
 
     scope: Literal["owner", "member", "visibility", "home_zone", "held_by"]
+    """The attribute to look up. `held_by` matches the zones, other than the home zone, that hold a copy or are to get
+    one.
+    """
     value: Name
+    """The project ID, visibility or zone name to look for. With `held_by`, `*` selects the images without an owner."""
     after: Annotated[str, Meta(pattern="^([0-9a-f]{2}){0,500}$")] = ""
+    """The `after` of the previous response, to continue an unfinished lookup."""
 
 
 class SelectionBody(Body):
+    """The lookups that select images."""
+
     parts: Annotated[list[Part], Meta(max_length=PARTS_MAX)]
+    """The lookups, which are processed in order. An image is returned if it matches any of them."""
 
 
 class Bulk(Handlers):

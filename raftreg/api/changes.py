@@ -20,6 +20,7 @@ from raftreg.api.parameters import flag_parameter, number_parameter, refuse_unkn
 from raftreg.config import Limits
 from raftreg.listeners import transports
 from raftreg.listeners.pace import outgoing
+from raftreg.model.api_schema import Count, Positive
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import ALL, FILTERS, PROJECTS_MAX, FeedFilter, parse_filter
 from raftreg.state import queries
@@ -43,23 +44,25 @@ _BOOTSTRAP_PARAMETERS = {
 
 
 class ZoneBody(Body):
-    """The changefeed filter of a gateway whose catalogue covers only the tenants that use its zone.
+    """The changefeed filter of a zone that learns its projects. Images without an owner always match. Changes from
+    before feature level 4 may be omitted.
 
     It is sent as a request body, because a query string holds too few tenants.
     """
 
     zone: Name
+    """Include the images that this zone has created, holds data of, or must copy under a replication rule."""
     tenants: Annotated[list[Name], Meta(max_length=PROJECTS_MAX)]
+    """Include the images that the projects with these IDs own or can see."""
 
 
 class CompactBody(Body):
-    """The body of a compaction request, with exactly one of its fields.
+    """How much of the changefeed to keep. Give exactly one of `floor` and `age_s`."""
 
-    `floor` is the lowest revision to keep; `age_s` is the age in seconds of the oldest change to keep.
-    """
-
-    floor: int | None = None
-    age_s: int | None = None
+    floor: Positive | None = None
+    """The lowest revision to keep."""
+    age_s: Count | None = None
+    """The age in seconds of the oldest change to keep."""
 
 
 class Changes(Handlers):

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+from typing import Annotated, Any
 
 from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.bodies import Body
 from raftreg.api.context import Handlers
+from raftreg.model.api_schema import ImageNumber, Schema, ShortName
 from raftreg.protocol import wire
 from raftreg.state import queries
 from raftreg.state.encoding.tables import read_head
 from raftreg.state.limits import CONFIRMATIONS_MAX
-from raftreg.state.schema import DataOwner, ImageRef
+from raftreg.state.schema import DataOwner, ImageIds, ImageRef
 from raftreg.state.servers.standing import standing_of
 from raftreg.state.validators.fields import check_copies, check_reference
 from raftreg.state.validators.image_rules import NAME_CHARS_MAX
@@ -26,30 +27,41 @@ _STEP_COPIES = 16
 
 
 class StatusesBody(Body):
-    images: list[Any]
+    """The images whose deletion status is requested."""
+
+    images: Annotated[list[Any], Schema(items=ImageIds, minItems=1, maxItems=512)]
+    """The images to look up, each by both number and UUID."""
 
 
 class DataKeysBody(Body):
-    keys: list[Any]
+    """The data whose images are requested."""
+
+    keys: Annotated[list[Any], Schema(items=ShortName, minItems=1, maxItems=512)]
+    """The data keys to look up, as in the `key` of a location."""
 
 
 class ConfirmationBody(Body):
-    """The body with which a zone confirms that it has removed the data of the images with these `numbers`."""
+    """A zone's confirmation that it has removed image data."""
 
-    numbers: list[Any]
+    numbers: Annotated[list[Any], Schema(items=ImageNumber, minItems=1, maxItems=CONFIRMATIONS_MAX)]
+    """The numbers of the deleted images whose data the zone has removed."""
 
 
 class StandingsBody(Body):
-    copies: list[Any]
+    """The copies that a zone considers deleting."""
+
+    copies: Annotated[list[Any], Schema(items="CopyReference", maxItems=CONFIRMATIONS_MAX)]
+    """The copies to check, each identified by its image."""
 
 
 class OfferBody(Body):
-    """The body with which a zone registers a copy again after a restore of the registry has lost its record.
+    """A zone's copy whose record was lost in a restore of the registry."""
 
-    `copy` has the fields of `OfferCopy`.
+    copy: Annotated[dict[str, Any], Schema(required=["image", "number", "home"])]
+    """The copy to register. `image` is as in `import_image`, with the zone's own locations. `number`, `home` (the home
+    zone), `listed_in`, `ownerless` and `backup_of` are as the zone last knew them. For a copy made under a rule,
+    `replica` has `origin` and `keep_s`. `deleted` is true if the zone knows that the image was deleted.
     """
-
-    copy: dict[str, Any]
 
 
 class Deletions(Handlers):

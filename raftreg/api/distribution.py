@@ -9,7 +9,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator
 from functools import partial
-from typing import Any
+from typing import Annotated, Any
 
 from aiohttp import web
 
@@ -17,6 +17,7 @@ from raftreg import errors
 from raftreg.api.bodies import Body
 from raftreg.api.context import Context, Handlers
 from raftreg.api.parameters import number_parameter, refuse_unknown
+from raftreg.model.api_schema import Schema
 from raftreg.model.public_images import LEVEL
 from raftreg.peer.census import Census, count_base_images
 from raftreg.protocol import wire
@@ -28,12 +29,21 @@ from raftreg.state.validators.values import IDENTIFIER_CHARS_MAX
 
 
 class PrefetchedBody(Body):
-    uuid: str
-    location: dict[str, Any] | None
+    """A copy that a zone has fetched ahead of demand, or has dropped. An image with 64 locations gets no new one,
+    unless a rule names the zone or no location is active.
+    """
+
+    uuid: Annotated[str, Schema(format="uuid")]
+    """The image's UUID, which is its ID in the Images API v2."""
+    location: Annotated[dict[str, Any], Schema("Location")] | None
+    """The zone's prefetched copy; null removes its record."""
 
 
 class HoldingsBody(Body):
-    holdings: dict[str, Any]
+    """A zone's report of the base images that it can boot during a partition."""
+
+    holdings: Annotated[dict[str, Any], Schema("Holdings")]
+    """The complete report, which replaces the zone's previous one."""
 
 
 class Distribution(Handlers):

@@ -8,7 +8,7 @@ of the leader (`raftreg.api.relay`).
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 from aiohttp import WSMsgType, web
@@ -19,6 +19,7 @@ from raftreg.api.bodies import Body
 from raftreg.api.context import Context
 from raftreg.api.parameters import flag_parameter
 from raftreg.listeners.request_log import note
+from raftreg.model.api_schema import Identifier, Schema
 from raftreg.protocol import wire, zone_report
 from raftreg.protocol.zone_report import ZoneReport
 
@@ -27,12 +28,12 @@ MESSAGE_BYTES_MAX = 2048
 
 
 class HeartbeatBody(Body):
-    """The body of a heartbeat request. `gateway` defaults to the caller; `level` is its highest supported feature
-    level.
-    """
+    """The sender of a heartbeat."""
 
-    gateway: str | None = None
-    level: int | None = None
+    gateway: Identifier | None = None
+    """The name of the gateway that sends the heartbeat. Default: the name in the caller's certificate."""
+    level: Annotated[int, Schema(minimum=1, default=1)] | None = None
+    """The highest feature level that the gateway supports."""
 
 
 class _Message(msgspec.Struct):

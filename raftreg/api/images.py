@@ -6,7 +6,7 @@ import hashlib
 import re
 import uuid as uuids
 from functools import lru_cache
-from typing import Any, cast
+from typing import Annotated, Any, cast
 
 from aiohttp import web
 from multidict import MultiMapping
@@ -16,6 +16,7 @@ from raftreg.api.archive import Archive
 from raftreg.api.bodies import Body
 from raftreg.api.context import Caller, Context, Document, fill_page, wants_msgpack
 from raftreg.api.parameters import flag_parameter, number_parameter, refuse_unknown
+from raftreg.model.api_schema import Identifier, ImageNumber, Schema, ShortName, Uuid, Version
 from raftreg.model.restrictions import RestrictedZone
 from raftreg.protocol import wire
 from raftreg.state import queries
@@ -25,8 +26,8 @@ from raftreg.state.history import archived, image_history
 from raftreg.state.idempotency import SCOPE
 from raftreg.state.images import listing
 from raftreg.state.images.listing import BETWEEN, EQUAL
-from raftreg.state.schema import DeletedImage, Image, ImageRef, ImageWritten
-from raftreg.state.validators.image_rules import PROPERTY_PREFIX
+from raftreg.state.schema import DeletedImage, Image, ImageRef, ImageWritten, MemberChange
+from raftreg.state.validators.image_rules import LOCATIONS_MAX, PROPERTY_PREFIX
 
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE | re.ASCII)
 _NUMBER = re.compile(r"[0-9]{1,16}", re.ASCII)
@@ -52,32 +53,58 @@ _LIST_PARAMETERS = {
     "max_staleness",
 }
 
+_PropertyName = Annotated[str, Schema(pattern=r"^properties\.")]
+
 
 class CreateBody(Body):
-    uuid: str | None = None
-    attributes: dict[str, Any] | None = None
-    properties: dict[str, Any] | None = None
-    tags: list[Any] | None = None
-    home_zone: str | None = None
-    number: int | None = None
-    locations: list[Any] | None = None
-    listed_in: list[Any] | None = None
+    """The metadata of a new image."""
+
+    uuid: Uuid | None = None
+    """The new image's UUID, which must never have been used. Default: the registry chooses one."""
+    attributes: Annotated[dict[str, Any], Schema("Attributes")] | None = None
+    properties: Annotated[dict[str, Any], Schema("ImageProperties")] | None = None
+    tags: Annotated[list[Any], Schema("ImageTags")] | None = None
+    home_zone: Identifier | None = None
+    """The zone whose gateways can change the image during a partition. Default: the calling gateway's zone, or none for
+    other callers.
+    """
+    number: ImageNumber | None = None
+    """An unused number from a live ID block of the calling gateway. Default: the registry issues the next number."""
+    locations: Annotated[list[Any], Schema(items="Location", maxItems=LOCATIONS_MAX)] | None = None
+    """Existing copies of the image's data to register."""
+    listed_in: Annotated[list[Any], Schema("ListedIn")] | None = None
 
 
 class UpdateBody(Body):
-    base_version: int | None = None
+    """Changes to one image, which are applied together or not at all."""
+
+    base_version: Version | None = None
+    """The version that the caller last read. The update is refused with `conflict` if an attribute that it changes was
+    changed since. Default: no check.
+    """
     set: dict[str, Any] | None = None
-    unset: list[Any] | None = None
-    add_locations: list[Any] | None = None
-    remove_locations: list[Any] | None = None
-    set_members: dict[str, Any] | None = None
-    remove_members: list[Any] | None = None
+    """New values, by name: a core attribute, `tags`, `listed_in` (null for all zones), or `properties.NAME`."""
+    unset: Annotated[list[Any], Schema(items=_PropertyName, maxItems=1024)] | None = None
+    """The custom properties to remove, each as `properties.NAME`."""
+    add_locations: Annotated[list[Any], Schema(items="Location")] | None = None
+    """Copies of the data to register. Each replaces an existing location with the same key."""
+    remove_locations: Annotated[list[Any], Schema(items=str)] | None = None
+    """The `key` of each location to remove."""
+    set_members: Annotated[dict[str, Any], Schema(additionalProperties=MemberChange, maxProperties=1024)] | None = None
+    """Members to add or change, by project."""
+    remove_members: Annotated[list[Any], Schema(items=ShortName, maxItems=1024)] | None = None
+    """The IDs of the projects to stop sharing the image with."""
     force: bool | None = None
+    """For operators: apply the change even if the home zone is unreachable."""
 
 
 class BatchBody(Body):
-    operations: list[Any]
+    """Several writes in one request."""
+
+    operations: Annotated[list[Any], Schema(items="BatchOperation", minItems=1, maxItems=512)]
+    """The writes to apply, in order."""
     atomic: bool | None = None
+    """If true, either all operations are applied or none. Default: each succeeds or fails by itself."""
 
 
 class Images:

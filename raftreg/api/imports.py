@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any
 
 from aiohttp import web
 
@@ -10,6 +10,7 @@ from raftreg import errors
 from raftreg.api.bodies import Body
 from raftreg.api.context import Handlers
 from raftreg.api.parameters import refuse_unknown
+from raftreg.model.api_schema import Schema
 from raftreg.peer.levels import admit
 from raftreg.protocol import wire
 from raftreg.state.commands import validate
@@ -20,10 +21,12 @@ from raftreg.state.validators.values import Invalid, identifier, uuid
 
 
 class ImportsBody(Body):
-    """The body of a batch of import operations. `dry_run` is allowed only with `import_image`."""
+    """A batch of steps in the takeover of a zone's Glance."""
 
-    operations: list[Any]
+    operations: Annotated[list[Any], Schema(items="ImportOperation", minItems=1, maxItems=512)]
+    """The steps to apply, in order. A refused step doesn't stop the others."""
     dry_run: bool | None = None
+    """If true, return the results without changing anything. Only `import_image` allows it."""
 
 
 class Imports(Handlers):

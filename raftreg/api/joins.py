@@ -17,11 +17,10 @@ SEALED_BYTES_MAX = 32 << 10
 
 
 class JoinBody(Body):
-    """The body of a request that stores an invitation. `sealed` has a new machine's encrypted certificate and
-    settings.
-    """
+    """What a new peer or gateway needs in order to join."""
 
     sealed: str
+    """The new machine's certificate and settings, encrypted so that only the join token opens them."""
 
 
 class Joins:

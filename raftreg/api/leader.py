@@ -10,11 +10,10 @@ from raftreg.protocol import wire
 
 
 class TransferBody(Body):
-    """The body of a leadership transfer. `to` is the new leader; the default is a healthy voter with the longest
-    log.
-    """
+    """The target of a leadership transfer."""
 
     to: str | None = None
+    """The new leader; default: the voter with the longest log."""
 
 
 class Leader(Handlers):

@@ -10,14 +10,16 @@ from aiohttp import web
 from raftreg import errors
 from raftreg.api.bodies import Body
 from raftreg.api.context import Context
+from raftreg.model.api_schema import Positive
 from raftreg.protocol import wire
 from raftreg.state import queries
 
 
 class RaiseBody(Body):
-    """The body of a request to raise the feature level. `level` defaults to the highest that any voter supports."""
+    """The feature level to put in force."""
 
-    level: int | None = None
+    level: Positive | None = None
+    """The feature level to raise the registry to. Default: the highest that any voter supports."""
 
 
 class Raising(Protocol):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any
 
 from aiohttp import web
 
@@ -10,6 +10,7 @@ from raftreg import errors
 from raftreg.api.bodies import Body
 from raftreg.api.context import Handlers
 from raftreg.api.parameters import number_parameter
+from raftreg.model.api_schema import ExactCount, Schema
 from raftreg.model.restrictions import RestrictedZone
 from raftreg.protocol import wire
 from raftreg.state import queries
@@ -22,13 +23,13 @@ PAGE_ROWS_MAX = 50
 
 
 class MetadefBody(Body):
-    """The body of a request that creates or replaces a namespace of metadata definitions.
+    """The complete new content of a namespace."""
 
-    With `base_revision`, the namespace must have been last changed at that revision; 0 means that it must not exist.
+    definition: Annotated[dict[str, Any], Schema("Definition")]
+    base_revision: ExactCount | None = None
+    """Refuse the request with 409 `conflict` unless the namespace was last changed at this revision. With 0, the
+    namespace must not exist yet.
     """
-
-    definition: dict[str, Any]
-    base_revision: int | None = None
 
 
 class Metadefs(Handlers):

@@ -1,4 +1,7 @@
-"""The OpenAPI 3.1 document of this API. It is written by hand; tests compare it with routes and responses."""
+"""The OpenAPI 3.1 document of this API. Tests compare it with routes and responses.
+
+Its paths are written by hand. `ops.docs.schemas` generates most of its object schemas from Python types.
+"""
 
 from __future__ import annotations
 

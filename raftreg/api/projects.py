@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.bodies import Body
 from raftreg.api.context import Handlers
+from raftreg.model.api_schema import Schema
 from raftreg.protocol import wire
 from raftreg.state import queries
 
@@ -14,8 +17,10 @@ _NAME_CHARS_MAX = 255
 
 
 class QuotaBody(Body):
-    images_max: int | None = None
-    bytes_max: int | None = None
+    """A project's new quota. An omitted or null field removes that limit."""
+
+    images_max: Annotated[int | None, Schema("ImageQuota")] = None
+    bytes_max: Annotated[int | None, Schema("ByteQuota")] = None
 
 
 class Projects(Handlers):

@@ -45,17 +45,25 @@ Level = Annotated[int, msgspec.Meta(ge=0, le=FIGURE_MAX)]
 
 
 class Beat(msgspec.Struct):
-    """A gateway's last heartbeat, as a peer relays it to the leader. It reached that peer `age_s` ago."""
+    """A gateway's last heartbeat, as a peer relays it to the leader."""
 
     zone: str
+    """The zone whose lease the heartbeat renews."""
     gateway: str
+    """The name of the gateway that sent the heartbeat."""
     level: Level
+    """The highest feature level that the gateway supports."""
     age_s: Annotated[float, msgspec.Meta(ge=0, le=FIGURE_MAX)]
+    """Seconds since the heartbeat reached the relaying peer."""
     report: ZoneReport | None = None
+    """The status that the gateway sent with the heartbeat; null or absent if it sent none."""
 
 
 class Summary(Body):
+    """The heartbeats that a follower or observer passes on to the leader."""
+
     heartbeats: Annotated[list[Beat], msgspec.Meta(max_length=SUMMARY_ROWS_MAX)]
+    """The latest heartbeat of each gateway that has contacted the relaying peer."""
 
 
 class Relay:

@@ -1,7 +1,7 @@
 """The routes that restrict a zone to a list of projects, and the check that all zones can enforce the list."""
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Annotated, Any
 
 from aiohttp import web
 
@@ -9,7 +9,8 @@ from raftreg import errors
 from raftreg.api.bodies import Body
 from raftreg.api.context import LEADER_DEADLINE, Handlers
 from raftreg.model import feature_levels
-from raftreg.model.restrictions import projects_of
+from raftreg.model.api_schema import Schema, ShortName
+from raftreg.model.restrictions import PROJECTS_MAX, projects_of
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.peer.levels import admit
 from raftreg.protocol import wire
@@ -20,19 +21,23 @@ from raftreg.state.encoding.tables import View
 from raftreg.state.schema import Zone
 from raftreg.state.validators.values import Invalid
 
+_Projects = Annotated[list[Any], Schema(items=ShortName, maxItems=PROJECTS_MAX)]
+
 
 class RestrictionBody(Body):
-    """The body that sets a zone's projects, or lifts its restriction with None.
+    """The projects that a zone is to be restricted to."""
 
-    `force` accepts unreachable gateways whose release is unknown.
-    """
-
-    projects: list[Any] | None
+    projects: _Projects | None
+    """The IDs of the projects; null lifts the restriction."""
     force: bool | None = None
+    """If true, narrow the list even if gateways are unreachable and may be too old to enforce it."""
 
 
 class RecoveryBody(Body):
-    projects: list[Any]
+    """A restriction that a gateway remembers, and that a restored registry has lost."""
+
+    projects: _Projects
+    """The IDs of the projects that the zone was restricted to, as the gateway last knew them."""
 
 
 class Restrictions(Handlers):

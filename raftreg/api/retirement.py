@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.bodies import Body
 from raftreg.api.context import Handlers
 from raftreg.api.parameters import number_parameter, refuse_unknown
+from raftreg.model.api_schema import Identifier, Schema
 from raftreg.protocol import wire
 from raftreg.state.context import Refused
 from raftreg.state.validators.values import Invalid, identifier
@@ -15,10 +18,12 @@ from raftreg.state.zones import retirement
 
 
 class RetirementBody(Body):
-    """The body of a request to retire a zone. `new_home` takes over its images; `force` retires even a live zone."""
+    """The options of a zone's retirement."""
 
-    new_home: str
-    force: bool | None = None
+    new_home: Identifier
+    """The zone that becomes the home zone of the retired zone's images. It must be the same in every step."""
+    force: Annotated[bool, Schema(default=False)] | None = None
+    """If true, retire the zone even if it still holds a lease."""
 
 
 class Retirement(Handlers):

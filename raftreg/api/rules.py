@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any, cast
+from typing import Annotated, Any, cast
 
 from aiohttp import web
 
@@ -12,6 +12,7 @@ from raftreg import errors
 from raftreg.api import rule_checks
 from raftreg.api.bodies import Body
 from raftreg.api.context import LEADER_DEADLINE, Handlers
+from raftreg.model.api_schema import Schema
 from raftreg.peer.levels import admit
 from raftreg.protocol import wire
 from raftreg.state import commands, queries
@@ -21,8 +22,11 @@ from raftreg.state.validators.values import Invalid
 
 
 class RuleBody(Body):
-    rule: dict[str, Any]
+    """The new content of a replication rule."""
+
+    rule: Annotated[dict[str, Any], Schema("Rule")]
     dry_run: bool | None = None
+    """Only check the rule; nothing is changed."""
 
 
 class Rules(Handlers):

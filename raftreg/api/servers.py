@@ -14,11 +14,13 @@ from raftreg import errors
 from raftreg.api.bodies import Body
 from raftreg.api.context import Context, Document, Handlers
 from raftreg.api.parameters import number_parameter, refuse_unknown
+from raftreg.model.api_schema import Count, Identifier, Positive, Schema, ShortName, Uuid
+from raftreg.model.findings import FINDINGS_MAX
 from raftreg.protocol import wire
 from raftreg.state import queries
 from raftreg.state.copies import places
 from raftreg.state.encoding.tables import View
-from raftreg.state.limits import STORES_MAX
+from raftreg.state.limits import PLACE_IDS_MAX, SERVERS_MAX, STORES_MAX
 from raftreg.state.servers import backups, retained_copies, rows
 from raftreg.state.servers.report import ALL_STATES, Report, Selection
 
@@ -27,30 +29,56 @@ from raftreg.state.servers.report import ALL_STATES, Report, Selection
 _PAUSE_FACTOR = 3
 _READ_PARAMETERS = ("project", "consistency", "max_staleness")
 
+_PlaceIds = Annotated[list[Annotated[str, Schema(maxLength=64)]], Schema(maxItems=PLACE_IDS_MAX)]
+
 
 class ServersBody(Body):
-    servers: list[Any]
-    runs_of: str | None = None
+    """What to remove from the report on servers."""
+
+    servers: Annotated[list[Any], Schema(items="ServerRef", maxItems=SERVERS_MAX)]
+    """The servers to remove. Unknown servers are ignored."""
+    runs_of: Identifier | None = None
+    """A zone from which no further backup run is expected. It needs feature level 6."""
 
 
 class FindingsBody(Body):
-    findings: list[Any]
-    last_run: int | None = None
+    """The results of a zone's backup runs."""
+
+    findings: Annotated[list[Any], Schema(items="Finding", maxItems=FINDINGS_MAX)]
+    """The new findings. Servers that are not listed keep their previous finding."""
+    last_run: Count | None = None
+    """When the zone's last backup run ended, in microseconds since 1970."""
 
 
 class DoubtsBody(Body):
-    doubts: dict[str, Any]
-    verified: dict[str, Any] | None = None
+    """A zone's health report on the copies that it holds."""
+
+    doubts: Annotated[dict[str, Any], Schema("Doubts")]
+    """The reasons why copies in this zone may not be restorable."""
+    verified: Annotated[dict[str, Any], Schema(additionalProperties=Positive, maxProperties=STORES_MAX)] | None = None
+    """For each data store, when its last complete scrub began, in microseconds since 1970. An omitted data store counts
+    as never verified. It needs feature level 6.
+    """
 
 
 class DrillBody(Body):
-    backup: str
-    failure: str | None
+    """The result of a trial restore in this zone."""
+
+    backup: Uuid
+    """The UUID of the backup that was restored."""
+    failure: ShortName | None
+    """Why the drill failed; null if it passed."""
 
 
 class PlacesBody(Body):
-    places: dict[str, list[str] | None]
+    """The storage behind a zone's data stores. It reveals whether two copies lie in the same storage."""
+
+    places: Annotated[dict[str, _PlaceIds | None], Schema(maxProperties=STORES_MAX)]
+    """For each data store, the IDs of its pool, bucket, container or directories; null keeps the recorded IDs. Data
+    stores with a common ID share their storage. An empty ID means unknown.
+    """
     others: Annotated[tuple[Annotated[str, Meta(max_length=255)], ...], Meta(max_length=STORES_MAX)] = ()
+    """Further zones whose storage IDs the response should include."""
 
 
 class Servers(Handlers):

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from hashlib import sha256
-from typing import Any, Protocol
+from typing import Annotated, Any, Protocol
 
 from aiohttp import web
 
 from raftreg.api.bodies import Body
 from raftreg.api.context import Context
+from raftreg.model.api_schema import Identifier, Schema
 from raftreg.protocol import wire
 
 _PATH = f"{wire.PREFIX}/voters"
@@ -19,18 +20,19 @@ _KEYS_MAX = 1024
 
 
 class AddBody(Body):
-    """The body of a request to add a peer. `raft` is its HOST:PORT for other peers, and `api` its URL for clients."""
+    """The name and addresses of a new peer."""
 
-    name: str
-    raft: str
-    api: str
+    name: Identifier
+    """The name that the new peer will have in the cluster."""
+    raft: Annotated[str, Schema("RaftAddress")]
+    api: Annotated[str, Schema("ApiAddress")]
 
 
 class MoveBody(Body):
-    """The body of a request to change a voter's addresses. The fields are as in `AddBody`."""
+    """The new addresses of a voter or learner."""
 
-    raft: str
-    api: str
+    raft: Annotated[str, Schema("RaftAddress")]
+    api: Annotated[str, Schema("ApiAddress")]
 
 
 class Changes(Protocol):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import Any
+from typing import Annotated, Any
 
 from aiohttp import web
 
@@ -14,8 +14,21 @@ from raftreg.api.batch_order import BatchOrder
 from raftreg.api.bodies import Binary, Body
 from raftreg.api.context import Caller, Context, Unchecked
 from raftreg.api.parameters import number_parameter
+from raftreg.model.api_schema import (
+    Count,
+    ExactCount,
+    GatewayName,
+    Identifier,
+    Positive,
+    Schema,
+    SessionId,
+    ShortText,
+    Uuid,
+    ZoneName,
+)
 from raftreg.protocol import wire
 from raftreg.state import queries
+from raftreg.state.limits import BLOCK_SIZE_MAX, IDS_PER_COMMAND_MAX
 from raftreg.state.validators.values import IDENTIFIER_CHARS_MAX
 from raftreg.state.zones.sessions import window
 
@@ -23,63 +36,91 @@ _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE
 
 
 class ZoneBody(Body):
-    endpoint: str | None = None
-    capabilities: dict[str, Any] | None = None
+    """A zone's registration. Omitted fields keep their values."""
+
+    endpoint: ShortText | None = None
+    """The URL of the zone's Images API."""
+    capabilities: Annotated[dict[str, Any], Schema("Capabilities")] | None = None
 
 
 class GatewayBody(Body):
-    """The body that registers a gateway. `endpoint` is the URL at which the gateways of other zones reach it."""
+    """A gateway's registration."""
 
-    endpoint: str | None = None
+    endpoint: ShortText | None = None
+    """The URL at which other zones' gateways reach this gateway. If it is omitted, the registered URL stays."""
 
 
 class IdsBody(Body):
-    count: int
+    """A request for unique numbers from the counter that also numbers images."""
+
+    count: Annotated[int, Schema(minimum=1, maximum=IDS_PER_COMMAND_MAX)]
+    """How many consecutive numbers to allocate; at most the peer's `limits.id_count_max`."""
 
 
 class BlockBody(Body):
-    """The body of a request for an ID block of `size` numbers. `token` is the session's fencing token."""
+    """A gateway's request for an ID block."""
 
-    gateway: str
-    session: str
-    size: int
-    token: int
+    gateway: GatewayName
+    session: SessionId
+    size: Annotated[int, Schema(minimum=1, maximum=BLOCK_SIZE_MAX)]
+    """How many consecutive image numbers to reserve."""
+    token: Count
+    """The fencing token that the gateway got when it opened the session. Any other is refused with `session_fenced`."""
 
 
 class SealBody(Body):
-    """The body of a request to seal a session's ID blocks, so that no new image gets a number from them.
+    """The session whose ID blocks are to be closed."""
 
-    `session` defaults to the gateway's current session.
-    """
-
-    gateway: str
-    session: str | None = None
+    gateway: GatewayName
+    session: Uuid | None = None
+    """The UUID of the session. Default: the gateway's current session."""
 
 
 class SessionBody(Body):
-    gateway: str
-    zone: str
-    session: str
-    highest_sequence: int
-    acked_sequence: int
-    acked_hash: Binary
-    epoch: int | None = None
-    epoch_began: int | None = None
-    highest_number: int | None = None
+    """A gateway's view of its session, which the registry compares with its own."""
+
+    gateway: GatewayName
+    zone: ZoneName
+    session: SessionId
+    highest_sequence: Count
+    """The highest sequence number that the gateway has used."""
+    acked_sequence: Count
+    """The sequence number of the last operation that the registry has acknowledged to the gateway; 0 if there is none.
+    """
+    acked_hash: Annotated[Binary, Schema("Bytes")]
+    """The session's running hash up to `acked_sequence`; 16 zero bytes in a new session."""
+    epoch: Count | None = None
+    """The `epoch` in the last response; 0 before the first one."""
+    epoch_began: Count | None = None
+    """The `epoch_began` in the last response; 0 before the first one."""
+    highest_number: ExactCount | None = None
+    """The highest image number that the gateway knows. A new epoch continues above it."""
 
 
 class OperationBody(Body):
-    sequence: int
-    previous_hash: Binary
-    payload: Binary
+    """One write of a gateway, with its position in the session."""
+
+    sequence: Positive
+    """The operation's position in the session, counted from 1 without gaps."""
+    previous_hash: Annotated[Binary, Schema("Bytes")]
+    """The session's running hash before this operation. It starts as 16 zero bytes; the next value is the 16-byte
+    BLAKE2b hash of this value followed by `payload`.
+    """
+    payload: Annotated[Binary, Schema("Bytes")]
+    """The command in msgpack: `create_image`, `update_image` or `delete_image`."""
     ahead: bool | None = None
+    """True if the operation is sent before earlier batches were acknowledged. The registry then keeps more results, and
+    refuses a wrong hash with `sequence_gap` instead of fencing the session. It needs feature level 4.
+    """
 
 
 class OperationsBody(Body):
-    """The body with a batch of a gateway's pending writes (session operations). `gateway` defaults to the caller."""
+    """A batch of a gateway's pending writes."""
 
-    operations: list[OperationBody]
-    gateway: str | None = None
+    operations: Annotated[list[OperationBody], Schema(minItems=1, maxItems=256)]
+    """The writes to apply, with consecutive sequence numbers."""
+    gateway: Identifier | None = None
+    """The name of the gateway that owns the session. Default: the caller."""
 
 
 class Zones:

@@ -16,6 +16,7 @@ from raftreg.state.schema import (
     Undeleted,
     Visibility,
 )
+from raftreg.state.schema import ImageIds as ImageIds
 
 Consistency = Literal["linearizable", "bounded", "stale"]
 AttributeValue = str | int | list[str] | None
@@ -36,13 +37,6 @@ class ClientOptions(TypedDict, total=False):
     cluster_id: str | None
     any_cluster: bool
     adaptive: bool
-
-
-class ImageIds(TypedDict):
-    """The number and the UUID of an image."""
-
-    number: int
-    uuid: str
 
 
 class ImageSelector(TypedDict, total=False):

@@ -4,29 +4,28 @@ from __future__ import annotations
 
 from typing import Literal, NotRequired, TypedDict
 
+from raftreg.model.api_schema import Count, ImageNumber, ImageUuid
 from raftreg.model.images import BackupOf
 
 
 class DataOwner(TypedDict):
-    """The image that owns a data key, and the zone that holds the data. `placed_by` is the other zone that wrote them
-    there, if any.
-    """
+    """The image that owns a data key, and the zone that holds the data."""
 
-    number: int
-    uuid: str
+    number: ImageNumber
+    uuid: ImageUuid
     zone: str | None
+    """The zone that holds the data; null if the location names none."""
     placed_by: str | None
+    """The zone whose gateway wrote the data, if that differs from `zone`; otherwise null."""
 
 
 class Place(TypedDict):
-    """The IDs of the pool, bucket, container or directories in which a data store keeps its objects.
-
-    They reveal whether two data stores share their storage. An empty ID is unknown. `is_used` means that the zone still
-    has the data store.
-    """
+    """The IDs of the pool, bucket, container or directories in which a data store keeps its objects."""
 
     ids: list[str]
+    """The IDs of the data store's pool, bucket, container or directories. An empty ID means unknown."""
     is_used: bool
+    """Whether the zone still has the data store."""
 
 
 Standing = Literal["unknown", "live", "last", "unrecorded", "superseded", "given_up", "unneeded", "deleted"]
@@ -41,15 +40,21 @@ Standing = Literal["unknown", "live", "last", "unrecorded", "superseded", "given
 
 
 class CopyRef(TypedDict):
-    """Identifies the image of a zone's copy when the zone asks the registry whether that copy is still needed.
-
-    If `number` is given, either it or `created_at` must match the registry's image with this UUID.
+    """Identifies the image of a zone's copy when the zone asks the registry whether that copy is still needed. If
+    `number` is given, either it or `created_at` must match.
     """
 
-    uuid: str
-    number: NotRequired[int]
-    created_at: NotRequired[int]
+    uuid: ImageUuid
+    number: NotRequired[ImageNumber]
+    """The image's number as the zone knows it. If it is given, either it or `created_at` must match the registry's
+    image.
+    """
+    created_at: NotRequired[Count]
+    """When the image was created, in microseconds since 1970. It identifies an image that got another number after a
+    restore.
+    """
     backup_of: NotRequired[BackupOf]
+    """For a backup: its server, with the fields of `BackupOf`."""
 
 
 class Undeleted(TypedDict):

@@ -1,6 +1,8 @@
 """Findings: the per-server results that `zonegw server backup` reports through its gateway to the registry."""
 
-from typing import Literal, TypedDict
+from typing import Annotated, Literal, TypedDict, get_args
+
+from raftreg.model.api_schema import Count, Schema, ShortText
 
 FINDINGS_MAX = 200
 """The most per-server results of a backup run in one request, and in one command of the registry."""
@@ -19,16 +21,20 @@ Lack = Literal["volumes", "vtpm", "ephemeral"]
 
 
 class Finding(TypedDict):
-    """The result of a backup run for one server. It replaces the server's previous result.
+    """The result of a backup run (`zonegw server backup`) for one server. It replaces the server's previous finding."""
 
-    `lacks` lists the parts of the server that no backup holds. `time` is the start of the run, or the end of a
-    partial backup, in microseconds by the gateway's clock.
-    """
-
-    server: str
-    project: str
-    name: str
+    server: Annotated[str, Schema("ServerId")]
+    project: ShortText
+    """The ID of the project that the server belongs to."""
+    name: ShortText
+    """The server's name in Nova."""
     result: Result
-    reason: str
-    lacks: list[Lack]
-    time: int
+    """What the run did with the server. `pending`: it has no result yet. `not_chosen`: no run's options select the
+    server. `deleted`: Nova has a record of its deletion. `unknown`: Nova has no record of it.
+    """
+    reason: ShortText
+    """Details of the result, such as why the backup failed or was skipped; may be empty."""
+    lacks: Annotated[list[Lack], Schema(maxItems=len(get_args(Lack)))]
+    """The parts of the server that no backup holds."""
+    time: Count
+    """When the run began, or when a partial backup ended, in microseconds since 1970."""

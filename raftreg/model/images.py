@@ -4,7 +4,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Literal, NotRequired, TypedDict
+from typing import TYPE_CHECKING, Annotated, Any, Literal, NotRequired, TypedDict
+
+from raftreg.model.api_schema import (
+    ExactCount,
+    Identifier,
+    ImageUuid,
+    Revision,
+    Schema,
+    ShortName,
+    ShortText,
+    TimeUs,
+    Version,
+)
 
 if TYPE_CHECKING:  # Python has it from 3.13 on
     from typing_extensions import ReadOnly
@@ -29,22 +41,25 @@ MemberStatus = Literal["pending", "accepted", "rejected"]
 
 
 class Location(TypedDict):
-    """The record of one copy of an image's data: `key` in the data store `store` of `zone`.
+    """A copy of the image's data in a data store."""
 
-    A location that a client wrote directly to the registry may lack zone, size and digests. `placed_by` is the other
-    zone whose gateway wrote the copy, if any. `prefetched` means that the zone fetched the copy ahead of demand, and
-    may drop it.
-    """
-
-    zone: ReadOnly[str | None]
-    store: ReadOnly[str]
-    key: ReadOnly[str]
-    size: ReadOnly[int | None]
+    zone: ReadOnly[Identifier | None]
+    """The zone that holds the copy; null if a client has registered the location without a zone."""
+    store: ReadOnly[ShortName]
+    """The name of the data store within its zone."""
+    key: ReadOnly[ShortName]
+    """The name of the data in the data store, which the gateway chooses. Each key belongs to one image."""
+    size: ReadOnly[ExactCount | None]
+    """The size of the data, in bytes; null if it is unknown."""
     md5: ReadOnly[str | None]
+    """The MD5 hash of the data, in hexadecimal; null if it is unknown."""
     sha512: ReadOnly[str | None]
+    """The SHA-512 hash of the data, in hexadecimal; null if it is unknown."""
     status: ReadOnly[LocationStatus]
-    placed_by: NotRequired[str]
-    prefetched: NotRequired[bool]
+    placed_by: NotRequired[Annotated[str, Schema(readOnly=True)]]
+    """The zone whose gateway wrote the copy, if that differs from `zone`. It is ignored in requests."""
+    prefetched: NotRequired[Annotated[bool, Schema(readOnly=True)]]
+    """The zone has prefetched this copy, and may drop it. It is ignored in requests."""
 
 
 class StoredLocation(Location):
@@ -56,87 +71,104 @@ class StoredLocation(Location):
 
 
 class Member(TypedDict):
-    """The state of an image's share with one project."""
+    """A project that the image is shared with."""
 
     status: MemberStatus
-    can_share: bool
-    created_at: int
-    updated_at: int
+    can_share: Annotated[bool, Schema("CanShare")]
+    created_at: TimeUs
+    """When the image was shared with the project, in microseconds since 1970."""
+    updated_at: TimeUs
+    """When the membership was last changed, in microseconds since 1970."""
 
 
 class MemberChange(TypedDict, total=False):
-    """The fields of an image member that an update sets."""
+    """A change of one member. Omitted fields keep their values. A new member is `pending` by default."""
 
     status: MemberStatus
-    can_share: bool
+    can_share: Annotated[bool, Schema("CanShare")]
 
 
 class Replica(TypedDict, total=False):
-    """The copy that replication rules require in one zone: its data `store`, and its retention period after a delete.
+    """The copy that replication rules require in one zone."""
 
-    `or_stores` are the stores of further rules, for a zone that lacks `store`; None stands for its default store.
-    """
-
-    store: str
+    store: Identifier
+    """The data store that a rule names for the copy; absent if none does."""
     or_stores: list[str | None]
-    keep_s: int
+    """The data stores that further rules name, for a zone that lacks `store`. A null item stands for the zone's default
+    store.
+    """
+    keep_s: Annotated[int, Schema("RetentionPeriod")]
 
 
 class Replication(TypedDict):
-    """The copies that replication rules require of an image.
-
-    `rules` maps each rule that covers the image to the time since which a copy is missing, or to None if none is.
-    `zones` must hold a copy in addition to the original. `origin` is the image's home zone before that was retired, or
-    before the image was undeleted in another zone. With `of_volumes`, the image only refers to snapshots in Cinder, so
-    its copies protect nothing.
-    """
+    """The copies that replication rules require of an image."""
 
     rules: dict[str, int | None]
+    """For each rule that covers the image, since when a required copy has been missing, in microseconds since 1970;
+    null if none is missing.
+    """
     zones: dict[str, Replica]
+    """The zones that must hold a copy in addition to the original, by name. Their gateways receive the image even if
+    they filter by tenant.
+    """
     origin: NotRequired[str | None]
+    """The image's original home zone, if that zone was retired or the image was undeleted in another zone."""
     of_volumes: NotRequired[bool]
+    """True if the image only refers to snapshots in Cinder, so that its copies protect nothing."""
 
 
 class ServerRef(TypedDict):
-    """A reference to a Nova server, by its ID and project."""
+    """A Nova server, identified by its ID and project."""
 
-    server: str
-    project: str | None
+    server: Annotated[str, Schema("ServerId")]
+    project: Annotated[str | None, Schema("ServerProject")]
 
 
 class BackupOf(ServerRef, total=False):
     """The server that an image is a backup of, as far as the registry has accepted that from the image's properties.
+    `server` is empty if the image doesn't count as a backup, as when an earlier backup is uploaded again.
 
-    An empty `server` means that the image is not accepted as a backup, for example because it is an earlier backup that
-    was uploaded again. `admin` is the project whose administrator made the backup. `raftreg.model.recovery_points`
-    explains the other fields.
+    `raftreg.model.recovery_points` explains the properties, and `raftreg.state.servers.backups` which are accepted.
     """
 
     admin: str
+    """The project of the administrator who made the backup for another project; otherwise absent."""
     order: str
+    """A decimal number that replaces `created_at` when the server's backups are sorted. It is set if a wrong clock
+    would misorder them.
+    """
     point: str
+    """The timestamp that identifies the backup's recovery point. The backups of all disks of that point share it."""
     disk: str
+    """Which disk of the recovery point the backup holds, such as `2/3` for the second of three. Absent means `1/1`."""
     deleted: str
+    """The accepted value of the property `server_deleted`. In the form `SERVER TIME`, it notes that the server was
+    deleted.
+    """
 
 
 class CoreAttributes(TypedDict):
     """Core attributes that clients set. Sizes are bytes; `min_disk` is GiB, `min_ram` MiB."""
 
-    owner: str | None
-    name: str | None
+    owner: Annotated[str | None, Schema("ImageOwner")]
+    name: ShortText | None
+    """The image's name, which need not be unique; null if it has none."""
     status: ImageStatus
     visibility: Visibility
-    disk_format: str | None
-    container_format: str | None
-    min_disk: int
-    min_ram: int
-    size: int | None
-    virtual_size: int | None
-    checksum: str | None
-    os_hash_algo: str | None
-    os_hash_value: str | None
-    protected: bool
-    os_hidden: bool
+    disk_format: Annotated[str, Schema(maxLength=64)] | None
+    """The file format of the disk, such as `qcow2`; null if it is not set. Zones may define further formats."""
+    container_format: Annotated[str, Schema(maxLength=64)] | None
+    """The format that wraps the disk, or `bare` for none; null if it is not set. Zones may define further formats."""
+    min_disk: Annotated[int, Schema("MinDisk")]
+    min_ram: Annotated[int, Schema("MinRam")]
+    size: Annotated[int | None, Schema("ImageSize")]
+    virtual_size: Annotated[int | None, Schema("VirtualSize")]
+    checksum: Annotated[str | None, Schema("Checksum")]
+    os_hash_algo: Annotated[str, Schema(maxLength=64)] | None
+    """The algorithm of `os_hash_value`, such as `sha512`; null until the hash is known."""
+    os_hash_value: Annotated[str | None, Schema("HashValue")]
+    protected: Annotated[bool, Schema("ImageProtected")]
+    os_hidden: Annotated[bool, Schema("ImageHidden")]
 
 
 class ImageFields(CoreAttributes):
@@ -145,56 +177,64 @@ class ImageFields(CoreAttributes):
     Each program's `Image` adds `number`, which is None at a gateway until the image has been given one.
     """
 
-    uuid: str
-    version: int
-    revision: int
-    home_zone: str | None
-    created_at: int
-    updated_at: int
-    tags: list[str]
-    properties: dict[str, str]
-    locations: list[Location]
-    members: dict[str, Member]
-    """The image's shares, by project."""
-    attribute_versions: dict[str, int]
-    """The version at which each attribute last changed, for detecting conflicts; "*" is the highest version among those
-    not listed. Imports from Glance, `offer_copy` and `set_prefetched` are not recorded.
+    uuid: ImageUuid
+    version: Version
+    revision: Revision
+    """The revision of the image's last change."""
+    home_zone: Identifier | None
+    """The zone whose gateways can change the image during a partition; null if it has none."""
+    created_at: TimeUs
+    """When the image was created, in microseconds since 1970."""
+    updated_at: TimeUs
+    """When the image was last updated, in microseconds since 1970."""
+    tags: Annotated[list[str], Schema("ImageTags")]
+    properties: Annotated[dict[str, str], Schema("ImageProperties")]
+    locations: Annotated[list[Location], Schema(maxItems=128)]
+    """The registered copies of the image's data, in all zones."""
+    members: Annotated[dict[str, Member], Schema(maxProperties=1024)]
+    """The projects that the image is shared with, by project ID. They have access only while the visibility is
+    `shared`.
     """
-    epoch_version: NotRequired[int]
-    """The version that the image had when the epoch of its last change began. Each restore of the registry begins an
-    epoch.
-
-    It is absent until the image is changed in a later epoch than that of its creation.
+    attribute_versions: dict[str, Version]
+    """The version at which each attribute last changed, including `properties.NAME` and `members.PROJECT`. `*` is for
+    all that are not listed; without it, their version is 1.
     """
-    listed_in: NotRequired[list[str]]
-    """The zones that show the image in their lists; all zones if absent."""
+    epoch_version: NotRequired[Version]
+    """The image's version at the start of the epoch in which it was last changed. Absent until it is changed in a later
+    epoch than that of its creation.
+    """
+    listed_in: NotRequired[Annotated[list[str], Schema("ListedIn")]]
     replication: NotRequired[Replication]
-    backup_of: NotRequired[BackupOf]  # see `raftreg.state.servers.backups`
+    backup_of: NotRequired[BackupOf]
+    """For a backup: its server, as the registry has accepted it. It may be absent if the image's properties say the
+    same.
+    """
 
     # Only for images that were imported from Glance.
     spelling: NotRequired[str]
-    """The image's UUID as Glance spelled it, if that has capital letters."""
+    """The UUID as Glance spelled it. Present only for an imported image whose UUID had capital letters."""
     ownerless: NotRequired[bool]
-    """Whether the image had no owner in Glance. Then all projects can get it by ID while it is `shared`."""
+    """True for an imported image that had no owner in Glance. All projects can get it by ID while it is `shared`."""
     without_data: NotRequired[bool]
-    """Whether the image was active in Glance without a location."""
+    """True for an imported image that was active in Glance without a location."""
     imported: NotRequired[dict[str, str]]
-    """The zones whose import of the image from Glance is unfinished, each with a fingerprint (`mark`) of the Glance
+    """The zones whose import of the image from Glance is unfinished, each with the fingerprint (`mark`) of the Glance
     record that it last imported.
     """
     changed_here: NotRequired[bool]
-    """Whether a user has changed the image outside Glance while its import from Glance is unfinished."""
+    """True if a user has changed the image outside Glance during an unfinished import. Further import passes then skip
+    it.
+    """
 
 
 class Metadef(TypedDict):
-    """A namespace of metadata definitions with its content. `revision` is the revision of its last change.
+    """A namespace of metadata definitions, with its contents."""
 
-    `definition` is as clients of the Images API write it: {"display_name", "description", "visibility", "protected",
-    "owner", "properties", "objects", "tags", "resource_type_associations"}, each of them optional.
-    """
-
-    namespace: str
-    revision: int
-    created_at: int
-    updated_at: int
-    definition: dict[str, Any]
+    namespace: Annotated[str, Schema("NamespaceName")]
+    revision: Revision
+    """The revision of the namespace's last change. Pass it as `base_revision` to detect conflicting writes."""
+    created_at: TimeUs
+    """When the namespace was created, in microseconds since 1970."""
+    updated_at: TimeUs
+    """When the namespace or its contents last changed, in microseconds since 1970."""
+    definition: Annotated[dict[str, Any], Schema("Definition")]

@@ -2,9 +2,10 @@
 
 import re
 from collections.abc import Mapping
-from typing import Any, Literal, NotRequired, TypedDict
+from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
 from raftreg.model import feature_levels
+from raftreg.model.api_schema import Positive, Schema
 
 LEVEL = feature_levels.BASE_IMAGES
 """The feature level from which the registry accepts prefetched copies, and zones' reports of their base images."""
@@ -63,21 +64,28 @@ VERDICTS: Mapping[Verdict, str] = {
 The previous build is the subject of each phrase.
 """
 
+_Numbers = Annotated[list[Positive], Schema(maxItems=IMAGES_MAX)]
+
 
 class Holdings(TypedDict):
     """A zone's report of the base images that it can boot during a partition, by number. It replaces the previous
     report.
-
-    `prefetches` is whether the zone is configured to hold base images. `replaced` lists the images in `lacking` of
-    which the zone holds a previous build. `verdicts` explains, for the images in `lacking`, whether their previous
-    builds are served in their place.
     """
 
     prefetches: bool
-    held: list[int]
-    lacking: dict[Why, list[int]]
-    replaced: list[int]
-    verdicts: NotRequired[dict[Verdict, list[int]]]
+    """Whether the zone is configured to hold base images."""
+    held: _Numbers
+    """The numbers of the base images whose data the zone holds."""
+    lacking: dict[Why, _Numbers]
+    """The numbers of the base images whose data the zone lacks, by reason, such as `fetching` or `no_space`. The reason
+    `withdrawn` needs feature level 7.
+    """
+    replaced: _Numbers
+    """The numbers of the lacking images of which the zone holds a previous build."""
+    verdicts: NotRequired[dict[Verdict, _Numbers]]
+    """The numbers of lacking images, by `PredecessorVerdict`: whether the zone serves their previous builds instead. It
+    needs feature level 7.
+    """
 
 
 def is_base_image(image: Mapping[str, Any]) -> bool:

@@ -22,16 +22,19 @@ _Image = Mapping[str, Any]
 
 
 class Restriction(TypedDict):
-    """An operator's latest decision on a zone's projects, which was made at `epoch` and `revision`.
+    """An operator's latest decision on a zone's projects.
 
-    `projects` are sorted, or None if the restriction was lifted. `recovered` means that a restored registry had lost a
-    later decision, and a gateway has narrowed the list again.
+    `projects` are sorted.
     """
 
     projects: list[str] | None
+    """The IDs of the projects that the zone is restricted to; null if the restriction was lifted."""
     epoch: int
+    """The epoch in which an operator last set or lifted the restriction; 0 if no such decision is known."""
     revision: int
+    """The revision at which an operator last set or lifted the restriction."""
     recovered: NotRequired[bool]
+    """A gateway has narrowed the list again after a restore."""
 
 
 NEVER_RESTRICTED: Restriction = {"projects": None, "epoch": 0, "revision": 0}

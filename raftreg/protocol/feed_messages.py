@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Literal, TypedDict
 
+from raftreg.model.api_schema import FeedPosition, ImageNumber, ImageUuid, Positive, Version
 from raftreg.state.schema import (
     BlockChange,
     EpochChange,
@@ -70,35 +71,41 @@ class RuleChanged(RuleChange):
 
 
 class ImageGone(TypedDict):
-    """The feed message for an image that no longer matches the consumer's filter."""
+    """A notice that an image no longer matches the consumer's filter."""
 
     type: Literal["gone"]
-    cursor: str
-    number: int
-    uuid: str
-    version: int
+    """Marks the message as a notice that an image has left the filter."""
+    cursor: FeedPosition
+    number: ImageNumber
+    uuid: ImageUuid
+    version: Version
+    """The version with which the image left the filter. The consumer drops its own record if that has a lower version.
+    """
 
 
 class OwnRun(TypedDict):
-    """The feed message that replaces `count` consecutive changes made by the consumer itself, up to `cursor`.
+    """A placeholder for changes that the consumer made itself, and knows from the responses to its writes.
 
-    Only a feed with `brief` has it. The consumer gets those changes in the responses to its writes.
+    Only a feed with `brief` has it.
     """
 
     type: Literal["own"]
-    cursor: str
-    count: int
+    """Marks the message as a placeholder for the consumer's own writes."""
+    cursor: FeedPosition
+    count: Positive
+    """How many changes, ending at `cursor`, this message stands for."""
 
 
 class Heartbeat(TypedDict):
-    """The periodic feed message with the current cursor and the peer's staleness.
-
-    `staleness_s` is None while the consumer lags behind the peer, or if the peer doesn't know its staleness.
-    """
+    """A heartbeat. Its cursor also advances over changes that the filters exclude."""
 
     type: Literal["heartbeat"]
-    cursor: str
+    """Marks the message as a heartbeat, which carries no change."""
+    cursor: FeedPosition
     staleness_s: float | None
+    """Seconds since a quorum last confirmed that the peer's state was current; null if that is unknown, or while the
+    consumer lags behind the peer.
+    """
 
 
 class ImageAdded(TypedDict):

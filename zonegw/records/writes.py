@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Literal, NotRequired, TypedDict, final
 
-from raftreg.model.copies import Undeleted
+from raftreg.model.commands import Actor as Actor
+from raftreg.model.commands import CreateImageFields, DeleteImageFields, UpdateImageFields
 from raftreg.model.images import (
     Location,
     MemberChange,
@@ -12,20 +13,6 @@ from raftreg.model.images import (
 from zonegw.records.images import Attributes, Image
 
 # Commands, as the write-ahead queue holds them and the registry gets them.
-
-
-class Actor(TypedDict, total=False):
-    """The caller who caused a command. In the changefeed, `zone`, `gateway` and `admin` come from the sender's
-    certificate.
-    """
-
-    user: str
-    project: str
-    zone: str
-    gateway: str
-    request_id: str | None
-    roles: list[str]
-    admin: bool
 
 
 class ImageReference(TypedDict, total=False):
@@ -36,48 +23,28 @@ class ImageReference(TypedDict, total=False):
     sequence: int | None
 
 
-class CreateImage(TypedDict):
-    op: Literal["create_image"]
+class CreateImage(CreateImageFields):
     actor: Actor
-    uuid: str
     attributes: Attributes
-    properties: dict[str, str]
-    tags: list[str]
-    home_zone: str
-    created_at: int
-    number: NotRequired[int]
     listed_in: NotRequired[list[str]]
 
 
-class UpdateImage(TypedDict):
-    """The command that changes an image's attributes, locations or members.
+class UpdateImage(UpdateImageFields):
+    """The command that changes an image. A gateway always gives `set`, `unset` and `remove_locations`.
 
-    `set` and `unset` name attributes, `tags` and `properties.NAME`. With `base_version`, the registry refuses the
-    command if another client has changed one of them since that version. Deactivating the image or narrowing its
-    visibility never conflicts.
+    With `base_version`, the registry refuses the command if another client has changed one of its attributes since that
+    version. Deactivating the image or narrowing its visibility never conflicts.
     """
 
-    op: Literal["update_image"]
     actor: Actor
     image: ImageReference
-    set: dict[str, Any]
-    unset: list[str]
     add_locations: list[Location]
-    remove_locations: list[str]
-    set_members: NotRequired[dict[str, MemberChange]]
-    remove_members: NotRequired[list[str]]
     base_version: NotRequired[int]
-    late_hashes: NotRequired[bool]
-    undeleted: NotRequired[Undeleted]
-    follows: NotRequired[list[int]]
 
 
-class DeleteImage(TypedDict):
-    op: Literal["delete_image"]
+class DeleteImage(DeleteImageFields):
     actor: Actor
     image: ImageReference
-    rotated: NotRequired[bool]
-    follows: NotRequired[list[int]]
 
 
 Command = CreateImage | UpdateImage | DeleteImage

@@ -94,8 +94,8 @@ class RegistryCalls:
         with translated_errors():
             zone = self._config.zone
             with suppress(errors.NotFound):  # a registry of an older release
-                results, epoch = await self._client.standings(zone, cast("list[Any]", copies))
-                return [cast("CopyStanding", {**standing, "epoch": epoch}) for standing in results]
+                results, epoch = await self._client.standings(zone, copies)
+                return [{**standing, "epoch": epoch} for standing in results]
             named: list[ImageIds] = [{"number": copy.get("number", 1), "uuid": copy["uuid"]} for copy in copies]
             statuses = await self._client.deletion_statuses(named)
             return [copy_records.from_status(*pair, zone) for pair in zip(copies, statuses, strict=True)]

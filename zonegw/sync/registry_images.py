@@ -2,6 +2,9 @@
 
 All readers of the catalogue rely on this schema, so a single invalid image would break lists and background work for
 all tenants. Fields that this release does not know are allowed.
+
+`Image` can't serve as the schema. It has no bounds, and it checks more of the optional records, so it would accept
+and refuse other images. Validating against it is also slower.
 """
 
 from typing import Annotated, Any, Literal

@@ -5,6 +5,7 @@ Most describe maps that are stored as msgpack unchanged; images have their own e
 check, since only apply writes them. Times are microseconds since 1970.
 """
 
+from raftreg.model.commands import *
 from raftreg.model.copies import *
 from raftreg.model.images import *
 from raftreg.state.schema.commands import *

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal, NotRequired, TypedDict
+from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
+from raftreg.model.api_schema import Schema, ShortText
+from raftreg.model.commands import Actor, CreateImageFields, DeleteImageFields, UpdateImageFields
 from raftreg.model.copies import Undeleted
 from raftreg.model.findings import Finding
 from raftreg.model.images import (
     BackupOf,
     ImageStatus,
     LocationStatus,
-    MemberChange,
     ServerRef,
     Visibility,
 )
@@ -19,47 +20,33 @@ from raftreg.state.schema.rows import Capability, ImageRef, Revocation, Rule
 from raftreg.state.schema.servers import Doubts
 
 
-class Actor(TypedDict, total=False):
-    """The caller on whose behalf a command is proposed.
-
-    `zone`, `gateway` and `certificate` (its role and name) come from the sender's certificate. `peer` has forwarded the
-    command to the leader, which trusts it for the other fields.
-    """
-
-    certificate: str | None
-    user: str | None
-    project: str | None
-    zone: str | None
-    gateway: str | None
-    peer: str | None
-    request_id: str | None
-    roles: list[str] | None
-    admin: bool | None
-
-
 class _Command(TypedDict):
     actor: NotRequired[Actor | None]
     key: NotRequired[str]
 
 
 class NewAttributes(TypedDict, total=False):
-    """Attributes of an image to be created; those that are missing get their defaults."""
+    """The core attributes of a new image. By default `status` is `queued`, `visibility` is `shared`, and the others are
+    null, 0 or false.
+    """
 
-    owner: str | None
-    name: str | None
+    owner: Annotated[str | None, Schema("ImageOwner")]
+    name: ShortText | None
+    """The image's name, which need not be unique; null if it has none."""
     status: ImageStatus
     visibility: Visibility
-    disk_format: str | None
-    container_format: str | None
-    min_disk: int
-    min_ram: int
-    size: int | None
-    virtual_size: int | None
-    checksum: str | None
-    os_hash_algo: str | None
-    os_hash_value: str | None
-    protected: bool
-    os_hidden: bool
+    disk_format: Annotated[str | None, Schema("DiskFormat")]
+    container_format: Annotated[str | None, Schema("ContainerFormat")]
+    min_disk: Annotated[int, Schema("MinDisk")]
+    min_ram: Annotated[int, Schema("MinRam")]
+    size: Annotated[int | None, Schema("ImageSize")]
+    virtual_size: Annotated[int | None, Schema("VirtualSize")]
+    checksum: Annotated[str | None, Schema("Checksum")]
+    os_hash_algo: Annotated[str, Schema(enum=["sha256", "sha512"])] | None
+    """The algorithm of `os_hash_value`, such as `sha512`; null until the hash is known."""
+    os_hash_value: Annotated[str | None, Schema("HashValue")]
+    protected: Annotated[bool, Schema("ImageProtected")]
+    os_hidden: Annotated[bool, Schema("ImageHidden")]
 
 
 class NewLocation(TypedDict):
@@ -76,52 +63,25 @@ class NewLocation(TypedDict):
     prefetched: NotRequired[bool]
 
 
-class CreateImage(_Command):
-    op: Literal["create_image"]
-    uuid: str
+class CreateImage(_Command, CreateImageFields):
     attributes: NewAttributes
-    properties: NotRequired[dict[str, str]]
-    tags: NotRequired[list[str]]
-    home_zone: NotRequired[str | None]
-    number: NotRequired[int | None]
     locations: NotRequired[list[NewLocation]]
-    created_at: NotRequired[int]
     listed_in: NotRequired[list[str] | None]
 
 
-class UpdateImage(_Command):
-    """The command that changes an image's attributes, locations or members.
+class UpdateImage(_Command, UpdateImageFields):
+    """The command that changes an image's attributes, locations or members."""
 
-    `set` has core attributes, `tags`, `listed_in` and `properties.NAME`; `unset` has `properties.NAME`.
-    """
-
-    op: Literal["update_image"]
     image: ImageRef
     base_version: NotRequired[int | None]
     force: NotRequired[bool]
-    set: NotRequired[dict[str, Any]]
-    unset: NotRequired[list[str]]
     add_locations: NotRequired[list[NewLocation]]
-    remove_locations: NotRequired[list[str]]
-    set_members: NotRequired[dict[str, MemberChange]]
-    remove_members: NotRequired[list[str]]
-    late_hashes: NotRequired[bool]
-    undeleted: NotRequired[Undeleted]
-    follows: NotRequired[list[int]]
 
 
-class DeleteImage(_Command):
-    """The command that deletes an image.
-
-    `rotated` means that the sender has a newer backup of the image's server, which the registry may lack.
-    """
-
-    op: Literal["delete_image"]
+class DeleteImage(_Command, DeleteImageFields):
     image: ImageRef
     base_version: NotRequired[int | None]
     force: NotRequired[bool]
-    rotated: NotRequired[bool]
-    follows: NotRequired[list[int]]
 
 
 class ImportImage(_Command):

@@ -2,45 +2,62 @@
 
 from __future__ import annotations
 
-from typing import Literal, NamedTuple, NotRequired, TypedDict, final
+from typing import Annotated, Literal, NamedTuple, NotRequired, TypedDict, final
 
+from raftreg.model.api_schema import (
+    Changed,
+    Count,
+    FencingToken,
+    FirstNumber,
+    Identifier,
+    ImageNumber,
+    ImageUuid,
+    LastNumber,
+    More,
+    Positive,
+    Revision,
+    Schema,
+    SessionId,
+    Version,
+)
+from raftreg.model.commands import Actor
 from raftreg.model.images import (
     ImageStatus,
     Metadef,
 )
-from raftreg.state.schema.commands import Actor
 from raftreg.state.schema.rows import Audience, Block, Fenced, Image, Project, Revocation, Rule, Zone
 
 # -- results ------------------------------------------------------------------------------------------------------
 
 
 class _Revised(TypedDict):
-    """The fields that results of commands share.
+    """The fields that results of commands share."""
 
-    `revision` is the registry-wide revision after the command. `replayed` marks the stored result of an earlier
-    attempt.
-    """
-
-    revision: int
-    replayed: NotRequired[Literal[True]]
+    revision: Annotated[int, Schema("RevisionAfter")]
+    replayed: NotRequired[Annotated[Literal[True], Schema("Replayed")]]
 
 
 @final
 class ImageWritten(_Revised):
-    """Result of a create or an update. `image` is None when a repeated command finds the image deleted meanwhile."""
+    """The result of creating or updating an image."""
 
-    number: int
-    uuid: str
-    version: int
+    number: ImageNumber
+    uuid: ImageUuid
+    version: Version
     image: Image | None
+    """The image after the write. In the response to a retry it is null if the image was deleted since."""
 
 
 @final
 class ImageRemoved(_Revised):
-    number: int
-    uuid: str
-    version: int
-    rotated: NotRequired[bool]  # in a session: the backup's server had a newer one
+    """The result of deleting an image."""
+
+    number: ImageNumber
+    uuid: ImageUuid
+    version: Version
+    """The final version of the deleted image."""
+    rotated: NotRequired[bool]
+    """True if a gateway's session deleted a backup whose server had a newer one; otherwise absent."""
 
 
 ImportOutcome = Literal["created", "updated", "unchanged", "merged", "exists", "withdrawn", "finished"]
@@ -48,65 +65,87 @@ ImportOutcome = Literal["created", "updated", "unchanged", "merged", "exists", "
 
 @final
 class ImportStep(_Revised):
-    """The result of importing an image from Glance, or of finishing or undoing that import.
+    """The result of an import operation that was accepted."""
 
-    `differs` names the fields in which a merged or existing image differs from Glance's record.
-    """
-
-    uuid: str
-    number: int | None
+    uuid: ImageUuid
+    number: ImageNumber | None
+    """The image's number; null if it has none, as for a new image in a dry run."""
     outcome: ImportOutcome
+    """What the operation did. `merged`: the zone's copies were added to the same image of another zone. `exists`: the
+    zone already has the image, and nothing changed.
+    """
     differs: list[str]
+    """The fields in which a merged or existing image differs from Glance's record."""
 
 
 @final
 class DeletionsConfirmed(_Revised):
-    confirmed: int
+    """The result of confirming deletions."""
+
+    confirmed: Count
+    """How many of the images were still waiting for this zone's confirmation."""
 
 
 @final
 class IdsAllocated(_Revised):
-    first: int
-    last: int
+    """A range of numbers for the caller's exclusive use."""
+
+    first: FirstNumber
+    last: LastNumber
 
 
 @final
 class BlockGranted(_Revised):
-    first: int
-    last: int
-    token: int
+    """An ID block that is now reserved for the session."""
+
+    first: FirstNumber
+    last: LastNumber
+    token: FencingToken
 
 
 @final
 class BlocksSealed(_Revised):
-    sealed: int
+    """The result of sealing a session's ID blocks."""
+
+    sealed: Count
+    """How many ID blocks this request has sealed."""
 
 
 class SessionBefore(TypedDict):
     """A gateway's previous session, and the sequence number of its last applied operation."""
 
-    session: str
-    last_sequence: int
+    session: SessionId
+    last_sequence: Annotated[int, Schema("LastSequence")]
 
 
 @final
 class SessionOpened(_Revised):
-    """The result of opening a gateway session: how many of its operations the registry has applied.
+    """The registry's view of a session, from which the gateway resumes sending."""
 
-    `diverged` means that the session is unusable: it is fenced, or contradicts the gateway's state.
+    session: SessionId
+    last_sequence: Count
+    """The sequence number of the last applied operation; 0 if there is none. The gateway resends later operations, even
+    if an older epoch had acknowledged them.
     """
-
-    session: str
-    last_sequence: int
-    last_hash: bytes
-    token: int
+    last_hash: Annotated[bytes, Schema("LastHash")]
+    token: FencingToken
     diverged: bool
+    """Whether the session is unusable, because it is fenced or contradicts the gateway's state. The gateway must then
+    open a new one.
+    """
     follows: SessionBefore | None
-    epoch: int
-    epoch_revision: int
-    epoch_began: int
+    """The gateway's previous session; null if the registry knows none."""
+    epoch: Positive
+    """The cluster's epoch, a number that increases with each restore or recovery of the registry."""
+    epoch_revision: Count
+    """The revision at the start of the epoch; 0 in the first epoch."""
+    epoch_began: Count
+    """When the epoch began, in microseconds since 1970; 0 in the first epoch. It distinguishes two epochs with the same
+    number.
+    """
     # How many operations may be unacknowledged, if they can be sent `ahead`.
     window: NotRequired[int]
+    """How many operations may be unacknowledged while the gateway sends them `ahead`. Absent below feature level 4."""
 
 
 @final
@@ -120,62 +159,72 @@ class OperationApplied(TypedDict):
 
 @final
 class ZoneWritten(_Revised):
+    """The result of registering a zone or gateway."""
+
     zone: Zone
 
 
 @final
 class ZoneRestricted(_Revised):
-    """The result of a change of a zone's restriction. The API adds `warnings` about zones that don't enforce it yet."""
+    """The result of changing a zone's restriction."""
 
     zone: Zone
-    changed: bool
+    changed: Changed
     warnings: NotRequired[list[str]]
+    """Likely mistakes, and what the list doesn't protect yet."""
 
 
 @final
 class ZoneRetiring(_Revised):
-    """The result of one step of a zone's retirement. With `more`, images are left, and the command must be repeated."""
+    """The result of one step of a zone's retirement."""
 
     zone: Zone
-    more: bool
+    more: More
 
 
 @final
 class ChangesCompacted(_Revised):
-    """The result of one step of changefeed compaction. With `more`, the command must be repeated to reach the requested
-    floor.
-    """
+    """The result of compacting the changefeed."""
 
-    floor: int
-    more: bool
+    floor: Revision
+    """The compaction floor: changes with a lower revision are no longer in the changefeed."""
+    more: More
 
 
 @final
 class CertificatesRevoked(_Revised):
-    """The result of a revocation. `fenced` is true if it ended a gateway's live session."""
+    """The result of revoking certificates."""
 
     revocation: Revocation
     fenced: bool
+    """Whether the revocation ended a gateway's live session."""
 
 
 @final
 class QuotaSet(_Revised):
+    """The result of setting a quota."""
+
     project: Project
 
 
 @final
 class MetadefSet(_Revised):
-    """The result of setting a namespace of metadata definitions. `changed` is false if it had that content already."""
+    """The result of replacing or deleting a namespace."""
 
-    namespace: str
-    changed: bool
+    namespace: Annotated[str, Schema("NamespaceName")]
+    changed: Changed
 
 
 @final
 class RuleSet(_Revised):
-    name: str
+    """The result of setting or deleting a replication rule."""
+
+    name: Identifier
+    """The rule's name, from the request's path."""
     changed: bool
-    warnings: NotRequired[list[str]]  # added by the API
+    """Whether the request changed the rule or, in a dry run, would change it."""
+    warnings: NotRequired[list[str]]
+    """Warnings about retired zones, and about stores that can't be checked."""
 
 
 @final
@@ -205,12 +254,17 @@ class RulesApplied(_Revised):
 
 @final
 class ServersForgotten(_Revised):
-    forgotten: int
+    """The result of removing servers from the report."""
+
+    forgotten: Count
+    """How many of the given servers the registry knew."""
 
 
 @final
 class DoubtsSet(_Revised):
-    changed: bool
+    """The result of storing a zone's report."""
+
+    changed: Changed
 
 
 @final
@@ -220,12 +274,17 @@ class Reported(_Revised):
 
 @final
 class CopyOffered(_Revised):
-    number: int
+    """The result of registering a copy again."""
+
+    number: ImageNumber
 
 
 @final
 class DrillRecorded(_Revised):
+    """The result of recording a drill."""
+
     server: str
+    """The Nova ID of the server that the backup belongs to."""
 
 
 @final

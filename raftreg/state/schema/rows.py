@@ -2,8 +2,28 @@
 
 from __future__ import annotations
 
-from typing import Literal, NotRequired, TypedDict, final
+from typing import Annotated, Literal, NotRequired, TypedDict, final
 
+from raftreg.model.api_schema import (
+    Count,
+    FencingToken,
+    FirstNumber,
+    GatewayName,
+    Identifier,
+    ImageName,
+    ImageNumber,
+    ImageUuid,
+    LastNumber,
+    Positive,
+    Revision,
+    Schema,
+    SessionId,
+    ShortName,
+    ShortText,
+    TimeUs,
+    Uuid,
+    ZoneName,
+)
 from raftreg.model.images import (
     CoreAttributes,
     ImageFields,
@@ -12,6 +32,7 @@ from raftreg.model.images import (
     Visibility,
 )
 from raftreg.model.restrictions import Restriction
+from raftreg.state.limits import REVOCABLE
 
 Fenced = Literal["diverged", "superseded", "retired", "revoked"]
 Capability = str | int | bool | None
@@ -27,16 +48,16 @@ class Attributes(CoreAttributes):
 
 @final
 class Image(ImageFields):
-    """An image as the registry stores it and returns it to clients."""
+    """All metadata of an image, as the registry stores them."""
 
-    number: int
+    number: ImageNumber
     outlives_import: NotRequired[bool]
-    """Whether the image stays if its unfinished imports from Glance are withdrawn, because a zone has it for good."""
+    """True if the image remains even when all zones in `imported` withdraw their import."""
     exported: NotRequired[bool]
-    """Whether the image's unfinished import began with an export to Glance, so that its home zone had it first."""
-    lost_with: NotRequired[str]
-    """The zone that held the image's only data until it was retired, or dropped its prefetched copy. Absent unless the
-    data are lost.
+    """True if the unfinished import began with an export: the home zone had the image before Glance did."""
+    lost_with: NotRequired[Identifier]
+    """Present if the image's data are lost: the zone that held the last copy until it was retired, or until it dropped
+    that prefetched copy.
     """
 
 
@@ -70,17 +91,18 @@ class Tombstone(TypedDict):
 
 
 class UnfinishedImport(TypedDict):
-    """An image whose import from a zone's Glance is not final yet, with its locations in that zone.
+    """An image whose import from a zone's Glance is not final yet, with its locations in that zone."""
 
-    `state` shows whether users have changed or deleted the image since.
-    """
-
-    uuid: str
-    number: int
+    uuid: ImageUuid
+    number: ImageNumber
     mark: str | None
+    """The fingerprint of the Glance record that the zone last imported. It can be null for a deleted image."""
     state: Literal["imported", "changed", "deleted"]
+    """Whether the image is still as `imported`, or a user has `changed` or `deleted` it outside Glance."""
     locations: list[Location]
+    """The image's copies in this zone, except prefetched ones."""
     exported: NotRequired[bool]
+    """True if the zone had the image first, and exported it to Glance; otherwise absent."""
 
 
 @final
@@ -112,34 +134,46 @@ ActKind = Literal[
 
 
 class Act(TypedDict):
-    """One entry in an image's history: an action of a user.
+    """One entry in an image's history: what was done, and by whom."""
 
-    `more` counts further actions of the same user and kind, up to the time `until`, which are not stored singly.
-    """
-
-    revision: int
+    revision: Annotated[int, Schema("ChangeRevision")]
     time: int
+    """When the registry made the change, in microseconds since 1970."""
     act: ActKind
+    """What happened to the image. `visibility`, `owner` and `member` are changes of these; `changed` is any other
+    update.
+    """
     detail: str | None
+    """Depends on `act`: the visibility (`created`, `visibility`), the project (`owner`, `shared`, `unshared`), the
+    member's status and project (`member`), or the attributes' names (`changed`). Otherwise null.
+    """
     user: str | None
+    """The ID of the user who acted; null if none was recorded."""
     project: str | None
+    """The ID of the project in which the user acted; null if none was recorded."""
     zone: str | None
+    """The zone whose gateway sent the write; null if none was recorded."""
     certificate: str | None
+    """The role and name in the caller's certificate; null if the write came in a gateway's session."""
     request_id: str | None
+    """The ID that identifies the request in logs; null if none was recorded."""
     more: int
+    """How many later acts of the same kind and user were only counted, to limit the history's size."""
     until: int | None
+    """The time of the last act counted in `more`, in microseconds since 1970; null if `more` is 0."""
 
 
 class DeletionStatus(TypedDict):
-    """The registry's response on whether an image is live, deleted or unknown.
-
-    `revision` is the revision of the delete. In the zones `last_in`, the deleted image is the last copy of its server,
-    and must stay. The key `fate` is part of the released API.
-    """
+    """The deletion status of one image."""
 
     fate: Literal["live", "deleted", "unknown"]
-    revision: NotRequired[int]
+    """Whether the image exists (`live`) or was `deleted`. `unknown`: the registry has no record of an image with this
+    number and UUID.
+    """
+    revision: NotRequired[Revision]
+    """The revision at which the image was deleted; present only for `deleted`."""
     last_in: NotRequired[list[str]]
+    """Zones in which the deleted image is the last copy of its server, and must stay."""
 
 
 class Audience(TypedDict):
@@ -156,88 +190,108 @@ class Audience(TypedDict):
 
 
 class ImageRef(TypedDict, total=False):
-    """A reference to an image by `number`, `uuid` or both.
+    """Names an image by number, by UUID, or by both, which must belong to the same image."""
 
-    In a gateway session it may instead be the `sequence` number of the operation that created the image.
+    number: ImageNumber
+    uuid: ImageUuid
+    sequence: Positive
+    """The sequence number of the session operation that created the image. It is valid only in a session, and without
+    `number` and `uuid`.
     """
 
-    number: int
-    uuid: str
-    sequence: int
+
+class ImageIds(TypedDict):
+    """The number and the UUID of an image."""
+
+    number: ImageNumber
+    uuid: ImageUuid
 
 
 # -- zones, gateways, sessions, numbers, projects -----------------------------------------------------------------
 
 
 class ZoneGateway(TypedDict):
-    """A gateway's entry in the row of its zone. `revoked` means that it has not registered an endpoint since its
-    certificate was revoked.
-    """
+    """A gateway's entry in the record of its zone."""
 
     endpoint: str | None
+    """The URL at which other zones' gateways reach this gateway; null if it has registered none, or is revoked or
+    retired.
+    """
     revoked: NotRequired[bool]
+    """True if the gateway has not registered an endpoint since its certificate was revoked."""
 
 
 class Revocation(TypedDict):
-    """The CA's signed statement that the certificates of this role and name, issued up to `issued_until`, are
-    invalid.
-    """
+    """The certificate authority's signed statement that the certificates of one role and name are invalid."""
 
-    role: str
-    name: str
-    issued_until: int
+    role: Annotated[str, Schema(enum=list(REVOCABLE))]
+    """The role in the revoked certificates."""
+    name: Identifier
+    """The holder's name in the revoked certificates."""
+    issued_until: TimeUs
+    """Certificates issued up to this time, and their renewals, are revoked. The time is in microseconds since 1970."""
     signature: bytes
+    """The signature that `raftreg certificate revoke` makes with the certificate authority's key."""
 
 
 class Retirement(TypedDict):
-    """The progress of a zone's retirement.
+    """The progress of a zone's retirement."""
 
-    Images from `next_number` on may still have the zone as their home or in a location; if it is None, no image does.
-    """
-
-    at: int
-    new_home: str
+    at: TimeUs
+    """When the retirement began, in microseconds since 1970."""
+    new_home: Identifier
+    """The zone that takes over as the home zone of this zone's images."""
     next_number: int | None
+    """Images from this number on may still name the zone; null when the retirement is complete. It advances without a
+    new version.
+    """
 
 
 class Zone(TypedDict):
-    """The row of a registered zone. `since` is when `live` last changed; `gateways` are keyed by name."""
+    """A registered zone, with its gateways and the state of its lease."""
 
-    zone: str
-    version: int
+    zone: ZoneName
+    version: Positive
+    """A counter that increases with each change of the zone's record, including changes of `live`."""
     endpoint: str | None
-    capabilities: dict[str, Capability]
-    live: bool
-    since: int
+    """The URL of the zone's Images API; null if none is registered, or the zone is retired."""
+    capabilities: Annotated[dict[str, Capability], Schema("Capabilities")]
+    live: Annotated[bool, Schema("ZoneLive")]
+    since: Annotated[int, Schema("LiveSince")]
     gateways: dict[str, ZoneGateway]
+    """The zone's registered gateways, by name."""
     retired: NotRequired[Retirement]
+    """The progress of the zone's retirement. Present only if the zone is retired."""
     restriction: NotRequired[Restriction]
+    """The zone's restriction to certain projects. Present only if the zone is restricted, or once was."""
     level: NotRequired[int]
-    """The feature level in force when the zone's lease last expired, from level 7 on. Its gateways support that
-    level.
-    """
+    """The feature level in force when the lease last expired, from level 7 on."""
 
 
 class LostImage(TypedDict):
     """An image that loses, or has lost, its only data through a zone's retirement."""
 
-    number: int
-    uuid: str
-    name: str | None
+    number: ImageNumber
+    uuid: ImageUuid
+    name: ImageName
     owner: str | None
+    """The ID of the project that owns the image; null if it has no owner."""
     size: int | None
+    """The size of the image's data, in bytes; null until it is known."""
 
 
 class RetirementReport(TypedDict):
-    """One page of the report on how retiring a zone affects images. `next` is the first image number of the next page,
-    or None.
-    """
+    """How retiring a zone affects one range of images."""
 
     zone: Zone
-    rehomed: int
-    copies_removed: int
+    rehomed: Count
+    """The number of images in this range that have yet to get the new home zone."""
+    copies_removed: Count
+    """The number of the zone's locations in this range that have yet to be removed."""
     lost: list[LostImage]
+    """The images that lose, or have already lost, their only data through the retirement."""
     next: int | None
+    """The `first` of the next part; null at the end."""
 
 
 class Gateway(TypedDict):
@@ -251,37 +305,50 @@ class Gateway(TypedDict):
 
 
 class Session(TypedDict):
-    """The row of a gateway session, through which each write of the gateway is applied once and in order.
+    """A gateway's session, in which the registry applies each of its writes once and in order."""
 
-    `blocks` are the first numbers of its live ID blocks, and `follows` is the previous session. `lacked` counts the
-    operations of an older epoch that the gateway had to send again.
-    """
-
-    session: str
-    gateway: str
-    zone: str
-    token: int
-    last_sequence: int
-    last_hash: bytes
-    opened_at: int
+    session: SessionId
+    gateway: GatewayName
+    zone: ZoneName
+    token: FencingToken
+    last_sequence: Annotated[int, Schema("LastSequence")]
+    last_hash: Annotated[bytes, Schema("LastHash")]
+    opened_at: TimeUs
+    """When the registry created the session, in microseconds since 1970."""
     fenced: Fenced | None
-    blocks: list[int]
-    follows: str | None
-    lacked: int
+    """Why the session accepts no more operations: it contradicted the gateway's state (`diverged`), a newer one
+    `superseded` it, the zone was `retired`, or the certificate was `revoked`. Null while it is usable.
+    """
+    blocks: list[ImageNumber]
+    """The first numbers of the session's live ID blocks."""
+    follows: Uuid | None
+    """The UUID of the gateway's previous session; null for its first."""
+    lacked: Count
+    """How many acknowledged operations a restore of the registry lost, so that the gateway had to send them again."""
     # The first operation with a stored result, while there are more than SESSION_WINDOW.
     oldest: NotRequired[int]
+    """The sequence number of the oldest operation whose result is still stored. Present only while more than 256
+    results are stored.
+    """
 
 
 class Block(TypedDict):
-    """An ID block: a range of image numbers. A range that a new epoch skipped has no gateway, zone or session."""
+    """An ID block: a range of image numbers. A block without gateway, zone and session holds the numbers that a new
+    epoch skipped; gateways can still use those that they got in the previous epoch.
+    """
 
-    first: int
-    last: int
-    gateway: str | None
-    zone: str | None
-    session: str | None
+    first: FirstNumber
+    last: LastNumber
+    gateway: Identifier | None
+    """The gateway that was granted the block; null for skipped numbers."""
+    zone: Identifier | None
+    """The zone of the block's gateway; null for skipped numbers."""
+    session: Uuid | None
+    """The session that holds or held the block; null for skipped numbers."""
     token: int
+    """The fencing token of the block's session; 0 for skipped numbers."""
     sealed: bool
+    """Whether the block is closed, so that no new image can use its numbers."""
 
 
 class Epoch(TypedDict):
@@ -298,56 +365,66 @@ class Epoch(TypedDict):
 
 
 class Project(TypedDict):
-    """A project's usage and quota; a quota of None is unlimited.
+    """A project's usage and quota, over all zones."""
 
-    `bytes` counts an image's size for each active copy, except for additional copies from replication rules and
-    prefetching.
+    project: ShortName
+    """The project's ID, as in the `owner` of its images."""
+    images: Count
+    """The number of images that the project owns."""
+    bytes: Count
+    """The total size of the project's images, in bytes. Each active copy counts, except those that replication rules or
+    prefetching have added.
     """
-
-    project: str
-    images: int
-    bytes: int
-    images_max: int | None
-    bytes_max: int | None
+    images_max: Annotated[int | None, Schema("ImageQuota")]
+    bytes_max: Annotated[int | None, Schema("ByteQuota")]
 
 
 class Rule(TypedDict, total=False):
-    """A replication rule, which selects images and names the zones that must hold their data.
-
-    It covers the images of any of `from_zones` and `projects` that have all `tags` and `properties`. They are copied to
-    all `to_zones`. With `copies`, they are instead copied until this many zones hold them, and `to_zones`, if given,
-    limits the choice.
+    """A replication rule: which images it covers, and which zones must hold their data. It needs `to_zones`, `copies`
+    or both.
     """
 
-    from_zones: list[str]
-    projects: list[str]
-    tags: list[str]
-    properties: dict[str, str]
-    to_zones: list[str]
-    copies: int
-    store: str
-    keep_s: int
+    from_zones: Annotated[list[Identifier], Schema(minItems=1, maxItems=100, uniqueItems=True)]
+    """The rule covers only images whose present or original home zone is in this list. Default: any zone."""
+    projects: Annotated[list[ShortName], Schema(minItems=1, maxItems=100, uniqueItems=True)]
+    """The rule covers only images that one of these projects owns. Default: any project."""
+    tags: Annotated[list[ShortName], Schema(minItems=1, maxItems=100, uniqueItems=True)]
+    """The rule covers only images that have all these tags."""
+    properties: dict[str, ShortText]
+    """The rule covers only images that have all these property values."""
+    to_zones: Annotated[list[Identifier], Schema(minItems=1, maxItems=16, uniqueItems=True)]
+    """The zones that must each hold a copy. With `copies`, the zones from which the registry chooses."""
+    copies: Annotated[int, Schema(minimum=2, maximum=16)]
+    """How many zones must hold the data, including the zone with the original."""
+    store: Identifier
+    """The data store that takes the copy in each target zone. If it is absent, the zone chooses."""
+    keep_s: Annotated[int, Schema("RetentionPeriod")]
 
 
 class RuleReport(TypedDict):
-    """The status of a replication rule: how many images it covers, how many are `missing` a copy, and the longest wait.
-
-    `without_data` counts snapshots of volume-backed servers.
-    """
+    """The status of a replication rule: the totals of the images that it covers."""
 
     rule: Rule
-    images: int
-    bytes: int
-    missing: int
-    missing_bytes: int
+    images: Count
+    """The number of images that the rule covers."""
+    bytes: Count
+    """The total size of the covered images, in bytes."""
+    missing: Count
+    """The number of covered images that lack a required copy."""
+    missing_bytes: Count
+    """The total size of the images that lack a required copy, in bytes."""
     oldest_missing_s: float | None
-    without_data: int
+    """The longest time that an image has been waiting for a copy, in seconds; null if none is waiting."""
+    without_data: Count
+    """The number of snapshots of volume-backed servers that the rule matches. Their data are in Cinder, so copying them
+    protects nothing.
+    """
 
 
 class RulesReport(TypedDict):
-    """The status of all replication rules. `applying` means that the rules are still being applied to existing images,
-    so the totals may be outdated.
-    """
+    """All replication rules, and how far each is fulfilled."""
 
     rules: dict[str, RuleReport]
+    """Each rule with the totals of its images, by rule name."""
     applying: bool
+    """Whether the rules are still being applied to existing images, so that the totals may be outdated."""

@@ -22,19 +22,7 @@ from jsonschema import ValidationError
 from raftreg import errors
 from raftreg.api import (
     app,
-    changes,
-    deletions,
-    heartbeats,
     images,
-    joins,
-    leader,
-    level,
-    metadefs,
-    projects,
-    restrictions,
-    retirement,
-    voters,
-    zones,
 )
 from raftreg.console import page
 from raftreg.credentials.certificates import load_authority
@@ -196,36 +184,11 @@ def test_enumerations_are_those_of_the_code() -> None:
 @pytest.mark.parametrize(
     ("schema", "fields"),
     [
-        ("ImageCreate", images.CreateBody.__struct_fields__),
-        ("ImageUpdate", images.UpdateBody.__struct_fields__),
         ("Attributes", ATTRIBUTES),
         ("Location", image_rules._FLAGGED),
         ("Actor", _ACTOR),
-        ("Batch", images.BatchBody.__struct_fields__),
-        ("IdsRequest", zones.IdsBody.__struct_fields__),
-        ("BlockRequest", zones.BlockBody.__struct_fields__),
-        ("SealRequest", zones.SealBody.__struct_fields__),
-        ("ZoneRequest", zones.ZoneBody.__struct_fields__),
-        ("GatewayRequest", zones.GatewayBody.__struct_fields__),
-        ("HeartbeatRequest", heartbeats.HeartbeatBody.__struct_fields__),
-        ("RetirementRequest", retirement.RetirementBody.__struct_fields__),
-        ("RestrictionRequest", restrictions.RestrictionBody.__struct_fields__),
-        ("RecoveryRequest", restrictions.RecoveryBody.__struct_fields__),
-        ("FatesRequest", deletions.StatusesBody.__struct_fields__),
-        ("ConfirmRequest", deletions.ConfirmationBody.__struct_fields__),
-        ("SessionRequest", zones.SessionBody.__struct_fields__),
-        ("SessionOperations", zones.OperationsBody.__struct_fields__),
-        ("SessionOperation", zones.OperationBody.__struct_fields__),
         ("MemberChange", image_rules._MEMBER),
-        ("QuotaRequest", projects.QuotaBody.__struct_fields__),
-        ("MetadefRequest", metadefs.MetadefBody.__struct_fields__),
         ("Definition", definitions._DEFINITION),
-        ("CompactRequest", changes.CompactBody.__struct_fields__),
-        ("TransferRequest", leader.TransferBody.__struct_fields__),
-        ("RaiseRequest", level.RaiseBody.__struct_fields__),
-        ("VoterRequest", voters.AddBody.__struct_fields__),
-        ("VoterMove", voters.MoveBody.__struct_fields__),
-        ("Invitation", joins.JoinBody.__struct_fields__),
     ],
 )
 def test_the_fields_of_a_request_are_those_that_the_api_takes(schema: str, fields: Iterable[str]) -> None:

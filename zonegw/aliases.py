@@ -404,6 +404,9 @@ MOVED = {
     "stores.own": "blobs.stores blobs.data",
     **_MOVED_AFTER_0_4_0,
     **_RENAMED_AFTER_0_4_0,
+    "takeover.glance:PATCH_HEADERS": "openstack_client.service:PATCH_HEADERS",
+    "takeover.glance:PIECE_BYTES": "openstack_client.service:CHUNK_BYTES",
+    "takeover.glance:RESPONSE_TIMEOUT_S": "openstack_client.login:RESPONSE_TIMEOUT_S",
 }
 """A map from the old place of each moved or renamed module or Python name to its new place. `raftreg.moved` describes
 the syntax of the entries.

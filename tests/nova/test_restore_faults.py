@@ -23,10 +23,10 @@ from tests.harness.nova.operators import Operator, delete, edit, run_watched
 from tests.nova import volumes
 from tests.nova.projects import assert_equal, differences
 from tests.nova.volumes import disk
+from zonegw.openstack_client.login import session_of
 from zonegw.servers.adapters import keystone
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.restore import lease
-from zonegw.takeover.login import session_of
 
 pytestmark = [*MARKS, pytest.mark.release]
 RESTORE = f"restore --from {HOME} --force"

@@ -7,6 +7,7 @@ from urllib.parse import quote, unquote
 import orjson
 
 from zonegw.blobs import keys
+from zonegw.openstack_client.login import RESPONSE_TIMEOUT_S
 from zonegw.takeover import findings
 from zonegw.takeover.documents import (
     OF_DATA,
@@ -23,7 +24,7 @@ from zonegw.takeover.documents import (
     without_wrong_hashes,
 )
 from zonegw.takeover.gateway import Gateway, GatewayRefused, batches
-from zonegw.takeover.glance import PATCH_HEADERS, RESPONSE_TIMEOUT_S, Glance, GlanceError, GlanceRefused
+from zonegw.takeover.glance import Glance, GlanceError, GlanceRefused
 from zonegw.takeover.report import Report
 from zonegw.takeover.survey import check_protections
 
@@ -258,7 +259,7 @@ class Export:
 
     def _patch(self, uuid: str, changes: list[Document]) -> None:
         if changes:
-            self._glance.send("PATCH", f"images/{uuid}", data=orjson.dumps(changes), headers=PATCH_HEADERS)
+            self._glance.send("PATCH", f"images/{uuid}", data=orjson.dumps(changes))
 
     def _share(self, image: Document, members: list[Document]) -> None:
         glance = self._glance

@@ -12,9 +12,16 @@ from uuid import uuid4
 
 import orjson
 import requests
-from keystoneauth1.exceptions import ClientException
 from keystoneauth1.session import Session
 
+from zonegw.openstack_client.service import (
+    CHUNK_BYTES,
+    MESSAGE_CHARS_MAX,
+    NoResponse,
+    Service,
+    ServiceClient,
+    plain_error,
+)
 from zonegw.takeover.documents import Document
 
 Item = TypeVar("Item")
@@ -24,21 +31,14 @@ Result = TypeVar("Result")
 REQUESTS_MAX = 8
 # An image can have hundreds of KiB of properties.
 PAGE_IMAGES = 200
-# Glance may attach a volume before the first byte.
-RESPONSE_TIMEOUT_S = 300
-PIECE_BYTES = 1024 * 1024
-PATCH_HEADERS = {"Content-Type": "application/openstack-images-v2.1-json-patch"}
 _FREEZE_PROBES = 5
 # The statuses with which Glance's policy or a proxy forbids a request.
 _FORBIDDEN = (403, 405)
 _SAMPLES: list[dict[str, str]] = [
     visibility | hidden for hidden in ({}, {"os_hidden": "true"}) for visibility in ({}, {"visibility": "community"})
 ]
-_RETRY_OPTIONS: dict[str, Any] = {
-    "connect_retries": 3,
-    "status_code_retries": 3,
-    "retriable_status_codes": [429, 502, 503, 504],
-}
+_GLANCE = Service("Glance", "image", transient_statuses=(429, 502, 503, 504))
+_ERROR_PAGE_CHARS_MAX = 4000
 
 
 class GlanceError(RuntimeError):
@@ -60,7 +60,7 @@ class Glance:
     """
 
     def __init__(self, session: Session, url: str, roles: Sequence[str] = ("admin",)) -> None:
-        self._session = session
+        self._client = ServiceClient(_GLANCE, session, f"{url}/v2")
         self.url = url
         self.roles = roles
         self._shows_members_of: set[str | None] = set()
@@ -124,7 +124,7 @@ class Glance:
         Glance checks its policy for each change, and saves none because the appended last change fails.
         """
         body = orjson.dumps([*changes, {"op": "remove", "path": f"/absent_{uuid4().hex}"}])
-        return self._refusal("PATCH", f"images/{image['id']}", data=body, headers=PATCH_HEADERS)
+        return self._refusal("PATCH", f"images/{image['id']}", data=body)
 
     def _refusal(self, method: str, path: str, **options: Any) -> GlanceRefused:
         try:
@@ -141,13 +141,11 @@ class Glance:
     def send(self, method: str, path: str, **options: Any) -> requests.Response:
         """Send a request to Glance, and return the response. Raises GlanceRefused for a status of 300 or above.
 
-        `options` are passed to keystoneauth's `Session.request`.
+        `options` are passed to `ServiceClient.send`.
         """
-        if method == "GET":
-            options |= _RETRY_OPTIONS
         try:
-            response = self._session.request(f"{self.url}/v2/{path}", method, raise_exc=False, log=False, **options)
-        except ClientException as error:
+            response = self._client.send(method, path, retry=method == "GET", **options)
+        except NoResponse as error:
             raise GlanceError(f"Glance does not respond: {error}") from None
         if (status := response.status_code) >= 300:
             raise GlanceRefused(
@@ -186,16 +184,17 @@ class Glance:
 
     def _pages(self, path: str, key: str, query: dict[str, str]) -> Iterator[list[Document]]:
         """Yield the pages of the list at `path`. The next page is fetched while the caller works on the current one."""
+        name = path.rpartition("/")[2]
         next_page = self._threads.submit(self.get, path, limit=PAGE_IMAGES, **query)
         while True:
             page = next_page.result()
-            items = page[path.rpartition("/")[2]]
+            items = page[name]
             if not items:
                 return
-            if not page.get("next"):
+            if (marker := self._client.next_marker(page, name, key)) is None:
                 yield items
                 return
-            next_page = self._threads.submit(self.get, path, limit=PAGE_IMAGES, marker=items[-1][key], **query)
+            next_page = self._threads.submit(self.get, path, limit=PAGE_IMAGES, marker=marker, **query)
             yield items
 
     def image(self, uuid: str) -> Document | None:
@@ -253,7 +252,7 @@ class Glance:
     def _pieces(self, response: requests.Response) -> Generator[bytes]:
         try:
             with response:
-                yield from self.until_closed(response.iter_content(PIECE_BYTES))
+                yield from self.until_closed(response.iter_content(CHUNK_BYTES))
         except requests.RequestException:
             raise GlanceRefused(502, "the download from Glance failed: check its log and the network") from None
 
@@ -276,5 +275,6 @@ class Glance:
 
 def _reason(text: str) -> str:
     """Extract the plain text of Glance's error page. URLs are masked, because locations can contain passwords."""
-    words = html.unescape(re.sub(r"(?s)<(title|h1)>.*?</\1>|<[^>]*>", " ", text[:4000])).split()
-    return " ".join("URL" if "://" in word else word for word in words)[:300]
+    body = re.sub(r"(?s)<(title|h1)>.*?</\1>", " ", text[:_ERROR_PAGE_CHARS_MAX])
+    words = html.unescape(plain_error(body)).split()
+    return " ".join("URL" if "://" in word else word for word in words)[:MESSAGE_CHARS_MAX]

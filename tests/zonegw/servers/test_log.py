@@ -6,8 +6,9 @@ import threading
 import pytest
 from keystoneauth1.session import Session
 
+from zonegw.openstack_client.service import Token
 from zonegw.servers.adapters.cinder import CINDER
-from zonegw.servers.adapters.client import Client, Token
+from zonegw.servers.adapters.client import Client
 from zonegw.servers.jobs import Job, Outcome, run_jobs
 from zonegw.servers.log import logging_to_stderr
 

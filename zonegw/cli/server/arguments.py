@@ -166,7 +166,7 @@ def parse_pattern(text: str) -> re.Pattern[str]:
 
 
 def log_in(arguments: argparse.Namespace) -> Cloud:
+    from zonegw.openstack_client.login import session_of
     from zonegw.servers.adapters.cloud import Cloud
-    from zonegw.takeover.login import session_of
 
     return Cloud(*session_of(arguments.os_cloud, arguments.os_region_name, arguments.os_cacert), arguments.role)

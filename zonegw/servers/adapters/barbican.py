@@ -2,7 +2,8 @@
 
 from urllib.parse import quote
 
-from zonegw.servers.adapters.client import Client, Service, Token, ignoring
+from zonegw.openstack_client.service import Service, Token
+from zonegw.servers.adapters.client import Client, ignoring
 
 BARBICAN = Service("Barbican", "key-manager")
 

@@ -7,6 +7,7 @@ from typing import Literal
 
 import msgspec
 
+from zonegw.openstack_client.service import Service, Token
 from zonegw.servers.adapters.cinder_records import (
     CinderVolume,
     ListedAttachment,
@@ -19,7 +20,7 @@ from zonegw.servers.adapters.cinder_records import (
     VolumeService,
     VolumeType,
 )
-from zonegw.servers.adapters.client import Client, Fields, Service, Token, ignoring
+from zonegw.servers.adapters.client import Client, Fields, ignoring
 from zonegw.servers.errors import Refused
 
 # The microversion of Queens, which has multiattach volumes.

@@ -1,26 +1,27 @@
-"""The HTTP client below each adapter. It retries, pages, checks the types of responses, and logs.
-
-openstacksdk logs in, and finds endpoints and microversions. Its resource layer is not used: it follows `next` links to
-any host with the token, takes a truncated list of Keystone for a whole one, and may retry a POST.
-"""
+"""The HTTP client below each adapter. It logs requests, checks the types of responses, and explains refusals."""
 
 import json
 import logging
-import re
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
-from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from typing import Any, TypedDict, TypeVar, Unpack
 
 import msgspec
 import requests
-from keystoneauth1.exceptions import ClientException
 from keystoneauth1.session import Session
 
-from zonegw.errors import ConfigError
+from zonegw.openstack_client.service import (
+    CHUNK_BYTES,
+    MESSAGE_CHARS_MAX,
+    NoResponse,
+    Service,
+    ServiceClient,
+    Token,
+    plain_error,
+)
 from zonegw.servers.errors import Refused
 from zonegw.servers.log import awaiting_response, log
 
@@ -28,34 +29,8 @@ T = TypeVar("T")
 Fields = Mapping[str, object]
 """The fields of a request body or of a query."""
 
-_RETRIES: dict[str, Any] = {
-    "connect_retries": 3,
-    "status_code_retries": 3,
-    "retriable_status_codes": [429, 500, 502, 503, 504],
-}
 # A server comes with up to 64 KiB of user data.
 _PAGE_ITEMS = 200
-_MESSAGE_CHARS_MAX = 300
-_CHUNK_BYTES = 1 << 20
-
-
-@dataclass(frozen=True)
-class Token:
-    """A Keystone token with which the operator's user acts in `project`."""
-
-    project: str
-    secret: str = field(repr=False)
-
-
-@dataclass(frozen=True)
-class Service:
-    """A kind of service. `name` is for messages, `type` is in the catalogue, and `version` is the default value of the
-    microversion header.
-    """
-
-    name: str
-    type: str
-    version: str | None = None
 
 
 class Options(TypedDict, total=False):
@@ -98,17 +73,14 @@ class Response:
             ) from None
 
 
-class Client:
-    """Sends requests to one service. Methods raise Refused.
+class Client(ServiceClient):
+    """Sends the requests of the server commands to one service. The methods that it adds raise Refused.
 
     `url` is the endpoint for the operator's `project`. It is empty if the catalogue lacks the service.
     """
 
     def __init__(self, service: Service, session: Session, url: str, project: str) -> None:
-        self.service = service
-        self.session = session
-        self.url = url
-        self._project = project
+        super().__init__(service, session, url, project)
         self._clock_offset_s = time.time() - time.monotonic()
 
     def now_s(self) -> float:
@@ -136,13 +108,9 @@ class Client:
         while True:
             page = self.get(path, **options)
             yield page
-            links = {link["rel"]: link["href"] for link in page.body.get(f"{key}_links", ())}
-            has_next = (links or page.body.get("links", page.body)).get("next")
-            if not has_next and page.body.get("truncated"):
-                raise ConfigError(f"{self.service.name} lists only some of its {key}: raise its `list_limit`")
-            if not (has_next and page.body[key]):
+            if (marker := self.next_marker(page.body, key)) is None:
                 return
-            query["marker"] = page.body[key][-1]["id"]
+            query["marker"] = marker
 
     def list_all(self, kind: type[list[T]], path: str, key: str, **options: Unpack[Options]) -> list[T]:
         """Return the items under `key` of all pages of a list."""
@@ -159,7 +127,7 @@ class Client:
         try:
             with awaiting_response(f"{name}: {request}") if is_change else nullcontext():
                 response = self._send(method, path, body, options)
-        except ClientException as error:
+        except NoResponse as error:
             log.log(level, "%s: %s: no response, so its effect is unknown", name, request)
             raise Refused(
                 f"no response from {name} to {request}: check that it runs and is reachable, and repeat the command "
@@ -193,8 +161,8 @@ class Client:
                 if response.status_code >= 400:
                     request_id = response.headers.get("X-OpenStack-Request-ID")
                     raise _refusal(self.service.name, f"GET /{path} ({request_id})", response)
-                yield from response.iter_content(_CHUNK_BYTES)
-        except (ClientException, requests.RequestException) as error:
+                yield from response.iter_content(CHUNK_BYTES)
+        except (NoResponse, requests.RequestException) as error:
             raise Refused(
                 f"the download of /{path} has failed: see the log of {self.service.name} ({error})", None
             ) from error
@@ -204,30 +172,20 @@ class Client:
     ) -> requests.Response:
         if not self.url:
             raise Refused(f"the service catalogue has no endpoint of type {self.service.type} in this region", None)
-        url = f"{self.url}/"
         headers = {"Accept": "application/json"}
         if version := options.get("version", self.service.version):
             headers["OpenStack-API-Version"] = version
-        if token := options.get("token"):
-            headers["X-Auth-Token"] = token.secret
-            # Nova and Cinder refuse a URL that names another project than the token does.
-            url = re.sub(f"/{re.escape(self._project)}/$", f"/{token.project}/", url)
         if "range" in options:
             headers["Range"] = options["range"]
-        if method == "PATCH":
-            headers["Content-Type"] = "application/openstack-images-v2.1-json-patch"
-        retries = _RETRIES if options.get("retry", method != "POST") else {}
-        return self.session.request(
-            url + path,
+        return self.send(
             method,
+            path,
+            retry=options.get("retry", method != "POST"),
+            token=options.get("token"),
+            headers=headers,
             json=body,
             params=options.get("query"),
-            headers=headers,
-            authenticated=token is None,
-            raise_exc=False,
-            log=False,
             stream=stream,
-            **retries,
         )
 
 
@@ -275,10 +233,9 @@ def _created_id(response: requests.Response) -> object:
 def _refusal(service: str, request: str, response: requests.Response) -> Refused:
     """Build the error for a failed request, with the service's message and a remedy that fits the status."""
     status = response.status_code
-    message = str(_wrapped_field(response, "message") or response.text)
-    if secret := response.request.headers.get("X-Auth-Token"):
-        message = message.replace(str(secret), "[hidden]")  # Keystone can quote a token that it refuses
-    message = " ".join(re.sub(r"<[^>]*>", " ", message).split())[:_MESSAGE_CHARS_MAX].rstrip(".")
+    text = str(_wrapped_field(response, "message") or response.text)
+    secret = str(response.request.headers.get("X-Auth-Token", ""))  # Keystone can quote a token that it refuses
+    message = plain_error(text, secret)[:MESSAGE_CHARS_MAX].rstrip(".")
     if status >= 500:
         message += f"; see the log of {service} or of its load balancer, and repeat the command"
     elif status == 401:

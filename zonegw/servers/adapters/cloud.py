@@ -8,9 +8,11 @@ from keystoneauth1.session import Session
 from openstack.config.cloud_region import CloudRegion
 
 from zonegw.errors import ConfigError
+from zonegw.openstack_client.login import endpoint_of
+from zonegw.openstack_client.service import Service
 from zonegw.servers.adapters.barbican import BARBICAN, Barbican
 from zonegw.servers.adapters.cinder import CINDER, Cinder
-from zonegw.servers.adapters.client import Client, Service
+from zonegw.servers.adapters.client import Client
 from zonegw.servers.adapters.gateway import GATEWAY, Gateway
 from zonegw.servers.adapters.keystone import KEYSTONE, Keystone
 from zonegw.servers.adapters.neutron import NEUTRON, Neutron
@@ -18,7 +20,6 @@ from zonegw.servers.adapters.nova import NOVA, Nova
 from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.errors import Refused
 from zonegw.servers.model.backups import is_nova_id
-from zonegw.takeover.login import endpoint_of
 
 
 class Cloud:

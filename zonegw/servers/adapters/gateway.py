@@ -10,7 +10,8 @@ import msgspec
 from raftreg.model.findings import Lack, Result
 from raftreg.model.server_description import ancestors_in
 from zonegw.errors import ConfigError
-from zonegw.servers.adapters.client import Client, Response, Service, Token, ignoring, seconds_of
+from zonegw.openstack_client.service import Service, Token
+from zonegw.servers.adapters.client import Client, Response, ignoring, seconds_of
 from zonegw.servers.errors import ServerError
 from zonegw.servers.model.backups import Backup
 

@@ -17,7 +17,8 @@ from keystoneauth1.identity.base import BaseIdentityPlugin
 
 from raftreg.service.human_values import keystone_form
 from zonegw.errors import ConfigError
-from zonegw.servers.adapters.client import Client, Fields, Service, Token, ignoring
+from zonegw.openstack_client.service import Service, Token
+from zonegw.servers.adapters.client import Client, Fields, ignoring
 from zonegw.servers.errors import Refused, ServerError
 
 KEYSTONE = Service("Keystone", "identity")

@@ -6,8 +6,9 @@ from typing import TypeVar
 
 import msgspec
 
+from zonegw.openstack_client.service import Service, Token
 from zonegw.servers.adapters.cinder import Quota
-from zonegw.servers.adapters.client import Client, Fields, Service, Token
+from zonegw.servers.adapters.client import Client, Fields
 from zonegw.servers.adapters.neutron_records import (
     Backend,
     NeutronGroup,

@@ -14,8 +14,9 @@ from keystoneauth1.discover import normalize_version_number
 from keystoneauth1.exceptions import ClientException
 from openstack.utils import maximum_supported_microversion
 
+from zonegw.openstack_client.service import Service, Token
 from zonegw.servers.adapters.cinder import Quota
-from zonegw.servers.adapters.client import Client, Fields, Service, Token
+from zonegw.servers.adapters.client import Client, Fields
 from zonegw.servers.adapters.nova_records import (
     Action,
     ActionEvent,

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 
 from raftreg.service.human_values import listed
-from zonegw.servers.adapters.client import Token
+from zonegw.openstack_client.service import Token
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.keystone import Membership
 from zonegw.servers.errors import Refused

@@ -13,8 +13,9 @@ from msgspec.structs import replace
 
 from raftreg.model.server_description import DESCRIBED
 from raftreg.service.human_values import listed
+from zonegw.openstack_client.service import Token
 from zonegw.servers.adapters.cinder_records import CinderVolume, NewVolume
-from zonegw.servers.adapters.client import Token, ignoring
+from zonegw.servers.adapters.client import ignoring
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import BlockDevice
 from zonegw.servers.errors import Refused, ServerError

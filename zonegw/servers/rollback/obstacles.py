@@ -3,7 +3,7 @@
 import math
 from collections.abc import Iterator
 
-from zonegw.servers.adapters.client import Token
+from zonegw.openstack_client.service import Token
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.keystone import Membership
 from zonegw.servers.adapters.nova_records import Server

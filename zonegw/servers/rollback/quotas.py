@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 from raftreg.service.human_values import listed
 from zonegw.config.quotas import COUNT, SIZE
-from zonegw.servers.adapters.client import Token
+from zonegw.openstack_client.service import Token
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.backup.snapshots import should_use_nova
 from zonegw.servers.backup.volume_backup import quota_needed

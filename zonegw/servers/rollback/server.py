@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from zonegw.servers.adapters.client import Token
+from zonegw.openstack_client.service import Token
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import Action, Server
 from zonegw.servers.errors import Refused, ServerError

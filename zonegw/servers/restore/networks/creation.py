@@ -11,7 +11,8 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from zonegw.servers.adapters.client import Fields, Token
+from zonegw.openstack_client.service import Token
+from zonegw.servers.adapters.client import Fields
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.inventory import FUTURE_DEFAULT, rank_server_groups
 from zonegw.servers.adapters.neutron_records import (

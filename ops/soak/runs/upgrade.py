@@ -172,9 +172,9 @@ class _Operator:
     async def _expect_refusal(self, name: str, release: Release) -> None:
         """Kill a peer, and check that a release without the write-ahead file doesn't start on its store."""
         cluster = self._cluster
-        process = self._cluster.processes[name]
         await asyncio.to_thread(cluster.kill, name)
         cluster.install(name, release)
+        process = cluster.processes[name]
         await asyncio.to_thread(cluster.start_process, name)
         await asyncio.to_thread(wait_until, lambda: not process.running, READY_TIMEOUT_S)
         if not process.exit_status or "written by a newer release" not in process.ending():

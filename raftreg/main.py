@@ -46,7 +46,7 @@ from raftreg.listeners.responses import ResponseSender
 from raftreg.offline import declared, last_epoch
 from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.peer.archiver import Archiver, GuardedVoterChanges
-from raftreg.peer.census import Census, count_lost, count_servers, count_zones
+from raftreg.peer.census import Census, count_base_images, count_lost, count_servers, count_zones
 from raftreg.peer.compaction import ChangeCompactor
 from raftreg.peer.failed_commands import FailedCommands
 from raftreg.peer.host import Runtime
@@ -66,6 +66,7 @@ from raftreg.service.failed_start import stopped_on_failure
 from raftreg.service.full_disk import full_disk_problem
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.service.settings import split_address
+from raftreg.service.workers import Runner, Worker
 from raftreg.state import machine, queries
 from raftreg.state.copies import replication
 from raftreg.storage.empty_disk import permit_file
@@ -197,6 +198,8 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
     zones = Census(peer.reads.view, count_zones)
     lost = Census(peer.reads.view, count_lost)
     servers = Census(peer.reads.view, functools.partial(count_servers, peer.time.now_us), always=True)
+    base_images = Census(peer.reads.view, functools.partial(count_base_images, peer.time.now_us), always=True)
+    background = Runner()
 
     def status() -> dict[str, Any]:
         document = _status(peer, backups, ids, failed, levels)
@@ -204,7 +207,8 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
         if dns_problem := shared_resolver().problem():
             document["errors"].append(dns_problem)
         document["backup_age_s"] = newest.age_s(config.data_dir, identity.cluster_id, document["backup"])
-        return {**document, "archive": archive.status()}
+        document["errors"] += [f"the worker '{name}' {text}" for name, text in background.failures().items()]
+        return {**document, "archive": archive.status(), "workers": background.status()}
 
     metrics.at_scrape(lambda: status_metrics(status()))
     metrics.at_scrape(lambda: _metrics_of(peer, failed))
@@ -234,6 +238,7 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
         integrity=peer.integrity,
         levels=levels,
         archive=archive,
+        base_images=base_images,
         voters=GuardedVoterChanges(peer, archive),
         answers=ResponseSender(peer.connections, config.limits),
     )
@@ -245,15 +250,27 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
         routes = Status(context, checks).monitoring_routes()
         async with stopped_on_failure(runner.cleanup):
             monitoring = await serve_monitoring(routes, split_address(config.monitoring_listen), peer.connections)
-    # Only a leader has work in these tasks, and an observer never becomes the leader.
-    duties = () if config.observer else (proposer, leases, compactor, archiver, RulePass(peer), KeyExpiry(peer))
-    tasks = [asyncio.create_task(duty.run()) for duty in duties]
-    tasks += [asyncio.create_task(census.run()) for census in (zones, lost, servers)]
-    tasks.append(asyncio.create_task(archive.run()))
-    tasks.append(asyncio.create_task(peer.forecast.run()))
-    tasks.append(asyncio.create_task(_keep_certificate(peer)))
+    workers = {
+        "census of zones": zones.worker(),
+        "census of lost images": lost.worker(),
+        "census of servers": servers.worker(),
+        "census of base images": base_images.worker(),
+        "forecast": peer.forecast.worker(),
+        "renewal": _certificate_worker(peer),
+        **archive.workers(),
+    }
     if backups is not None:
-        tasks.append(asyncio.create_task(backups.run()))
+        workers["backups"] = backups.worker()
+    if not config.observer:  # only a leader has work for these, and an observer never becomes the leader
+        workers |= {
+            "initial level": proposer.worker(),
+            "leases": leases.worker(),
+            "compaction": compactor.worker(),
+            "archiving": archiver.worker(),
+            "replication rules": RulePass(peer).worker(),
+            "key expiry": KeyExpiry(peer).worker(),
+        }
+    background.start(workers)
     logger.info("peer %s of cluster %s listens on %s", config.name, identity.cluster_id, config.api_listen)
     if problem := peer.holder.problem():
         logger.error("%s", problem)
@@ -262,9 +279,7 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
     finally:
         # Leadership is transferred first, while requests are still accepted: they wait for the successor and are
         # forwarded to it. Then the listener closes and open connections end; then the links and the store.
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await background.stop()
         await peer.leadership.leave()
         await drain(runner, context)
         await runner.cleanup()
@@ -273,8 +288,8 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
             await monitoring.cleanup()
 
 
-async def _keep_certificate(peer: Peer) -> None:
-    """Keep the peer's certificate loaded and renewed. Runs until cancelled.
+def _certificate_worker(peer: Peer) -> Worker:
+    """Return the worker that keeps the peer's certificate loaded and renewed.
 
     An observer requests renewals from the voters. A voter signs its own, with its current addresses.
     """
@@ -291,10 +306,7 @@ async def _keep_certificate(peer: Peer) -> None:
         raft_host = split_address(raft)[0] if raft else None
         return [host for host in (raft_host, urlsplit(api).hostname) if host and host.isascii()]
 
-    if peer.config.observer:
-        await peer.holder.run(ask)
-    else:
-        await peer.holder.run(hosts=hosts)
+    return peer.holder.worker(ask) if peer.config.observer else peer.holder.worker(hosts=hosts)
 
 
 def _backups(config: PeerConfig, cluster_id: str, peer: Peer, metrics: PeerMetrics) -> BackupKeeper | None:

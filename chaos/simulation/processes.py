@@ -25,6 +25,7 @@ from raftreg.peer.voter_changes import VoterChanges
 from raftreg.raft.clock import now
 from raftreg.raft.node import RaftNode
 from raftreg.service.age_clock import AgeClock
+from raftreg.service.workers import Runner
 from raftreg.state import machine, queries
 from raftreg.state.encoding.tables import View
 from raftreg.storage.errors import StoreError
@@ -217,8 +218,11 @@ class RegistryProcess(Process):
                 self.peer, queries.revision, queries.compaction_floor, queries.first_change_since, clock=now
             )
             self.loop.create_task(self.peer.start())
-            self.loop.create_task(self.leases.run())
-            self.loop.create_task(self.compactor.run())
+            workers = {"leases": self.leases.worker(), "compaction": self.compactor.worker()}
+            Runner(is_fatal=lambda _error: True).start(workers, self._worker_failed)
+
+    def _worker_failed(self, error: BaseException) -> None:
+        self.world.failures.append(Violation(f"a worker of {self.name} failed: {error!r}"))
 
     def _apply(self, view: View, index: int, payload: bytes | None) -> Any:
         results = machine.apply(view, index, payload, self._defect)

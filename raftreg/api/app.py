@@ -50,6 +50,7 @@ from raftreg.listeners.monitoring import Check
 from raftreg.listeners.responses import ResponseSender
 from raftreg.listeners.site import Site
 from raftreg.peer.archive_keeper import ArchiveKeeper
+from raftreg.peer.census import BaseImages, Census
 
 # How long a stopping peer waits for running requests; changefeeds end at once.
 _SHUTDOWN_S = 2.0
@@ -62,23 +63,22 @@ def build_app(
     checks: Mapping[str, Check],
     integrity: StateChecks,
     archive: ArchiveKeeper,
+    base_images: Census[BaseImages | None],
     levels: Raising,
     voters: VoterChanges,
     answers: ResponseSender,
 ) -> web.Application:
     """Build the aiohttp application that serves one peer's API.
 
-    The caller runs `context.leases.run()` as a task and calls `context.feed.notify` when something was applied. The
-    application closes the feed when it shuts down.
+    The caller runs the workers of `context.leases` and `base_images`, and calls `context.feed.notify` when
+    something was applied. The application closes the feed when it shuts down.
     """
     config = context.config
     holder = context.holder
     forwarder = Forwarder(context, holder.api_client_context(observers=False) if config.api_tls else None)
     app = RegistryAdmission(context, forwarder, answers).application(body_max_bytes=config.limits.body_bytes_max)
     distribution = Distribution(context)
-    console = Console(
-        context, holder.api_client_context(observers=False) if config.api_tls else None, distribution.census
-    )
+    console = Console(context, holder.api_client_context(observers=False) if config.api_tls else None, base_images)
     archived = Archive(context, archive)
     relay = Relay(context, holder.api_client_context(observers=False) if config.api_tls else None)
     for handlers in (
@@ -109,9 +109,8 @@ def build_app(
     ):
         app.add_routes(handlers.routes())
     context.metrics.at_scrape(lambda: _metrics_of(context))
-    context.metrics.at_scrape(lambda: base_image_metrics(distribution.census.latest()))
+    context.metrics.at_scrape(lambda: base_image_metrics(base_images.latest()))
     app[_NOTICES] = context.notices
-    app.cleanup_ctx.append(distribution.run_census)
 
     async def end_streams(_app: web.Application) -> None:
         context.stop()

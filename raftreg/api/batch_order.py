@@ -4,8 +4,9 @@ This only saves retries: the state machine refuses an operation that comes too e
 """
 
 import asyncio
-from contextlib import suppress
 from weakref import WeakValueDictionary
+
+from raftreg.service.pacing import is_set_within
 
 # On a lossy link, one connection can lag far behind the others.
 WAIT_MAX_S = 30.0
@@ -32,6 +33,4 @@ class BatchOrder:
 
         The wait ends after WAIT_MAX_S or half of the caller's deadline, whichever is shorter.
         """
-        with suppress(TimeoutError):
-            async with asyncio.timeout(min(WAIT_MAX_S, deadline_s / 2)):
-                await self.proposed(session, last).wait()
+        await is_set_within(self.proposed(session, last), min(WAIT_MAX_S, deadline_s / 2))

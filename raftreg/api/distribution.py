@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
-from functools import partial
 from typing import Annotated, Any
 
 from aiohttp import web
@@ -19,13 +17,15 @@ from raftreg.api.context import Context, Handlers
 from raftreg.api.parameters import number_parameter, refuse_unknown
 from raftreg.model.api_schema import Schema
 from raftreg.model.public_images import LEVEL
-from raftreg.peer.census import Census, count_base_images
 from raftreg.protocol import wire
 from raftreg.protocol.zone_report import write_lag_s
+from raftreg.service.pacing import Pace
 from raftreg.state import queries
 from raftreg.state.copies import distribution, holdings
 from raftreg.state.schema import DistributionReport
 from raftreg.state.validators.values import IDENTIFIER_CHARS_MAX
+
+_REPORTS_PACE = Pace(busy_share=0.5)
 
 
 class PrefetchedBody(Body):
@@ -47,24 +47,11 @@ class HoldingsBody(Body):
 
 
 class Distribution(Handlers):
-    """Handlers that report which zones hold the base images, and store what each zone reports about them.
-
-    `census` computes the distribution report in the background for metrics and the console, which must not wait.
-    """
+    """Handlers that report which zones hold the base images, and store what each zone reports about them."""
 
     def __init__(self, context: Context) -> None:
         super().__init__(context)
-        self.census = Census(context.reads.view, partial(count_base_images, context.now_us), always=True)
         self._reporting = asyncio.Lock()
-
-    async def run_census(self, _app: web.Application) -> AsyncIterator[None]:
-        """Recompute the distribution report in the background while the application runs (an aiohttp cleanup
-        context).
-        """
-        task = asyncio.create_task(self.census.run())
-        yield
-        task.cancel()
-        await asyncio.wait([task])
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -92,7 +79,7 @@ class Distribution(Handlers):
                         zone: write_lag_s(*context.leases.last_heartbeat(zone)) for zone in end.value["publishers"]
                     }
                     return context.respond(request, end.value | {"publishers": publishers})
-                await asyncio.sleep(time.thread_time() - began_s)
+                await _REPORTS_PACE.rest(time.thread_time() - began_s)
         raise ConnectionResetError("the client has disconnected")
 
     async def _query(self, request: web.Request) -> distribution.Query:

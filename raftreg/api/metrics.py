@@ -14,9 +14,18 @@ from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 
 from raftreg import aliases
 from raftreg.backup.run import REASONS
-from raftreg.listeners.metrics import AtScrape, RequestMetrics, process_registry, reading, readings, render_metrics
+from raftreg.listeners.metrics import (
+    AtScrape,
+    RequestMetrics,
+    process_registry,
+    reading,
+    readings,
+    record_metrics,
+    render_metrics,
+)
 from raftreg.peer.census import OTHER_ZONES, OWING_NAMED_MAX, BaseImages, Zones
 from raftreg.protocol import wire
+from raftreg.service.workers import WorkersStatus
 from raftreg.state.copies.distribution import REASONS as LACK_REASONS
 from raftreg.state.schema import ServerSums
 
@@ -94,6 +103,7 @@ def status_metrics(status: Document) -> Iterator[Metric]:
     yield reading("raftreg_backup_age_seconds", text, float("inf") if age_s is None else age_s)
     yield from _archive_metrics(status["archive"])
     yield from id_metrics(status["ids"])
+    yield from record_metrics("raftreg", WorkersStatus, status)
     keys = status["idempotency_keys"]
     yield reading("raftreg_idempotency_keys", "Stored idempotency keys of all callers.", keys["count"])
     text = "Used part of a limit; at 1, requests are refused. idempotency_keys: of the fullest share of a caller."

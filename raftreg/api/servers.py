@@ -17,6 +17,7 @@ from raftreg.api.parameters import number_parameter, refuse_unknown
 from raftreg.model.api_schema import Count, Identifier, Positive, Schema, ShortName, Uuid
 from raftreg.model.findings import FINDINGS_MAX
 from raftreg.protocol import wire
+from raftreg.service.pacing import Pace
 from raftreg.state import queries
 from raftreg.state.copies import places
 from raftreg.state.encoding.tables import View
@@ -24,9 +25,8 @@ from raftreg.state.limits import PLACE_IDS_MAX, SERVERS_MAX, STORES_MAX
 from raftreg.state.servers import backups, retained_copies, rows
 from raftreg.state.servers.report import ALL_STATES, Report, Selection
 
-# The pause after a report, as a multiple of its CPU time. A report reads all zones without yielding to the event loop,
-# and Raft must run between reports.
-_PAUSE_FACTOR = 3
+# A report reads all zones without yielding to the event loop, and Raft must run between reports.
+_REPORTS_PACE = Pace(busy_share=0.25)
 _READ_PARAMETERS = ("project", "consistency", "max_staleness")
 
 _PlaceIds = Annotated[list[Annotated[str, Schema(maxLength=64)]], Schema(maxItems=PLACE_IDS_MAX)]
@@ -131,7 +131,7 @@ class Servers(Handlers):
             view = context.reads.view()
             began_s = time.thread_time()
             document = self._page(view, wanted, bytes.fromhex(after), rows_max)
-            self._next_at = time.monotonic() + (time.thread_time() - began_s) * _PAUSE_FACTOR
+            self._next_at = time.monotonic() + _REPORTS_PACE.rest_s(time.thread_time() - began_s)
         return context.respond(request, document)
 
     def _page(self, view: View, wanted: Selection, after: bytes, rows_max: int) -> Document:

@@ -17,6 +17,7 @@ from typing import Any
 
 from raftreg.backup.run import DIED, Job
 from raftreg.config import PeerConfig
+from raftreg.service.workers import Due, Worker
 
 logger = logging.getLogger(__name__)
 
@@ -73,13 +74,14 @@ class BackupKeeper:
         self._lacks = 0
         self._last: Last | None = None
 
-    async def run(self) -> None:
-        """Make backups on schedule until cancelled. Cancelling kills the current backup process; the next run deletes
-        its partial file.
+    def worker(self) -> Worker:
+        """Return the worker that makes backups on schedule. Stopping it kills the current backup process; the next
+        backup deletes its partial file.
         """
-        while True:
-            wait_s = await self._back_up_if_due() if self._applied() > 1 else _NOTHING_YET_RETRY_S
-            await asyncio.sleep(wait_s)
+        return Worker(self._step)
+
+    async def _step(self) -> Due:
+        return Due(await self._back_up_if_due() if self._applied() > 1 else _NOTHING_YET_RETRY_S)
 
     def _pause_s(self) -> float:
         """Return the seconds to wait after a failed backup. This is also the shortest pause after a successful one."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import fcntl
 import logging
 import os
@@ -31,6 +30,7 @@ from raftreg.service.backoff import Backoff
 from raftreg.service.causes import cause_of
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.service.settings import stamp
+from raftreg.service.workers import Worker
 from raftreg.storage.durable import replace_file
 
 logger = logging.getLogger(__name__)
@@ -116,6 +116,8 @@ class CertificateHolder:
         self._revocations: dict[tuple[str, str], Revocation] = {}
         self._reload_problem: str | None = None
         self._renewal_problem: str | None = None
+        self._renewal_retry = Backoff(_RETRY_MIN_S, _RETRY_MAX_S, jitter=True)
+        self._renew_at = 0.0  # reloading goes on while a renewal waits for its retry
 
     # -- contexts -------------------------------------------------------------------------------------------------
 
@@ -209,32 +211,31 @@ class CertificateHolder:
         """
         return None if self._loaded.issuer is None else renewal.sign(self._loaded.issuer, origin)
 
-    async def run(self, ask: RequestRenewal | None = None, hosts: Callable[[], Iterable[str]] = tuple) -> None:
-        """Reload the TLS files when they change, and renew the certificate when that is due. Runs until cancelled.
+    def worker(self, ask: RequestRenewal | None = None, hosts: Callable[[], Iterable[str]] = tuple) -> Worker:
+        """Return the worker that reloads the TLS files when they change, and renews the certificate when that is due.
 
         A voter signs its own renewal, and does so at once if one of its `hosts` is not in its certificate. Other
         processes call `ask` for a renewal.
         """
-        backoff = Backoff(_RETRY_MIN_S, _RETRY_MAX_S, jitter=True)
-        again_at = 0.0
-        while True:
-            self.reload()
-            if not self._is_due(hosts()):
-                self._renewal_problem = None
-                again_at = 0.0
-                backoff.reset()
-            elif time.monotonic() >= again_at and self._reload_problem is None:
-                try:
-                    await self.renew(ask, hosts())
-                except (RegistryError, OSError, ValueError) as error:
-                    why = error.message if isinstance(error, RegistryError) else cause_of(error)
-                    end = self._loaded.certificate.not_valid_after_utc.date()
-                    self._renewal_problem = (
-                        f"the certificate {self._files.cert} expires on {end} and can't be renewed: {why}"
-                    )
-                    logger.warning("%s", self._renewal_problem)
-                again_at = time.monotonic() + backoff.next_s()
-            await asyncio.sleep(CHECK_S)
+        return Worker(partial(self._keep_current, ask, hosts), CHECK_S)
+
+    async def _keep_current(self, ask: RequestRenewal | None, hosts: Callable[[], Iterable[str]]) -> None:
+        self.reload()
+        if not self._is_due(hosts()):
+            self._renewal_problem = None
+            self._renew_at = 0.0
+            self._renewal_retry.reset()
+        elif time.monotonic() >= self._renew_at and self._reload_problem is None:
+            try:
+                await self.renew(ask, hosts())
+            except (RegistryError, OSError, ValueError) as error:
+                why = error.message if isinstance(error, RegistryError) else cause_of(error)
+                end = self._loaded.certificate.not_valid_after_utc.date()
+                self._renewal_problem = (
+                    f"the certificate {self._files.cert} expires on {end} and can't be renewed: {why}"
+                )
+                logger.warning("%s", self._renewal_problem)
+            self._renew_at = time.monotonic() + self._renewal_retry.next_s()
 
     def _is_due(self, hosts: Iterable[str]) -> bool:
         own = self._loaded.certificate

@@ -15,13 +15,14 @@ from weakref import WeakValueDictionary
 from aiohttp import web
 
 from raftreg.listeners.turns import Turns
+from raftreg.service.pacing import Pace
 
 Decoded = TypeVar("Decoded")
 
 # Smaller bodies take less time than the rest of a request.
 _SMALL_BYTES = 16 * 1024
-# The pause before a caller's next large body, as a multiple of the time that its last body took to decode.
-_PAUSE_FACTOR = 4
+# Limits the time that is spent on decoding the large bodies of one caller.
+_CALLER_PACE = Pace(busy_share=0.2)
 # Large bodies decoded per loop iteration, over all callers. After an outage, all zones send their batches at once.
 BODIES_AT_ONCE = 4
 
@@ -54,4 +55,4 @@ class Decoding:
         try:
             return decode(body)
         finally:
-            asyncio.get_running_loop().call_later(_PAUSE_FACTOR * (time.thread_time() - began), lock.release)
+            asyncio.get_running_loop().call_later(_CALLER_PACE.rest_s(time.thread_time() - began), lock.release)

@@ -10,6 +10,7 @@ from bisect import bisect_left
 from collections import Counter as Tally
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import accumulate
+from typing import Any
 
 from prometheus_client import CollectorRegistry, Gauge, Info, ProcessCollector, disable_created_metrics, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
@@ -17,6 +18,7 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from raftreg.listeners.connections import Connections
+from raftreg.service.figures import fields_of
 from raftreg.wan.resolver import shared_resolver
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -57,6 +59,43 @@ def readings(name: str, text: str, label: str, values: Mapping[str, float | None
     for key, value in values.items():
         family.add_metric([key], math.nan if value is None else value)
     return family
+
+
+def record_metrics(program: str, record: type, values: Mapping[str, Any] | None) -> Iterator[Metric]:
+    """Yield the metrics that the type `record` declares with `raftreg.service.figures.Figure`, also in nested records.
+
+    A field that `values` lacks has no metric. If a whole record is None, its figures are unknown.
+    """
+    return _record_metrics(program, record, [], {(): values})
+
+
+def _record_metrics(
+    program: str, record: type, labels: list[str], records: Mapping[tuple[str, ...], Mapping[str, Any] | None]
+) -> Iterator[Metric]:
+    """Yield the metrics of several records of one type. Each is keyed by its values of the `labels`."""
+    for name, declared, inner in fields_of(record):
+        if not (declared.metric or inner):
+            continue
+        values = {key: None if row is None else row[name] for key, row in records.items() if row is None or name in row}
+        if records and not values:
+            continue
+        names = [*labels, declared.label] if declared.label else labels
+        if declared.label:
+            values = {(*key, item): value for key, found in values.items() for item, value in _by_label(found)}
+        if inner is not None:
+            yield from _record_metrics(program, inner, names, values)
+            continue
+        kind = CounterMetricFamily if declared.metric.endswith("_total") else GaugeMetricFamily
+        family = kind(f"{program}_{declared.metric}", declared.description, labels=names)
+        for key, value in values.items():
+            number = 1 if isinstance(value, str) else value
+            family.add_metric(key, declared.unknown if number is None else number)
+        yield family
+
+
+def _by_label(value: Mapping[str, Any] | str | None) -> Iterable[tuple[str, Any]]:
+    """Return the series of a labelled figure, as pairs of the label's value and the figure's."""
+    return [(value, 1)] if isinstance(value, str) else (value or {}).items()
 
 
 class AtScrape(Collector):

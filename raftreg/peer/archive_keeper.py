@@ -24,6 +24,7 @@ from raftreg.client.requests import Attempt, Requests
 from raftreg.peer.peer import Peer
 from raftreg.protocol import wire
 from raftreg.service.backoff import Backoff
+from raftreg.service.workers import Worker, Workers
 from raftreg.state.encoding.tables import unpack
 from raftreg.state.history import archived
 from raftreg.state.history.archived import File, Totals
@@ -45,9 +46,7 @@ _THREADS_MAX = 3  # each may hold a whole file
 
 
 class ArchiveKeeper:
-    """Stores, fetches and verifies this peer's copies of the archive files, which hold the records of deleted images.
-    `run` is a background task.
-    """
+    """Stores, fetches and verifies this peer's archive files, which hold the records of deleted images."""
 
     def __init__(self, peer: Peer) -> None:
         self._peer = peer
@@ -64,12 +63,19 @@ class ArchiveKeeper:
         self._lacking: dict[str, set[str]] = {}  # by missing file: the peers that lack it too
         self._missing_reason = "it is fetching them"
         self._damaged = 0
+        self._is_fetch_wanted = False
+        self._fetched_totals = Totals()
+        self._fetch_retry = Backoff(_CHECK_PERIOD_S, _SCRUB_STEP_S)
+        self._fetch_due_at = 0.0
+        self._is_scrub_wanted = False
+        self._scrub_position = random.getrandbits(30)  # so that restarts leave out no file for ever
 
-    async def run(self) -> None:
-        """Fetch missing archive files and verify the stored files. Runs until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._fetch_forever())
-            tasks.create_task(self._scrub())
+    def workers(self) -> Workers:
+        """Return the workers that fetch missing archive files, and verify the stored ones."""
+        return {
+            "archive files": Worker(self._fetch_if_due, _CHECK_PERIOD_S, self._wake),
+            "archive scrub": Worker(self._scrub, _SCRUB_STEP_S, self._hurry, waits_first=True),
+        }
 
     async def close(self) -> None:
         await self._requests.close()
@@ -111,7 +117,7 @@ class ArchiveKeeper:
             # Not for a file that is known to be missing: two peers that lack it would wake each other for ever.
             if file.serial in self._held or file.serial > self._totals.added:
                 self._held.discard(file.serial)
-                self._wake.set()
+                self._fetch_soon()
             return False
         return True
 
@@ -192,26 +198,26 @@ class ArchiveKeeper:
 
     # -- fetching -------------------------------------------------------------------------------------------------
 
-    async def _fetch_forever(self) -> None:
-        retry = Backoff(_CHECK_PERIOD_S, _SCRUB_STEP_S)
-        due_at = 0.0
-        seen = Totals()
-        while True:
-            totals = archived.totals(self._peer.reads.view())
-            if self._wake.is_set() or totals != seen:
-                retry.reset()
-                due_at = 0.0
-                seen = totals
-            self._wake.clear()
-            if totals.added and time.monotonic() >= due_at:
-                try:
-                    await self._refresh_files()
-                    await self._fetch_missing()
-                except OSError as error:
-                    logger.error("cannot update this peer's archive files: %s", error)
-                    self._missing_reason = str(error)
-                due_at = time.monotonic() + retry.next_s()
-            await _set_within(self._wake, _CHECK_PERIOD_S)
+    def _fetch_soon(self) -> None:
+        self._is_fetch_wanted = True
+        self._wake.set()
+
+    async def _fetch_if_due(self) -> None:
+        """Fetch the missing files at once after a change, and otherwise with backoff."""
+        totals = archived.totals(self._peer.reads.view())
+        if self._is_fetch_wanted or totals != self._fetched_totals:
+            self._is_fetch_wanted = False
+            self._fetched_totals = totals
+            self._fetch_retry.reset()
+            self._fetch_due_at = 0.0
+        if totals.added and time.monotonic() >= self._fetch_due_at:
+            try:
+                await self._refresh_files()
+                await self._fetch_missing()
+            except OSError as error:
+                logger.error("cannot update this peer's archive files: %s", error)
+                self._missing_reason = str(error)
+            self._fetch_due_at = time.monotonic() + self._fetch_retry.next_s()
 
     async def _refresh_files(self) -> None:
         """Reload the list of archive files from the state, clean up the directory, and record which files are
@@ -252,8 +258,8 @@ class ArchiveKeeper:
                     sources.remove(name)
                     why = error.message
                 else:
-                    if self._wake.is_set() or time.monotonic() > again_at:
-                        self._wake.set()
+                    if self._is_fetch_wanted or time.monotonic() > again_at:
+                        self._fetch_soon()
                         return
                     break
         self._missing_reason = why
@@ -279,20 +285,20 @@ class ArchiveKeeper:
 
     def start_full_scrub(self) -> None:
         """Start verifying all archive files. `status` reports `scrubbing` until that is done."""
+        self._is_scrub_wanted = True
         self._hurry.set()
 
     async def _scrub(self) -> None:
-        position = random.getrandbits(30)  # so that restarts leave out no file for ever
-        while True:
-            if await _set_within(self._hurry, _SCRUB_STEP_S):
-                with suppress(OSError):  # then all files count as missing
-                    await self._refresh_files()
-                for file in self._files:
-                    await self._verify(file)
-                self._hurry.clear()
-            elif self._files:
-                position = (position + 1) % len(self._files)
-                await self._verify(self._files[position])
+        """Verify the next archive file, or all of them after `start_full_scrub`."""
+        if self._is_scrub_wanted:
+            with suppress(OSError):  # then all files count as missing
+                await self._refresh_files()
+            for file in self._files:
+                await self._verify(file)
+            self._is_scrub_wanted = False
+        elif self._files:
+            self._scrub_position = (self._scrub_position + 1) % len(self._files)
+            await self._verify(self._files[self._scrub_position])
 
     async def _verify(self, file: File) -> None:
         if not await self.holds(file):
@@ -313,7 +319,7 @@ class ArchiveKeeper:
             "bytes": sum(file.size for file in self._files),
             "missing": len(self._missing()),
             "damaged": self._damaged,
-            "scrubbing": self._hurry.is_set(),
+            "scrubbing": self._is_scrub_wanted,
         }
 
     def errors(self) -> list[str]:
@@ -323,10 +329,3 @@ class ArchiveKeeper:
             f"{self._peer.name} lacks {len(missing)} of its archive files, such as {missing[0].name}; "
             f"{self._missing_reason}"
         ]
-
-
-async def _set_within(event: asyncio.Event, seconds: float) -> bool:
-    with suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
-            await event.wait()
-    return event.is_set()

@@ -17,6 +17,7 @@ from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.peer.peer import Peer
 from raftreg.peer.voter_changes import VoterChanges
 from raftreg.service.backoff import Backoff
+from raftreg.service.workers import Delays, Due, Worker
 from raftreg.state import queries
 from raftreg.state.context import Context
 from raftreg.state.encoding.tables import NUMBER_MAX
@@ -41,9 +42,7 @@ _REMOVAL_CHECK_PERIOD_S = 0.3
 
 
 class Archiver:
-    """Moves the tombstones of deleted images from the database into archive files while this peer leads. `run` is a
-    background task.
-    """
+    """Moves the tombstones of deleted images from the database into archive files while this peer leads."""
 
     def __init__(self, peer: Peer, keeper: ArchiveKeeper) -> None:
         self._peer = peer
@@ -54,25 +53,29 @@ class Archiver:
         is_current = self._trouble is not None and self._peer.raft.is_leader
         return [f"archiving is blocked, so deleted images stay in the database: {self._trouble}"] if is_current else []
 
-    async def run(self) -> None:
-        """Run archive passes periodically while this peer leads. Runs until cancelled."""
+    def worker(self) -> Worker:
+        """Return the worker that runs archive passes periodically while this peer leads."""
+        return Worker(
+            self._archive_if_leading,
+            _CHECK_PERIOD_S,
+            waits_first=True,
+            retry_on=(errors.RegistryError, OSError),
+            retry=Delays(_CHECK_PERIOD_S, _RETRY_MAX_S),
+        )
+
+    async def _archive_if_leading(self) -> Due | None:
         peer = self._peer
-        retry = Backoff(_CHECK_PERIOD_S, _RETRY_MAX_S)
-        while True:
-            await asyncio.sleep(_CHECK_PERIOD_S)
-            if not peer.raft.is_leader or queries.level(peer.reads.view()) < archived.LEVEL:
-                continue
-            try:
-                await self.run_pass(peer.time.now_us() - int(min(peer.limits.archive_after_s * 1e6, NUMBER_MAX)))
-            except (errors.RegistryError, OSError) as error:
-                logger.info("archiving deleted images failed: %s; the next pass tries again", error)
-                self._trouble = str(error) if isinstance(error, OSError) else None
-                await asyncio.sleep(retry.next_s())
-                continue
-            retry.reset()
-            self._trouble = None
-            has_few = self._keeper.status()["files"] < _FEW_FILES
-            await asyncio.sleep(min(_PAUSE_S, peer.limits.archive_after_s / 8) if has_few else _PAUSE_S)
+        if not peer.raft.is_leader or queries.level(peer.reads.view()) < archived.LEVEL:
+            return None
+        try:
+            await self.run_pass(peer.time.now_us() - int(min(peer.limits.archive_after_s * 1e6, NUMBER_MAX)))
+        except (errors.RegistryError, OSError) as error:
+            self._trouble = str(error) if isinstance(error, OSError) else None
+            raise
+        self._trouble = None
+        has_few = self._keeper.status()["files"] < _FEW_FILES
+        pause_s = min(_PAUSE_S, peer.limits.archive_after_s / 8) if has_few else _PAUSE_S
+        return Due(_CHECK_PERIOD_S + pause_s)
 
     async def run_pass(self, until_us: int) -> None:
         """Expire old archive files, and move the tombstones that are due into new ones. Only images whose deletion was

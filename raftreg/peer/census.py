@@ -14,6 +14,8 @@ from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 from raftreg.model import public_images
+from raftreg.service.pacing import Pace
+from raftreg.service.workers import Worker
 from raftreg.state import queries
 from raftreg.state.copies import distribution
 from raftreg.state.encoding.tables import DamagedRecord, View
@@ -143,7 +145,7 @@ def count_base_images(now_us: Callable[[], int], view: Callable[[], View]) -> St
 
 
 class Census(Generic[Result]):
-    """Caches the result of an expensive count for metrics, and recounts in the background task `run`.
+    """Caches the result of an expensive count for metrics, and recounts in its `worker`.
 
     It recounts when the result was read and the state has changed. Set `always` if the result can change without a new
     revision, as ages do.
@@ -166,15 +168,15 @@ class Census(Generic[Result]):
         self._asked.set()
         return self._result
 
-    async def run(self) -> None:
-        """Recount after each call of `latest`, if the state has changed or `always` is set. Runs until cancelled."""
-        while True:
-            await self._asked.wait()
-            self._asked.clear()
-            revision = queries.revision(self._view())
-            if self._always or revision != self._counted_revision:
-                self._result = await self._run_count()
-                self._counted_revision = revision
+    def worker(self) -> Worker:
+        """Return the worker that recounts after each call of `latest`, if the state has changed or `always` is set."""
+        return Worker(self._recount, wake=self._asked, waits_first=True)
+
+    async def _recount(self) -> None:
+        revision = queries.revision(self._view())
+        if self._always or revision != self._counted_revision:
+            self._result = await self._run_count()
+            self._counted_revision = revision
 
     async def _run_count(self) -> Result | None:
         steps = self._count(self._view)
@@ -188,4 +190,4 @@ class Census(Generic[Result]):
             except (DamagedRecord, ValueError, LookupError, TypeError) as error:  # the scrub handles corruption
                 logger.warning("a count for the metrics failed at a row that can't be read: %r", error)
                 return None
-            await asyncio.sleep((time.perf_counter() - began) * (1 / BUSY_PART - 1))
+            await Pace(BUSY_PART).rest(time.perf_counter() - began)

@@ -8,8 +8,6 @@ database is full, only the last `changes_keep_full_rows` are kept. A consumer th
 
 from __future__ import annotations
 
-import asyncio
-import logging
 import time
 from collections import deque
 from collections.abc import Callable
@@ -17,19 +15,18 @@ from typing import cast
 
 from raftreg import errors
 from raftreg.peer.peer import Peer
+from raftreg.service.workers import Worker
 from raftreg.state import queries
 from raftreg.state.encoding.tables import NUMBER_MAX, View
 from raftreg.state.history import image_history
 from raftreg.state.schema import ChangesCompacted, CompactChanges
-
-logger = logging.getLogger(__name__)
 
 _CHECK_PERIOD_S = 1.0
 _PROPOSE_DEADLINE_S = 5.0
 
 
 class ChangeCompactor:
-    """Deletes old records of the changefeed while this peer leads. `run` is a background task."""
+    """Deletes old records of the changefeed while this peer leads."""
 
     def __init__(
         self,
@@ -51,14 +48,9 @@ class ChangeCompactor:
         self._seen: deque[tuple[float, int]] = deque()
         self._settled_revision = 0
 
-    async def run(self) -> None:
-        """Check once a second whether change records are due for deletion. Runs until cancelled."""
-        while True:
-            await asyncio.sleep(_CHECK_PERIOD_S)
-            try:
-                await self.check()
-            except errors.RegistryError as error:
-                logger.info("deleting old change records failed: %s; the next check tries again", error.message)
+    def worker(self) -> Worker:
+        """Return the worker that checks once a second whether change records are due for deletion."""
+        return Worker(self.check, _CHECK_PERIOD_S, waits_first=True, retry_on=(errors.RegistryError,))
 
     async def check(self) -> None:
         """As leader, raise the compaction floor in bounded steps until the change records that are due are deleted."""

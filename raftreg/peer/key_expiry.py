@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-import logging
 import math
 from operator import attrgetter
 from typing import Any
@@ -12,10 +11,9 @@ from typing import Any
 from raftreg import errors
 from raftreg.model import feature_levels
 from raftreg.peer.peer import Peer
+from raftreg.service.workers import Worker
 from raftreg.state import idempotency, key_shares, limits
 from raftreg.state.encoding.tables import View, read_shared_head
-
-logger = logging.getLogger(__name__)
 
 WARNING_RATIO = 0.75
 """The used part of a share at which the status has an error. The alert `RegistryLimitNear` has the same threshold."""
@@ -29,7 +27,7 @@ _IDLE_MAX_US = limits.CLOCK_STEP_MAX_US * 9 // 10
 
 
 class KeyExpiry:
-    """Deletes expired idempotency keys while this peer leads. `run` is a background task.
+    """Deletes expired idempotency keys while this peer leads.
 
     Commands with a key delete expired keys too, but only a few each, and such commands may have stopped.
     """
@@ -37,14 +35,9 @@ class KeyExpiry:
     def __init__(self, peer: Peer) -> None:
         self._peer = peer
 
-    async def run(self) -> None:
-        """Check regularly for expired idempotency keys. Runs until cancelled."""
-        while True:
-            await asyncio.sleep(_CHECK_PERIOD_S)
-            try:
-                await self.check()
-            except errors.RegistryError as error:
-                logger.info("deleting expired idempotency keys failed: %s; the next check tries again", error.message)
+    def worker(self) -> Worker:
+        """Return the worker that checks regularly for expired idempotency keys."""
+        return Worker(self.check, _CHECK_PERIOD_S, waits_first=True, retry_on=(errors.RegistryError,))
 
     async def check(self) -> None:
         """As leader, delete the expired idempotency keys in bounded steps."""

@@ -7,7 +7,6 @@ election on. The command names the version of the zone on which it is based; app
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -17,6 +16,7 @@ from typing import Any, Protocol
 from raftreg import errors
 from raftreg.peer.zone_table import ZoneTable
 from raftreg.protocol.zone_report import ZoneReport
+from raftreg.service.workers import Worker
 from raftreg.state.encoding import tables
 from raftreg.state.encoding.tables import View
 from raftreg.state.schema import Command, Result, SetZoneLease, Zone
@@ -197,14 +197,14 @@ class LeaseKeeper:
             self._leading_since = self._clock()
         return True
 
-    async def run(self) -> None:
-        """Check for expired leases several times per lease period. Runs until cancelled."""
-        while True:
-            await asyncio.sleep(self._lease_s / _CHECKS_PER_LEASE)
-            try:
-                await self.check()
-            except errors.RegistryError as error:
-                logger.info("expiring zone leases failed: %s; the next check tries again", error.message)
+    def worker(self) -> Worker:
+        """Return the worker that checks for expired leases several times per lease period."""
+        return Worker(
+            self._expire, self._lease_s / _CHECKS_PER_LEASE, waits_first=True, retry_on=(errors.RegistryError,)
+        )
+
+    async def _expire(self) -> None:
+        await self.check()
 
     async def check(self) -> list[str]:
         """As leader, propose the expiry of the leases that were not renewed in time. Return their zones."""

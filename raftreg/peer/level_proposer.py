@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 
 from raftreg import errors
 from raftreg.peer.peer import Peer
+from raftreg.service.workers import WHEN_WOKEN, Due, Worker
 from raftreg.state import first_release
 from raftreg.state.encoding import tables
 from raftreg.state.schema import Command, Result
@@ -27,13 +26,16 @@ class LevelProposer:
         self._initial = min(peer.store.identity.initial_level, tables.FEATURE_LEVEL)
         self._is_settled = False  # whether the level is past the need for adaptation; it never falls
 
-    async def run(self) -> None:
-        """Raise a new cluster to its initial feature level if this peer leads. Return once that level is in force."""
-        while self._head().level < self._initial:
-            if self._peer.raft.is_leader:
-                with suppress(errors.RegistryError):
-                    await self.propose([])
-            await asyncio.sleep(_POLL_PERIOD_S)
+    def worker(self) -> Worker:
+        """Return the worker that raises a new cluster to its initial feature level if this peer leads."""
+        return Worker(self._raise_new_cluster, _POLL_PERIOD_S, retry_on=(errors.RegistryError,))
+
+    async def _raise_new_cluster(self) -> Due | None:
+        if self._head().level >= self._initial:
+            return WHEN_WOKEN
+        if self._peer.raft.is_leader:
+            await self.propose([])
+        return None
 
     @property
     def has_backlog(self) -> bool:

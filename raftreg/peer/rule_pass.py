@@ -5,16 +5,14 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from typing import cast
 
 from raftreg import errors
 from raftreg.peer.peer import Peer
+from raftreg.service.workers import Worker
 from raftreg.state.copies.replication import PASS
 from raftreg.state.schema import RulesApplied
 from raftreg.state.servers.changes import has_work
-
-logger = logging.getLogger(__name__)
 
 _CHECK_PERIOD_S = 0.5
 # Clients' writes go first, and every gateway must keep up with the changes.
@@ -23,8 +21,7 @@ _CHANGES_PER_S_MAX = 500
 
 
 class RulePass:
-    """Applies changed replication rules to existing images, in steps, while this peer leads. `run` is a background
-    task.
+    """Applies changed replication rules to existing images, in steps, while this peer leads.
 
     The same steps recompute the backup status of servers, and delete the records of a retired zone's retained copies.
     """
@@ -32,17 +29,9 @@ class RulePass:
     def __init__(self, peer: Peer) -> None:
         self._peer = peer
 
-    async def run(self) -> None:
-        """Poll for pending work on replication rules, and as leader propose its steps. Runs until cancelled."""
-        while True:
-            await asyncio.sleep(_CHECK_PERIOD_S)
-            try:
-                await self._finish()
-            except errors.RegistryError as error:
-                logger.info(
-                    "applying replication rules to existing images failed: %s; the next check tries again",
-                    error.message,
-                )
+    def worker(self) -> Worker:
+        """Return the worker that polls for pending work on replication rules, and as leader proposes its steps."""
+        return Worker(self._finish, _CHECK_PERIOD_S, waits_first=True, retry_on=(errors.RegistryError,))
 
     async def _finish(self) -> None:
         peer = self._peer

@@ -9,6 +9,7 @@ from raftreg.links.founding import Founding
 from raftreg.listeners.monitoring import probe_routes, serve_monitoring
 from raftreg.raft.founding import Bootstrap, Join
 from raftreg.service import service_manager
+from raftreg.service.workers import Runner
 
 
 async def wait_for_bootstrap_decision(
@@ -25,10 +26,12 @@ async def wait_for_bootstrap_decision(
     async with AsyncExitStack() as ending:
         ending.callback(founding.connections.close)
         if monitoring is not None:
-            runner = await serve_monitoring(probe_routes({"store": has_store}), monitoring, founding.connections)
-            ending.push_async_callback(runner.cleanup)
+            probes = await serve_monitoring(probe_routes({"store": has_store}), monitoring, founding.connections)
+            ending.push_async_callback(probes.cleanup)
+        runner = await ending.enter_async_context(Runner())
+        runner.start({"renewal": founding.holder.worker()})
         deciding = asyncio.create_task(founding.run(listen, lambda: service_manager.ready("waits for the other peers")))
-        tasks = [deciding, asyncio.create_task(stop.wait()), asyncio.create_task(founding.holder.run())]
+        tasks = [deciding, asyncio.create_task(stop.wait())]
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         for task in tasks:
             task.cancel()

@@ -24,7 +24,8 @@ That is seldom enough for a problem that lasts for days, and often enough for an
 """
 LINES_MAX = 20
 """The most distinct lines that one logging statement in the code may write per `REPEAT_S`. Further lines are dropped.
-The request log and lines with `STATE_CHANGE` are exempt.
+The request log and lines with `STATE_CHANGE` are exempt. A statement that serves many workers or problems counts
+separately for each, if its `extra` names that as the `topic`.
 """
 
 STATE_CHANGE = {"state_change": True}
@@ -85,7 +86,7 @@ class RepeatFilter(logging.Filter):
         self._clock = clock
         self._lock = threading.Lock()
         # By place in the code: when each line may be written again, and how often it was not.
-        self._lines: dict[tuple[str, int], dict[str, list[float]]] = {}
+        self._lines: dict[tuple[str, int, str], dict[str, list[float]]] = {}
 
     def filter(self, record: logging.LogRecord) -> bool:
         if record.name == REQUESTS.name or getattr(record, "state_change", False):
@@ -93,7 +94,7 @@ class RepeatFilter(logging.Filter):
         text = _repetition_key(record)
         now = self._clock()
         with self._lock:
-            lines = self._lines.setdefault((record.pathname, record.lineno), {})
+            lines = self._lines.setdefault((record.pathname, record.lineno, getattr(record, "topic", "")), {})
             again_at, repetitions = lines.get(text, (now, 0))
             if again_at > now:
                 lines[text][1] += 1

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
+
+from raftreg.service.workers import Worker
 
 SAMPLE_PERIOD_S = 300.0
 WINDOW_S = 86_400.0
@@ -32,7 +33,7 @@ def format_forecast(first: str, in_s: int) -> str:
 class FreeSpaceForecast:
     """Samples free space, and extrapolates when it will run out.
 
-    `room` returns the free bytes of each resource, by name. The process must start `run` as a task.
+    `room` returns the free bytes of each resource, by name. The process must run its `worker`.
     """
 
     def __init__(self, room: Callable[[], Mapping[str, int]], clock: Callable[[], float] = time.monotonic) -> None:
@@ -40,11 +41,13 @@ class FreeSpaceForecast:
         self._clock = clock
         self._samples: deque[tuple[float, Mapping[str, int]]] = deque(maxlen=int(WINDOW_S / SAMPLE_PERIOD_S) + 1)
 
-    async def run(self) -> None:
-        """Sample the free space every `SAMPLE_PERIOD_S`. Runs until cancelled."""
-        while True:
-            await asyncio.sleep(SAMPLE_PERIOD_S)
+    def worker(self) -> Worker:
+        """Return the worker that samples the free space every `SAMPLE_PERIOD_S`."""
+
+        async def step() -> None:
             self.sample()
+
+        return Worker(step, SAMPLE_PERIOD_S, waits_first=True)
 
     def sample(self) -> None:
         self._samples.append((self._clock(), self._free_bytes()))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import dataclasses
 import errno
@@ -33,6 +32,7 @@ from raftreg.cli.connection import format_time
 from raftreg.client.client import Client
 from raftreg.config import MIB, BackupSchedule, ConfigError, PeerConfig
 from raftreg.offline import init as cluster_init
+from tests.harness.background import working
 from tests.harness.cli.processes import raftreg, serving, terminate
 from tests.harness.gateway import until
 from tests.harness.registry import Registry, free_ports
@@ -246,13 +246,8 @@ async def keeping(settings: PeerConfig) -> AsyncIterator[tuple[BackupKeeper, lis
     failures: list[str] = []
     cluster_id = backup_cluster_id(settings)
     keeper = BackupKeeper(settings, cluster_id, applied=lambda: 2, failed=failures.append)
-    task = asyncio.create_task(keeper.run())
-    try:
+    async with working(keeper.worker()):
         yield keeper, failures
-    finally:
-        task.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await task
 
 
 def backup_cluster_id(settings: PeerConfig) -> str:

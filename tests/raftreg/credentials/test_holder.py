@@ -26,6 +26,7 @@ from raftreg.credentials.certificates import Authority, Subject
 from raftreg.credentials.holder import CertificateHolder, LoadedCertificates
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.credentials.revocations import Revocation
+from tests.harness.background import working
 from tests.harness.certificates import handshake, issue
 from tests.harness.gateway import until
 
@@ -69,13 +70,8 @@ def asking(voter: TlsFiles, files: TlsFiles) -> holder_module.RequestRenewal:
 async def running(
     holder: CertificateHolder, ask: holder_module.RequestRenewal | None = None, *hosts: str
 ) -> AsyncIterator[None]:
-    task = asyncio.create_task(holder.run(ask, lambda: hosts))
-    try:
+    async with working(holder.worker(ask, lambda: hosts)):
         yield
-    finally:
-        task.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await task
 
 
 # -- renewal ------------------------------------------------------------------------------------------------------

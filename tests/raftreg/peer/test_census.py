@@ -11,6 +11,7 @@ import pytest
 from raftreg.peer import census
 from raftreg.state.encoding.tables import View, image_key
 from raftreg.state.images.listing import list_images
+from tests.harness.background import working
 from tests.harness.registry import until
 from tests.harness.state_life import Life, create, location, update
 
@@ -61,14 +62,12 @@ async def test_a_count_is_repeated_only_after_a_change_and_survives_a_damaged_ro
         await until(is_so)
 
     lost = census.Census(lambda: life.view, count)
-    running = asyncio.create_task(lost.run())
-    await becomes({"zone_away": 2, "no_copy": 1})
-    await asyncio.sleep(0)  # it has been asked again
-    life.ok({"op": "set_zone_lease", "zone": "ber", "live": True})
-    await becomes({"zone_away": 0, "no_copy": 1})
-    assert counts == 2
-    life.ok({"op": "register_zone", "zone": "lon"})
-    life.view.put(image_key(1), b"\xc1")
-    await becomes(None)
-    assert not running.done()
-    running.cancel()
+    async with working(lost.worker()):
+        await becomes({"zone_away": 2, "no_copy": 1})
+        await asyncio.sleep(0)  # it has been asked again
+        life.ok({"op": "set_zone_lease", "zone": "ber", "live": True})
+        await becomes({"zone_away": 0, "no_copy": 1})
+        assert counts == 2
+        life.ok({"op": "register_zone", "zone": "lon"})
+        life.view.put(image_key(1), b"\xc1")
+        await becomes(None)

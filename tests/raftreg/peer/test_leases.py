@@ -15,6 +15,7 @@ from raftreg.peer.leases import LeaseKeeper
 from raftreg.state import queries
 from raftreg.state.encoding.tables import FEATURE_LEVEL
 from raftreg.state.schema import Command
+from tests.harness.background import working
 from tests.harness.registry import Registry, registry
 
 
@@ -92,11 +93,9 @@ async def test_the_running_keeper_lets_leases_lapse_by_itself(cluster: Registry)
     peer = cluster.peers["a"]
     leases = LeaseKeeper(peer.proposer, peer.reads, peer_name="a", lease_s=0.2)
     await leases.heartbeat("ams", "ams-1", level=FEATURE_LEVEL)
-    running = asyncio.create_task(leases.run())
-    async with asyncio.timeout(10):
+    async with working(leases.worker()), asyncio.timeout(10):
         while live(cluster):  # noqa: ASYNC110 - the state has no event
             await asyncio.sleep(0.01)
-    running.cancel()
 
 
 async def test_losing_leadership_between_two_lapses_ends_neither_the_check_nor_the_keeper(cluster: Registry) -> None:

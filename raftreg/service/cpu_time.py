@@ -1,0 +1,40 @@
+"""Measures the CPU time of one coroutine among all that share an event loop."""
+
+import time
+import types
+from collections.abc import Coroutine, Generator
+from typing import Any, TypeVar
+
+Result = TypeVar("Result")
+
+
+class CpuTime:
+    """The sum of the CPU time that coroutines have used under `measure`, without threads and tasks that they start."""
+
+    def __init__(self) -> None:
+        self.seconds = 0.0
+
+    @types.coroutine
+    def measure(self, work: Coroutine[Any, Any, Result]) -> Generator[Any, None, Result]:
+        """Await `work` in the current task, and add the CPU time between its suspensions to `seconds`."""
+        error: BaseException | None = None
+        try:
+            while True:
+                began_s = time.thread_time()
+                try:
+                    awaited = work.send(None) if error is None else work.throw(error)
+                except StopIteration as stop:
+                    result: Result = stop.value
+                    return result
+                finally:
+                    self.seconds += time.thread_time() - began_s
+                error = None
+                try:
+                    yield awaited
+                except GeneratorExit:
+                    raise
+                except BaseException as thrown:
+                    error = thrown
+        finally:
+            error = None  # its traceback refers to this frame
+            work.close()

@@ -29,6 +29,7 @@ from raftreg.api.metrics import (
     status_metrics,
 )
 from raftreg.api.status import Status
+from raftreg.api.status_document import ProcessStatus
 from raftreg.backup import newest
 from raftreg.backup.schedule import BackupKeeper
 from raftreg.client.client import Client
@@ -51,7 +52,7 @@ from raftreg.peer.compaction import ChangeCompactor
 from raftreg.peer.failed_commands import FailedCommands
 from raftreg.peer.host import Runtime
 from raftreg.peer.id_forecast import IdForecast
-from raftreg.peer.key_expiry import KeyExpiry, key_report
+from raftreg.peer.key_expiry import KeyExpiry, key_status
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.peer.level_proposer import LevelProposer
 from raftreg.peer.levels import Levels, admit
@@ -65,6 +66,7 @@ from raftreg.service import service_manager
 from raftreg.service.failed_start import stopped_on_failure
 from raftreg.service.full_disk import full_disk_problem
 from raftreg.service.logs import STATE_CHANGE
+from raftreg.service.problems import Problem, messages_of
 from raftreg.service.settings import split_address
 from raftreg.service.workers import Runner, Worker
 from raftreg.state import machine, queries
@@ -201,14 +203,32 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
     base_images = Census(peer.reads.view, functools.partial(count_base_images, peer.time.now_us), always=True)
     background = Runner()
 
-    def status() -> dict[str, Any]:
-        document = _status(peer, backups, ids, failed, levels)
-        document["errors"] += archive.errors() + archiver.errors()
-        if dns_problem := shared_resolver().problem():
-            document["errors"].append(dns_problem)
-        document["backup_age_s"] = newest.age_s(config.data_dir, identity.cluster_id, document["backup"])
-        document["errors"] += [f"the worker '{name}' {text}" for name, text in background.failures().items()]
-        return {**document, "archive": archive.status(), "workers": background.status()}
+    keys = KeyExpiry(peer)
+    problems = [
+        failed.problem,
+        peer.holder.problem,
+        *([] if backups is None else [backups.problem]),
+        levels.problem,
+        keys.problem,
+        archive.problem,
+        archiver.problem,
+        Problem("dns", logger, lambda: shared_resolver().describe_problem()),
+    ]
+
+    def status() -> ProcessStatus:
+        own = peer.status()
+        own["errors"] += messages_of(problems)
+        own["errors"] += [f"the worker '{name}' {text}" for name, text in background.failures().items()]
+        backup = None if backups is None else backups.status()
+        return {
+            **own,
+            "ids": ids.status(),
+            "idempotency_keys": key_status(peer.reads.view()),
+            "backup": backup,
+            "backup_age_s": newest.age_s(config.data_dir, identity.cluster_id, backup),
+            "archive": archive.status(),
+            "workers": background.status(),
+        }
 
     metrics.at_scrape(lambda: status_metrics(status()))
     metrics.at_scrape(lambda: _metrics_of(peer, failed))
@@ -268,12 +288,11 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
             "compaction": compactor.worker(),
             "archiving": archiver.worker(),
             "replication rules": RulePass(peer).worker(),
-            "key expiry": KeyExpiry(peer).worker(),
+            "key expiry": keys.worker(),
         }
     background.start(workers)
     logger.info("peer %s of cluster %s listens on %s", config.name, identity.cluster_id, config.api_listen)
-    if problem := peer.holder.problem():
-        logger.error("%s", problem)
+    peer.holder.problem.messages()  # logs an invalid certificate at once
     try:
         yield runner.addresses
     finally:
@@ -315,23 +334,6 @@ def _backups(config: PeerConfig, cluster_id: str, peer: Peer, metrics: PeerMetri
     return BackupKeeper(config, cluster_id, applied=lambda: peer.raft.applied, failed=metrics.backup_failed)
 
 
-def _status(
-    peer: Peer, backups: BackupKeeper | None, ids: IdForecast, failed: FailedCommands, levels: Levels
-) -> dict[str, Any]:
-    status = peer.status()
-    status["errors"] += failed.errors()
-    if problem := peer.holder.problem():
-        status["errors"].append(problem)
-    if backups is not None:
-        status["errors"] += backups.errors()
-    if unfinished := levels.trouble():
-        status["errors"].append(unfinished)
-    keys, key_warnings = key_report(peer.reads.view())
-    status["errors"] += key_warnings
-    backup = None if backups is None else backups.status()
-    return {**status, "ids": ids.status(), "idempotency_keys": keys, "backup": backup}
-
-
 def _metrics_of(peer: Peer, failed: FailedCommands) -> Iterator[Metric]:
     """Return the peer's metrics that `status_metrics` doesn't provide, such as epoch, revision and free disk space."""
     view = peer.reads.view()
@@ -343,16 +345,6 @@ def _metrics_of(peer: Peer, failed: FailedCommands) -> Iterator[Metric]:
         ("images", "Images that are not deleted.", queries.counts(view)["images"]),
         ("commands_failed_total", "Commands refused because applying them hit a bug.", failed.count),
         ("oldest_reader_seconds", "Age of the oldest read transaction of any process.", peer.readers.oldest_s),
-        (
-            "db_soft_limit_bytes",
-            "Used bytes of the database beyond which this peer counts as full.",
-            limits.db_soft_limit_bytes,
-        ),
-        (
-            "full_in_seconds",
-            "Forecast time until the disk or the database is full; NaN without a forecast.",
-            peer.forecast.full().in_s,
-        ),
         ("disk_free_bytes", "Free bytes on the disk of the database.", peer.store.free_disk_bytes()),
         ("disk_reserve_bytes", "Free disk bytes below which this peer counts as full.", limits.disk_reserve_bytes),
     )

@@ -382,7 +382,7 @@ class Schedule:
             raft = peer.running.raft
             peer.known_voters = raft.status.voters
             if raft.digests.mismatches:
-                raise Violation(f"{name} found different states at the peers: {raft.damage.errors()}")
+                raise Violation(f"{name} found different states at the peers: {raft.damage.problem.messages()}")
             if raft.is_leader:
                 if peer.observer:
                     raise Violation(f"{name} is the leader, although it is an observer")

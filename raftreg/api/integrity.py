@@ -46,7 +46,7 @@ class Integrity:
         """
         wanted = number_parameter(request.query, "index", int)
         report = self._checks.report(wanted)
-        report |= {"archive": self._archive.status(), "errors": [*report["errors"], *self._archive.errors()]}
+        report |= {"archive": self._archive.status(), "errors": [*report["errors"], *self._archive.problem.messages()]}
         return self._context.respond(request, report)
 
     async def scrub(self, request: web.Request) -> web.Response:

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any
+from typing import Any, cast
 
 from prometheus_client import Counter, Histogram
 from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 
 from raftreg import aliases
+from raftreg.api.status_document import ProcessStatus
 from raftreg.backup.run import REASONS
 from raftreg.listeners.metrics import (
     AtScrape,
@@ -24,8 +25,8 @@ from raftreg.listeners.metrics import (
     render_metrics,
 )
 from raftreg.peer.census import OTHER_ZONES, OWING_NAMED_MAX, BaseImages, Zones
+from raftreg.peer.id_forecast import IdsStatus
 from raftreg.protocol import wire
-from raftreg.service.workers import WorkersStatus
 from raftreg.state.copies.distribution import REASONS as LACK_REASONS
 from raftreg.state.schema import ServerSums
 
@@ -84,123 +85,48 @@ def prefixed_metrics(*rows: tuple[str, str, float | None]) -> Iterator[Metric]:
     return (reading(f"raftreg_{name}", text, value) for name, text, value in rows)
 
 
-def status_metrics(status: Document) -> Iterator[Metric]:
-    """Yield the metrics derived from a peer's status document."""
-    db = status["db"]
+def status_metrics(status: ProcessStatus) -> Iterator[Metric]:
+    """Yield the metrics that a peer's status declares, and those that are computed from several of its figures."""
+    yield from record_metrics("raftreg", ProcessStatus, status)
+    voters = status["voters"]["names"]
+    scrub = status["integrity"]["scrub"]
+    progress = min(1.0, scrub["rows"] / max(1, scrub["rows_total"])) if scrub and scrub["running"] else 1.0
+    backup = status["backup"]
+    backed_up_s = backup["last"]["created_us"] / 1e6 if backup and backup["last"] else None
     yield from prefixed_metrics(
         ("errors", "Entries in `errors` of this peer's status.", len(status["errors"])),
-        ("log_entries", "Entries in the log.", db["log_entries"]),
-        ("log_bytes", "Bytes of the entries in the log.", db["log_bytes"]),
-        ("db_used_bytes", "Used pages of the database; db_soft_limit_bytes limits them.", db["used_bytes"]),
-        ("db_file_bytes", "Size of the database file; it never shrinks.", db["file_bytes"]),
-    )
-    yield from _consensus_metrics(status)
-    yield from _clock_metrics(status["clock"])
-    yield from _integrity_metrics(status["integrity"])
-    yield from _backup_metrics(status["backup"])
-    age_s = status["backup_age_s"]
-    text = "Age of this peer's newest backup, scheduled or by `raftreg backup create`; +Inf: none."
-    yield reading("raftreg_backup_age_seconds", text, float("inf") if age_s is None else age_s)
-    yield from _archive_metrics(status["archive"])
-    yield from id_metrics(status["ids"])
-    yield from record_metrics("raftreg", WorkersStatus, status)
-    keys = status["idempotency_keys"]
-    yield reading("raftreg_idempotency_keys", "Stored idempotency keys of all callers.", keys["count"])
-    text = "Used part of a limit; at 1, requests are refused. idempotency_keys: of the fullest share of a caller."
-    yield readings("raftreg_limit_used_ratio", text, "limit", {"idempotency_keys": keys["used_ratio"]})
-
-
-def _consensus_metrics(status: Document) -> Iterator[Metric]:
-    voters = status["voters"]["names"]
-    peers = status["peers"]
-    yield from prefixed_metrics(
         ("has_leader", "1 while this peer knows a leader.", status["leader"] is not None),
         ("is_leader", "1 while this peer is the leader.", status["leader"] == status["name"]),
         ("is_voter", "1 at a voter, 0 at an observer or learner.", status["name"] in voters),
-        (
-            "recovering",
-            "1 while this voter has no vote because its disk is new or was rolled back.",
-            status["recovering"],
-        ),
         ("voters", "Voters of the registry.", len(voters)),
         ("observers", "Observers that are connected to this peer.", len(status["observers"])),
-        ("term", "Raft term.", status["term"]),
-        ("commit_index", "Highest log index known to be committed.", status["commit"]),
-        ("applied_index", "Highest log index applied to the state.", status["applied"]),
-        ("staleness_seconds", "Time since a quorum last confirmed this peer's state.", status["staleness_s"]),
-        ("proposals_pending", "Commands that wait for their result.", status["proposals_pending"]),
-    )
-    connected = {name: peer["connected"] for name, peer in peers.items()}
-    yield readings("raftreg_peer_connected", "1 while the link to this voter is open.", "peer", connected)
-    lags = {name: status["last_index"] - peer["match"] for name, peer in peers.items() if peer["match"] is not None}
-    yield readings("raftreg_peer_lag_entries", "At the leader: log entries that this voter lacks.", "peer", lags)
-
-
-def _clock_metrics(clock: Document) -> Iterator[Metric]:
-    text = "How far this peer's clock is ahead of the majority of the voters' clocks; NaN: not compared."
-    yield reading("raftreg_clock_ahead_seconds", text, clock["ahead_s"])
-    ahead = {voter: skew["ahead_s"] for voter, skew in clock["voters"].items()}
-    text = "How far the clock of this voter is ahead of this peer's."
-    yield readings("raftreg_peer_clock_ahead_seconds", text, "peer", ahead)
-
-
-def _integrity_metrics(integrity: Document) -> Iterator[Metric]:
-    digests = integrity["digest"]
-    scrub = integrity["scrub"]
-    progress = min(1.0, scrub["rows"] / max(1, scrub["rows_total"])) if scrub["running"] else 1.0
-    return prefixed_metrics(
-        ("damage_found", "1 if this peer has found corruption in its data.", integrity["damage"] is not None),
-        ("digest_mismatches_total", "Digest comparisons that differed.", digests["mismatches"]),
-        ("digest_compared_index", "Log index at which the digest last matched the others.", digests["compared_index"]),
-        (
-            "digest_compared_age_seconds",
-            "Age of the last matching digest comparison; NaN: none yet.",
-            digests["compared_age_s"],
-        ),
+        ("damage_found", "1 if this peer has found corruption in its data.", status["integrity"]["damage"] is not None),
         ("scrub_progress_ratio", "Progress of the running scrub; 1 without one.", progress),
-        ("scrub_passes_total", "Finished scrubs.", scrub["finished"]),
-        ("scrub_pass_age_seconds", "Age of the last finished scrub; NaN: none yet.", scrub["finished_age_s"]),
-    )
-
-
-def _archive_metrics(archive: Document) -> Iterator[Metric]:
-    return prefixed_metrics(
-        ("archive_images", "Deleted images that were moved from the database to the archive.", archive["images"]),
-        ("archive_files", "Archive files that have not expired.", archive["files"]),
-        ("archive_bytes", "Size of the archive files.", archive["bytes"]),
-        ("archive_missing_files", "Archive files that this peer lacks, or has found corrupt.", archive["missing"]),
-        ("archive_damaged_files_total", "Archive files that were found corrupt.", archive["damaged"]),
-    )
-
-
-def _backup_metrics(backup: Document | None) -> Iterator[Metric]:
-    """Return the metrics of scheduled backups. Without a schedule, all values are NaN or 0."""
-    last = backup and backup["last"]
-    time_s, size, took_s = (last["created_us"] / 1e6, last["bytes"], last["seconds"]) if last else (None, None, None)
-    is_failing = backup is not None and backup["trouble"] is not None
-    return prefixed_metrics(
         (
             "backup_last_success_timestamp_seconds",
             "Time of the state in the newest scheduled backup; NaN: none.",
-            time_s,
+            backed_up_s,
         ),
-        ("backup_last_size_bytes", "Size of the newest scheduled backup.", size),
         (
-            "backup_last_duration_seconds",
-            "Duration of the newest scheduled backup; NaN: none since this peer started.",
-            took_s,
+            "backup_failing",
+            "1 if the last scheduled backup failed; the status has the reason.",
+            backup is not None and backup["trouble"] is not None,
         ),
-        ("backup_failing", "1 if the last scheduled backup failed; the status has the reason.", is_failing),
     )
+    peers = status["peers"]
+    lags = {name: status["last_index"] - peer["match"] for name, peer in peers.items() if peer["match"] is not None}
+    yield readings("raftreg_peer_lag_entries", "At the leader: log entries that this voter lacks.", "peer", lags)
+    yield from id_metrics(status["ids"])
+    used_ratio = status["idempotency_keys"]["used_ratio"]
+    text = "Used part of a limit; at 1, requests are refused. idempotency_keys: of the fullest share of a caller."
+    yield readings("raftreg_limit_used_ratio", text, "limit", {"idempotency_keys": used_ratio})
 
 
-def id_metrics(ids: Document) -> Iterator[Metric]:
-    """Yield the metrics of image numbers: the next number, how many remain, and how long they will last."""
-    yield reading("raftreg_ids_next", "The next image number to be issued.", ids["next"])
-    text = "Numbers left up to 2^31-1, the last for clients with 32-bit integers (int32), and up to 2^53-1 (int53)."
-    yield readings("raftreg_ids_remaining", text, "limit", ids["remaining"])
+def id_metrics(ids: IdsStatus) -> Iterator[Metric]:
+    """Yield the metric of how long the image numbers will last."""
     per_day = ids["per_day"]
-    runways_s = {limit: _runway_s(left, per_day) for limit, left in ids["remaining"].items()}
+    remaining = cast(Mapping[str, int], ids["remaining"])
+    runways_s = {limit: _runway_s(left, per_day) for limit, left in remaining.items()}
     text = "How long the image numbers last at the rate of the last day; NaN: too few samples yet."
     yield readings("raftreg_ids_runway_seconds", text, "limit", runways_s)
 

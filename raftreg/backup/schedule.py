@@ -11,12 +11,14 @@ import sys
 import time
 from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import Callable
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any, TypedDict, cast
 
 from raftreg.backup.run import DIED, Job
 from raftreg.config import PeerConfig
+from raftreg.model.api_schema import Schema
+from raftreg.service.figures import Figure
+from raftreg.service.problems import Problem
 from raftreg.service.workers import Due, Worker
 
 logger = logging.getLogger(__name__)
@@ -28,16 +30,46 @@ _NOTHING_YET_RETRY_S = 2.0
 _PACKAGE = Path(__file__).resolve().parents[1]
 
 
-@dataclass(frozen=True)
-class Last:
-    """The newest known scheduled backup. `seconds` is its duration, or None if it was only found on disk, as after a
-    restart.
-    """
+class LastBackup(TypedDict):
+    """A successful scheduled backup."""
 
-    file: str
-    created_us: int
-    bytes: int
-    seconds: float | None
+    file: Annotated[str, Figure("The file that holds the backup.")]
+    created_us: Annotated[int, Schema("TimeUs"), Figure("When the backup was made, in microseconds since 1970.")]
+    bytes: Annotated[
+        int, Schema(minimum=0), Figure("The size of the backup file, in bytes.", metric="backup_last_size_bytes")
+    ]
+    seconds: Annotated[
+        float | None,
+        Figure(
+            "How many seconds the backup took; unknown if it was only found on disk, as after a restart.",
+            metric="backup_last_duration_seconds",
+        ),
+    ]
+
+
+class BackupStatus(TypedDict):
+    """The schedule and the results of a peer's backups."""
+
+    directory: Annotated[str, Figure("The absolute path of the directory that takes the backup files.")]
+    every_s: Annotated[float, Figure("Seconds between two scheduled backups.")]
+    keep: Annotated[int, Schema(minimum=0), Figure("How many of the newest backups are kept.")]
+    keep_daily: Annotated[
+        int,
+        Schema(minimum=0),
+        Figure("For how many days (UTC) the day's newest backup is also kept. Days without a backup don't count."),
+    ]
+    running: Annotated[bool, Figure("Whether the backup process is running now.")]
+    last: Annotated[LastBackup | None, Figure("The newest successful scheduled backup; null if none is known.")]
+    failures: Annotated[
+        int, Schema(minimum=0), Figure("How many scheduled backups have failed since the process started.")
+    ]
+    trouble: Annotated[
+        str | None,
+        Figure(
+            "Why the last scheduled backup failed; null if none has failed since the last success or the start of "
+            "the process."
+        ),
+    ]
 
 
 class BackupKeeper:
@@ -69,10 +101,11 @@ class BackupKeeper:
         )
         self._running = False
         self._started = 0.0
-        self._trouble: str | None = None
+        self._failure: str | None = None
         self._failures = 0
         self._lacks = 0
-        self._last: Last | None = None
+        self._last: LastBackup | None = None
+        self.problem = Problem("backup", logger, self._describe_problem, level=logging.DEBUG)
 
     def worker(self) -> Worker:
         """Return the worker that makes backups on schedule. Stopping it kills the current backup process; the next
@@ -116,7 +149,7 @@ class BackupKeeper:
             await process.wait()
         finally:
             await _end(process)
-        if wait_s is None or (process.returncode and self._trouble is None):
+        if wait_s is None or (process.returncode and self._failure is None):
             raise OSError(f"the backup process ended with status {process.returncode}; see its messages in the log")
         return wait_s
 
@@ -147,16 +180,16 @@ class BackupKeeper:
             wait_s = self._pause_s()
         if kind == "nothing_yet":
             wait_s = _NOTHING_YET_RETRY_S
-        if kind == "found" and (self._last is None or self._last.file != event["file"]):
-            self._last = Last(**event, seconds=None)
+        if kind == "found" and (self._last is None or self._last["file"] != event["file"]):
+            self._last = cast(LastBackup, event | {"seconds": None})
         if kind == "not_due" and self._last is not None:
-            age_s = max(0.0, time.time() - self._last.created_us / 1e6)
+            age_s = max(0.0, time.time() - self._last["created_us"] / 1e6)
             wait_s = max(0.0, self._schedule.every_s - age_s)
         if kind in ("done", "lacks"):
             self._lacks = event.get("count", 0)
         if kind == "done":
-            self._last = Last(**event)
-            self._trouble = None
+            self._last = cast(LastBackup, event)
+            self._failure = None
             logger.info("backup: wrote %s, %d bytes in %.1f s", event["file"], event["bytes"], event["seconds"])
             took_s = time.monotonic() - self._started
             wait_s = max(self._schedule.every_s - took_s, self._pause_s())
@@ -164,29 +197,28 @@ class BackupKeeper:
 
     def _fail(self, reason: str, message: str) -> None:
         logger.error("the scheduled backup failed: %s", message)
-        self._trouble = message
+        self._failure = message
         self._failures += 1
         self._failed(reason)
 
-    def errors(self) -> list[str]:
-        """Return a message if the last scheduled backup failed or lacks archive files, or else an empty list."""
-        if self._trouble is None:
+    def _describe_problem(self) -> str | None:
+        """Return a message if the last scheduled backup failed or lacks archive files."""
+        if self._failure is None:
             lacks = f"the last scheduled backup lacks {self._lacks} archive files; run `raftreg verify --scrub`"
-            return [lacks] if self._lacks else []
-        since = "and no earlier backup is known" if self._last is None else f"the last good one is {self._last.file}"
-        return [f"the last scheduled backup failed, {since}: {self._trouble}"]
+            return lacks if self._lacks else None
+        since = "and no earlier backup is known" if self._last is None else f"the last good one is {self._last['file']}"
+        return f"the last scheduled backup failed, {since}: {self._failure}"
 
-    def status(self) -> dict[str, Any]:
-        """Return the schedule's settings and results for status output. `last` is None while no backup is known."""
+    def status(self) -> BackupStatus:
         return {
             "directory": self._job.directory,
             "every_s": self._schedule.every_s,
             "keep": self._schedule.keep,
             "keep_daily": self._schedule.keep_daily,
             "running": self._running,
-            "last": None if self._last is None else dataclasses.asdict(self._last),
+            "last": self._last,
             "failures": self._failures,
-            "trouble": self._trouble,
+            "trouble": self._failure,
         }
 
 

@@ -29,6 +29,7 @@ from raftreg.errors import RegistryError
 from raftreg.service.backoff import Backoff
 from raftreg.service.causes import cause_of
 from raftreg.service.logs import STATE_CHANGE
+from raftreg.service.problems import Problem, messages_of
 from raftreg.service.settings import stamp
 from raftreg.service.workers import Worker
 from raftreg.storage.durable import replace_file
@@ -114,8 +115,10 @@ class CertificateHolder:
         self._contexts: dict[object, _ReloadingContext] = {}
         self._open: weakref.WeakSet[CheckedConnection] = weakref.WeakSet()
         self._revocations: dict[tuple[str, str], Revocation] = {}
-        self._reload_problem: str | None = None
-        self._renewal_problem: str | None = None
+        self._reload_problem = Problem("certificate files", logger)
+        self._renewal_problem = Problem("certificate renewal", logger)
+        self._validity_problem = Problem("certificate validity", logger, self._describe_invalidity, level=logging.ERROR)
+        self.problem = Problem("certificate", logger, self._describe_problem, level=logging.DEBUG)
         self._renewal_retry = Backoff(_RETRY_MIN_S, _RETRY_MAX_S, jitter=True)
         self._renew_at = 0.0  # reloading goes on while a renewal waits for its retry
 
@@ -222,19 +225,18 @@ class CertificateHolder:
     async def _keep_current(self, ask: RequestRenewal | None, hosts: Callable[[], Iterable[str]]) -> None:
         self.reload()
         if not self._is_due(hosts()):
-            self._renewal_problem = None
+            self._renewal_problem.clear()
             self._renew_at = 0.0
             self._renewal_retry.reset()
-        elif time.monotonic() >= self._renew_at and self._reload_problem is None:
+        elif time.monotonic() >= self._renew_at and self._reload_problem.text is None:
             try:
                 await self.renew(ask, hosts())
             except (RegistryError, OSError, ValueError) as error:
                 why = error.message if isinstance(error, RegistryError) else cause_of(error)
                 end = self._loaded.certificate.not_valid_after_utc.date()
-                self._renewal_problem = (
+                self._renewal_problem.set(
                     f"the certificate {self._files.cert} expires on {end} and can't be renewed: {why}"
                 )
-                logger.warning("%s", self._renewal_problem)
             self._renew_at = time.monotonic() + self._renewal_retry.next_s()
 
     def _is_due(self, hosts: Iterable[str]) -> bool:
@@ -275,15 +277,14 @@ class CertificateHolder:
         """
         stamps = self._stamps_now()
         if stamps == self._stamps:
-            self._reload_problem = None  # a symlink may point to the files in use again
+            self._reload_problem.clear()  # a symlink may point to the files in use again
             return
         try:
             loaded = LoadedCertificates.read(self._files)
             self._check_successor(loaded)
             new_contexts = [(context, context.make()) for context in self._contexts.values()]
         except (ConfigError, ValueError) as error:
-            self._reload_problem = f"the changes to {self._files.cert}, its key or its CA file are not used: {error}"
-            logger.warning("%s", self._reload_problem)
+            self._reload_problem.set(f"the changes to {self._files.cert}, its key or its CA file are not used: {error}")
             return
         if self._stamps_now() != stamps:  # they are being written
             return
@@ -293,7 +294,7 @@ class CertificateHolder:
         self._stamps = stamps
         self._loaded = loaded
         self._authority = authority
-        self._reload_problem = None
+        self._reload_problem.clear()
         end = loaded.certificate.not_valid_after_utc.date()
         logger.info("the new certificate %s is in use; it expires on %s", self._files.cert, end, extra=STATE_CHANGE)
 
@@ -312,10 +313,13 @@ class CertificateHolder:
         """Return the expiry times of the certificate in use and of its authority, in seconds since 1970."""
         return self._loaded.certificate.not_valid_after_utc.timestamp(), self._authority.not_valid_after_utc.timestamp()
 
-    def problem(self) -> str | None:
+    def _describe_problem(self) -> str | None:
         """Return a message on the certificate problems that keep this process from connecting, now or later, or
         None.
         """
+        return "; ".join(messages_of([self._validity_problem, self._reload_problem, self._renewal_problem])) or None
+
+    def _describe_invalidity(self) -> list[str | None]:
         own = self._loaded.certificate
         files = self._files
         try:
@@ -328,7 +332,7 @@ class CertificateHolder:
         dates = certificates.validity_problem(own, files.cert) or certificates.validity_problem(
             self._authority, files.ca
         )
-        return "; ".join(filter(None, [refused, dates, self._reload_problem, self._renewal_problem])) or None
+        return [refused, dates]
 
 
 def _replace(file: Path, pem: bytes) -> None:

@@ -14,7 +14,7 @@ import random
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Annotated, Any, TypedDict, TypeVar
 
 from raftreg import errors
 from raftreg.archive.directory import Directory, matches
@@ -24,6 +24,8 @@ from raftreg.client.requests import Attempt, Requests
 from raftreg.peer.peer import Peer
 from raftreg.protocol import wire
 from raftreg.service.backoff import Backoff
+from raftreg.service.figures import Figure
+from raftreg.service.problems import Problem
 from raftreg.service.workers import Worker, Workers
 from raftreg.state.encoding.tables import unpack
 from raftreg.state.history import archived
@@ -45,6 +47,32 @@ _RECORD_TIMEOUT_S = 2.0
 _THREADS_MAX = 3  # each may hold a whole file
 
 
+class ArchiveStatus(TypedDict):
+    """The files with tombstones and histories of deleted images."""
+
+    images: Annotated[
+        int, Figure("The number of deleted images that have ever been moved to the archive.", metric="archive_images")
+    ]
+    files: Annotated[
+        int, Figure("The number of files in the archive, including those that this peer lacks.", metric="archive_files")
+    ]
+    bytes: Annotated[int, Figure("The total size of the archive's files, in bytes.", metric="archive_bytes")]
+    missing: Annotated[
+        int,
+        Figure(
+            "The number of archive files that this peer lacks or has found corrupt.", metric="archive_missing_files"
+        ),
+    ]
+    damaged: Annotated[
+        int,
+        Figure(
+            "The number of corrupt archive files that this peer has found since its process started.",
+            metric="archive_damaged_files_total",
+        ),
+    ]
+    scrubbing: Annotated[bool, Figure("Whether a scrub that an operator requested is still reading the archive.")]
+
+
 class ArchiveKeeper:
     """Stores, fetches and verifies this peer's archive files, which hold the records of deleted images."""
 
@@ -63,6 +91,7 @@ class ArchiveKeeper:
         self._lacking: dict[str, set[str]] = {}  # by missing file: the peers that lack it too
         self._missing_reason = "it is fetching them"
         self._damaged = 0
+        self.problem = Problem("archive files", logger, self._describe_problem)
         self._is_fetch_wanted = False
         self._fetched_totals = Totals()
         self._fetch_retry = Backoff(_CHECK_PERIOD_S, _SCRUB_STEP_S)
@@ -309,10 +338,7 @@ class ArchiveKeeper:
     def _missing(self) -> list[File]:
         return [file for file in self._files if file.images and file.serial not in self._held]
 
-    def status(self) -> dict[str, Any]:
-        """Return the archive's counters for status output. `images` counts all images ever archived, and `damaged` the
-        corrupt files found since the process started.
-        """
+    def status(self) -> ArchiveStatus:
         return {
             "images": self._totals.images,
             "files": len(self._files),
@@ -322,10 +348,10 @@ class ArchiveKeeper:
             "scrubbing": self._is_scrub_wanted,
         }
 
-    def errors(self) -> list[str]:
+    def _describe_problem(self) -> str | None:
         if not (missing := self._missing()):
-            return []
-        return [
+            return None
+        return (
             f"{self._peer.name} lacks {len(missing)} of its archive files, such as {missing[0].name}; "
             f"{self._missing_reason}"
-        ]
+        )

@@ -17,6 +17,7 @@ from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.peer.peer import Peer
 from raftreg.peer.voter_changes import VoterChanges
 from raftreg.service.backoff import Backoff
+from raftreg.service.problems import Problem
 from raftreg.service.workers import Delays, Due, Worker
 from raftreg.state import queries
 from raftreg.state.context import Context
@@ -47,11 +48,11 @@ class Archiver:
     def __init__(self, peer: Peer, keeper: ArchiveKeeper) -> None:
         self._peer = peer
         self._keeper = keeper
-        self._trouble: str | None = None
+        self.problem = Problem("archiving", logger, lambda: self._blocked if peer.raft.is_leader else None)
+        self._blocked: str | None = None
 
-    def errors(self) -> list[str]:
-        is_current = self._trouble is not None and self._peer.raft.is_leader
-        return [f"archiving is blocked, so deleted images stay in the database: {self._trouble}"] if is_current else []
+    def _report_blocked(self, reason: object) -> None:
+        self._blocked = f"archiving is blocked, so deleted images stay in the database: {reason}"
 
     def worker(self) -> Worker:
         """Return the worker that runs archive passes periodically while this peer leads."""
@@ -69,10 +70,13 @@ class Archiver:
             return None
         try:
             await self.run_pass(peer.time.now_us() - int(min(peer.limits.archive_after_s * 1e6, NUMBER_MAX)))
-        except (errors.RegistryError, OSError) as error:
-            self._trouble = str(error) if isinstance(error, OSError) else None
+        except OSError as error:
+            self._report_blocked(error)
             raise
-        self._trouble = None
+        except errors.RegistryError:
+            self._blocked = None
+            raise
+        self._blocked = None
         has_few = self._keeper.status()["files"] < _FEW_FILES
         pause_s = min(_PAUSE_S, peer.limits.archive_after_s / 8) if has_few else _PAUSE_S
         return Due(_CHECK_PERIOD_S + pause_s)
@@ -137,10 +141,10 @@ class Archiver:
             lacking = [name for name in asked if not await self._keeper.is_held_by(name, file)]
             voters = set(raft.status.voters)
             if not lacking and 2 * len(voters & {raft.name, *asked}) > len(voters):
-                self._trouble = None
+                self._blocked = None
                 return
             if lacking and time.monotonic() - began > _COPIES_LATE_S:
-                self._trouble = (
+                self._report_blocked(
                     f"archive file {file.name} has not reached {', '.join(sorted(lacking))}; check the disk there, "
                     "and that the voters reach each other at the URLs of api.peers"
                 )

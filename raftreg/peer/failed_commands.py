@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import logging
+
+from raftreg.service.problems import Problem
+
+logger = logging.getLogger(__name__)
+
 
 class FailedCommands:
     """The number of commands that failed unexpectedly in apply since this process started, with the latest error."""
 
     def __init__(self) -> None:
         self.count = 0
-        self._latest = ""
+        self.problem = Problem("failed commands", logger, level=logging.DEBUG)
 
     def add(self, sentence: str) -> None:
         self.count += 1
-        self._latest = sentence
-
-    def errors(self) -> list[str]:
-        if not self.count:
-            return []
-        return [f"commands that failed in apply since the start: {self.count}; {self._latest}; report it with the log"]
+        self.problem.set(
+            f"commands that failed in apply since the start: {self.count}; {sentence}; report it with the log"
+        )

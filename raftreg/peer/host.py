@@ -36,6 +36,7 @@ from raftreg.raft.observer_node import ObserverNode
 from raftreg.raft.scrub import Scrubber
 from raftreg.raft.slowness import SAMPLE_S
 from raftreg.raft.snapshots import Fatal
+from raftreg.service.problems import Problem
 from raftreg.storage.readers import Readers
 from raftreg.storage.store import Store
 from raftreg.storage.view import View
@@ -120,7 +121,10 @@ class Host(ABC):
         self._shares_disk = shares_disk
         self._cpu = CpuMeter()
         self._housekeeping_at = self._sampled_at = self._left_at = float("-inf")
-        self._stuck_before: str | None = None
+        self._stuck_problem = Problem("consensus", logger, level=logging.ERROR)
+        self._links_problem = Problem("links", logger, self._describe_refusals, level=logging.DEBUG)
+        self._space_problem = Problem("space", logger, lambda: self.raft.storage_reports.own)
+        self._voters_problem = Problem("change of voters", logger, lambda: self.raft.voters.waits_for())
 
         self.readers = Readers(store.env, limits.snapshot_reader_max_s)
         network = LinkNetwork(limits)
@@ -317,10 +321,7 @@ class Host(ABC):
     def _keep_house(self) -> None:
         self.readers.check(now())
         self.raft.storage_reports.report(self._growth_refusal())
-        before = self._stuck_before
-        self._stuck_before = self._stuck()
-        if self._stuck_before not in (None, before):
-            logger.error("%s", self._stuck_before)
+        self._stuck_problem.set(self._stuck())
 
     def _check_fitness(self) -> None:
         """Sample how much the event loop is blocked, and give up leadership if another voter is much fitter."""
@@ -342,19 +343,23 @@ class Host(ABC):
 
     # -- status ---------------------------------------------------------------------------------------------------
 
-    def errors(self) -> list[str]:
-        """Return one message for each known problem with consensus or with this peer's data."""
-        found = [
-            self._stuck(),
-            *self.integrity.errors(),
-            *(f"no link to {name}: {why}" for name, why in self.links.refusals().items()),
-            self.succession.error(),
-            self.raft.storage_reports.own,
-            self.readers.trouble,
-            self.raft.snapshots.trouble,
-            self.raft.voters.waits_for(),
+    def problems(self) -> list[Problem]:
+        """Return the kinds of problems that consensus or this peer's data can have."""
+        self._stuck_problem.set(self._stuck())
+        return [
+            self._stuck_problem,
+            self.raft.damage.problem,
+            self._links_problem,
+            self.succession.problem,
+            self._space_problem,
+            self.readers.problem,
+            self.raft.snapshots.spool.problem,
+            self.raft.snapshots.problem,
+            self._voters_problem,
         ]
-        return list(filter(None, found))
+
+    def _describe_refusals(self) -> list[str]:
+        return [f"no link to {name}: {why}" for name, why in self.links.refusals().items()]
 
     def _stuck(self) -> str | None:
         if self.raft.leader is not None:

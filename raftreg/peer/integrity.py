@@ -2,10 +2,21 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any, TypedDict
 
+from raftreg.model.api_schema import Schema
+from raftreg.raft.digests import DigestStatus
 from raftreg.raft.node import RaftNode
-from raftreg.raft.scrub import Scrubber
+from raftreg.raft.scrub import Scrubber, ScrubStatus
+from raftreg.service.figures import Figure
+
+
+class IntegrityStatus(TypedDict):
+    """The results of this peer's checks for corruption."""
+
+    digest: DigestStatus
+    scrub: Annotated[ScrubStatus | None, Figure("The progress of the scrub; null if the peer has no state to scrub.")]
+    damage: Annotated[str | None, Schema("Damage")]
 
 
 class Integrity:
@@ -27,15 +38,12 @@ class Integrity:
         """Whether a full-speed scrub, requested by an operator, is running."""
         return self._scrubber is not None and self._scrubber.hurries
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> IntegrityStatus:
         return {
             "digest": self._raft.digests.status(),
             "scrub": None if self._scrubber is None else self._scrubber.status(),
             "damage": self._raft.damage.found,
         }
-
-    def errors(self) -> list[str]:
-        return self._raft.damage.errors()
 
     def report(self, wanted: int | None = None) -> dict[str, Any]:
         """Return this peer's recorded state digests by log index, with its integrity status.
@@ -57,7 +65,7 @@ class Integrity:
             "applied": self._raft.applied,
             "version": digests.version,
             "digests": {str(index): digest for index, digest in known.items()},
-            "errors": self.errors(),
+            "errors": self._raft.damage.problem.messages(),
             **self.status(),
         }
 

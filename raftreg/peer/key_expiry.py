@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+import logging
 import math
 from operator import attrgetter
-from typing import Any
+from typing import Annotated, TypedDict
 
 from raftreg import errors
 from raftreg.model import feature_levels
 from raftreg.peer.peer import Peer
+from raftreg.service.figures import Figure
+from raftreg.service.problems import Problem
 from raftreg.service.workers import Worker
 from raftreg.state import idempotency, key_shares, limits
 from raftreg.state.encoding.tables import View, read_shared_head
+
+logger = logging.getLogger(__name__)
 
 WARNING_RATIO = 0.75
 """The used part of a share at which the status has an error. The alert `RegistryLimitNear` has the same threshold."""
@@ -26,6 +31,20 @@ _STEP_PAUSE_S = 0.05
 _IDLE_MAX_US = limits.CLOCK_STEP_MAX_US * 9 // 10
 
 
+class KeysStatus(TypedDict):
+    """The stored idempotency keys. Each is kept for 25 hours."""
+
+    count: Annotated[int, Figure("The number of keys of all callers.", metric="idempotency_keys")]
+    max: Annotated[int, Figure("The number of keys that the callers share.")]
+    caller: Annotated[
+        str | None, Figure("The certificate that holds the most keys; null without keys, and below feature level 8.")
+    ]
+    caller_count: Annotated[int, Figure("The number of keys that `caller` holds.")]
+    used_ratio: Annotated[
+        float, Figure("The used part of that caller's share, from 0 to 1. Without a `caller`, the used part of `max`.")
+    ]
+
+
 class KeyExpiry:
     """Deletes expired idempotency keys while this peer leads.
 
@@ -34,6 +53,7 @@ class KeyExpiry:
 
     def __init__(self, peer: Peer) -> None:
         self._peer = peer
+        self.problem = Problem("idempotency keys", logger, lambda: _key_warnings(peer.reads.view()))
 
     def worker(self) -> Worker:
         """Return the worker that checks regularly for expired idempotency keys."""
@@ -62,27 +82,29 @@ class KeyExpiry:
         return _has_shares(view) and head.keys > 0 and self._peer.time.now_us() - head.time_us >= _IDLE_MAX_US
 
 
-def key_report(view: View) -> tuple[dict[str, Any], list[str]]:
-    """Return the status of the idempotency keys, and a warning for each caller whose writes will soon be refused.
-
-    The status has the `count` and `max` of keys, the `caller` that holds the most, and the `used_ratio` of its share.
-    Without such a caller, the ratio is that of `max`.
-    """
+def key_status(view: View) -> KeysStatus:
     count = read_shared_head(view).keys
-    status: dict[str, Any] = {"count": count, "max": limits.IDEMPOTENCY_ROWS_MAX, "caller": None, "caller_count": 0}
-    largest = heapq.nlargest(_CALLERS_NAMED_MAX, key_shares.accounts(view), key=attrgetter("keys"))
-    ratios = {account: key_shares.used_ratio(view, account) for account in largest}
-    warnings = [_warn_of_share(account, ratio) for account, ratio in ratios.items() if ratio >= WARNING_RATIO]
-    if largest:
-        fullest = largest[0]
-        return status | {"caller": fullest.name, "caller_count": fullest.keys, "used_ratio": ratios[fullest]}, warnings
-    status["used_ratio"] = min(1.0, count / limits.IDEMPOTENCY_ROWS_MAX)
-    if status["used_ratio"] >= WARNING_RATIO:
-        warnings.append(
-            f"{count:,} of {status['max']:,} idempotency keys are in use; at the limit, writes with a key are refused; "
-            f"{_ADVICE}"
-        )
-    return status, warnings
+    fullest = max(key_shares.accounts(view), key=attrgetter("keys"), default=None)
+    count_max = limits.IDEMPOTENCY_ROWS_MAX
+    return {
+        "count": count,
+        "max": count_max,
+        "caller": None if fullest is None else fullest.name,
+        "caller_count": 0 if fullest is None else fullest.keys,
+        "used_ratio": min(1.0, count / count_max) if fullest is None else key_shares.used_ratio(view, fullest),
+    }
+
+
+def _key_warnings(view: View) -> list[str]:
+    """Return a warning for each caller whose writes with an idempotency key will soon be refused."""
+    if largest := heapq.nlargest(_CALLERS_NAMED_MAX, key_shares.accounts(view), key=attrgetter("keys")):
+        ratios = {account: key_shares.used_ratio(view, account) for account in largest}
+        return [_warn_of_share(account, ratio) for account, ratio in ratios.items() if ratio >= WARNING_RATIO]
+    status = key_status(view)
+    if status["used_ratio"] < WARNING_RATIO:
+        return []
+    in_use = f"{status['count']:,} of {status['max']:,} idempotency keys are in use"
+    return [f"{in_use}; at the limit, writes with a key are refused; {_ADVICE}"]
 
 
 def _warn_of_share(account: key_shares.Account, ratio: float) -> str:

@@ -6,18 +6,22 @@ counts while it is live. A gateway or peer that supports less than the level in 
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from typing import Any
 
 from raftreg import errors
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.peer.peer import Peer
+from raftreg.service.problems import Problem
 from raftreg.state import commands
 from raftreg.state.encoding import tables
 from raftreg.state.encoding.tables import View, read_head
 from raftreg.state.schema import Command
 from raftreg.state.validators.image_rules import WIDE_LEVEL
 from raftreg.state.validators.values import Invalid
+
+logger = logging.getLogger(__name__)
 
 Document = dict[str, Any]
 
@@ -56,6 +60,7 @@ class Levels:
     def __init__(self, peer: Peer, leases: LeaseKeeper) -> None:
         self._peer = peer
         self._leases = leases
+        self.problem = Problem("migration", logger, self._describe_problem, level=logging.INFO)
 
     def status(self) -> Document:
         """Return the feature level in force, and the highest level that each peer and gateway supports.
@@ -72,7 +77,7 @@ class Levels:
         summary = {"in_force": head.level, "raising": bool(head.raising), "highest": _highest(members)}
         return {**summary, "members": members}
 
-    def trouble(self) -> str | None:
+    def _describe_problem(self) -> str | None:
         """Return an error message if a migration to a higher feature level is incomplete, or else None."""
         head = read_head(self._peer.store.view())
         if not head.raising:

@@ -16,12 +16,14 @@ from raftreg.listeners.connections import Connections
 from raftreg.peer.host import Endpoint, Host, Runtime, StateMachine
 from raftreg.peer.proposer import Proposer
 from raftreg.peer.registry_time import RegistryTime
+from raftreg.peer.status import PeerStatus
 from raftreg.raft.clock import now
 from raftreg.raft.digests import StateChecks
 from raftreg.raft.node import Apply
 from raftreg.raft.snapshots import Fatal
 from raftreg.service.capacity.forecast import FreeSpaceForecast
 from raftreg.service.failed_start import closed_on_failure
+from raftreg.service.problems import Problem, messages_of
 from raftreg.service.process_end import end_process
 from raftreg.state.encoding import tables
 from raftreg.state.encoding.tables import View
@@ -190,8 +192,10 @@ class Peer(Host):
 
     # -- status ---------------------------------------------------------------------------------------------------
 
-    def status(self) -> dict[str, Any]:
-        """Return this peer's status as plain values, for `/registry/v1/status`, `raftreg status` and metrics."""
+    def problems(self) -> list[Problem]:
+        return [*super().problems(), self.time.problem]
+
+    def status(self) -> PeerStatus:
         raft = self.raft
         full = self.forecast.full()
         return {
@@ -219,7 +223,7 @@ class Peer(Host):
                 "previous": list(self.store.identity.previous_peers),
                 "settled": raft.voters.settled,
             },
-            "errors": [*self.errors(), *self.time.errors()],
+            "errors": messages_of(self.problems()),
             "clock": self.time.status(),
             "integrity": self.integrity.status(),
             "proposals_pending": self.proposer.pending,

@@ -11,17 +11,52 @@ timestamp is adopted only if it differs from the last adopted one by more than t
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
-from typing import Any, Literal
+from typing import Annotated, Literal, TypedDict
 
 from raftreg.config import CLOCK_SKEW_MAX_S
 from raftreg.raft.clock import now
 from raftreg.raft.clock_skew import Clocks
+from raftreg.service.figures import Figure
+from raftreg.service.problems import Problem
+
+logger = logging.getLogger(__name__)
 
 # How long a comparison of the clocks is cached. It takes tens of microseconds, and every request with an idempotency
 # key needs the time.
 _COMPARED_S = 0.1
 _UNITS = ((86_400, "days"), (3_600, "hours"), (60, "minutes"), (1, "s"))
+
+
+class ClockOffset(TypedDict):
+    """The measured offset of another voter's clock."""
+
+    ahead_s: Annotated[
+        float,
+        Figure(
+            "Seconds by which the voter's clock is ahead of this peer's; negative if it is behind.",
+            metric="peer_clock_ahead_seconds",
+        ),
+    ]
+    error_s: Annotated[float, Figure("The measurement error of `ahead_s`, in seconds.")]
+
+
+class ClockStatus(TypedDict):
+    """How this peer's clock compares with the other voters' clocks."""
+
+    ahead_s: Annotated[
+        float | None,
+        Figure(
+            "Seconds by which this peer's clock is ahead of the majority's, negative if it is behind; unknown if too"
+            " few clocks are known, or they disagree.",
+            metric="clock_ahead_seconds",
+        ),
+    ]
+    error_s: Annotated[float | None, Figure("The measurement error of `ahead_s`, in seconds; null if that is null.")]
+    voters: Annotated[
+        dict[str, ClockOffset], Figure("The measured clock offsets of the other voters, by name.", label="peer")
+    ]
 
 
 class RegistryTime:
@@ -49,6 +84,7 @@ class RegistryTime:
         self._source: Literal["median", "entries", "voters"] = "median"
         self._compared_at = float("-inf")
         self._entry_us = 0  # the timestamp of the latest entry at the last comparison
+        self.problem = Problem("clocks", logger, self._describe_problems)
 
     def now_us(self) -> int:
         """Return the registry's time in microseconds since 1970. Call it at least once a second, so that it can
@@ -100,7 +136,7 @@ class RegistryTime:
         """Return whether this peer's clock differs from the majority's by more than the allowed skew."""
         return bool(self._clocks.correction_s())
 
-    def errors(self) -> list[str]:
+    def _describe_problems(self) -> list[str]:
         """Return messages for the operator about clocks that are wrong or disagree."""
         if self._clocks.disagree():
             skews = ", ".join(f"{voter} {_ahead(skew.ahead_s)}" for voter, skew in self._clocks.skews().items())
@@ -120,17 +156,16 @@ class RegistryTime:
             for voter, skew in self._clocks.wrong().items()
         ]
 
-    def status(self) -> dict[str, Any]:
-        """Return the seconds by which this peer's clock is ahead of the majority's, and each voter's ahead of this
-        peer's.
-
-        `ahead_s` is None when too few clocks are known or they disagree. A single voter has nothing to compare with.
-        """
+    def status(self) -> ClockStatus:
+        """Return the comparison of the voters' clocks. A single voter has nothing to compare with."""
         majority = self._clocks.majority() if self._clocks.skews() else None
         return {
             "ahead_s": None if majority is None else -majority.ahead_s,
             "error_s": None if majority is None else majority.error_s,
-            "voters": {voter: skew._asdict() for voter, skew in self._clocks.skews().items()},
+            "voters": {
+                voter: {"ahead_s": skew.ahead_s, "error_s": skew.error_s}
+                for voter, skew in self._clocks.skews().items()
+            },
         }
 
 

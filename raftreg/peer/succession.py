@@ -5,6 +5,7 @@ A successor must lack the leader's fault, so voters that are equally full or slo
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
@@ -12,6 +13,9 @@ from raftreg.config import Limits, Timing
 from raftreg.raft.clock import now
 from raftreg.raft.node import RaftNode
 from raftreg.raft.slowness import SAMPLE_S
+from raftreg.service.problems import Problem
+
+logger = logging.getLogger(__name__)
 
 _COMMITS_IN_A_ROW = 5
 # Both are fractions of the shortest election timeout, by default 50 and 150 ms. A lagging disk is worth a transfer to a
@@ -55,6 +59,7 @@ class Succession:
         self._slow_commits = 0
         self._samples_as_leader = 0
         self._futile_until = float("-inf")
+        self.problem = Problem("slowness", logger, self._describe_problem)
 
     def record_commit(self, seconds: float) -> None:
         fraction = seconds / self._timing.raft_min_timeout_s
@@ -127,7 +132,7 @@ class Succession:
             fit = [voter for voter in fit if not slowness.has_resigned(voter)]
         return min(fit, key=slowness.has_resigned, default=None)
 
-    def error(self) -> str | None:
+    def _describe_problem(self) -> str | None:
         """Return an error message for the status if this peer's disk is slow, or if its event loop is blocked much more
         than another voter's. Otherwise return None.
         """

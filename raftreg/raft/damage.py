@@ -18,6 +18,7 @@ from raftreg.raft.clock import now
 from raftreg.raft.mailbox import Mailbox
 from raftreg.raft.messages import DamageReport, DamageStop
 from raftreg.raft.status import Status
+from raftreg.service.problems import Problem
 
 logger = logging.getLogger(__name__)
 
@@ -48,6 +49,7 @@ class Damage:
         self._next_request_at = float("-inf")
         self._may_stop = False
         self._stopping_since: float | None = None
+        self.problem = Problem("corruption", logger, self._describe_problems, level=logging.DEBUG)
         mailbox.register("damage", self._on_damage)
         mailbox.register("damage_stop", self._on_damage_stop)
         status.core.on_role_change(self._reset)
@@ -59,7 +61,7 @@ class Damage:
         """
         return self._stopping_since is not None
 
-    def errors(self) -> list[str]:
+    def _describe_problems(self) -> list[str]:
         """Return one message each for this peer's corruption, for every alarm and, on a leader, for every peer that has
         reported corruption.
         """
@@ -77,7 +79,7 @@ class Damage:
             logger.critical("the data of this peer are corrupt: %s", reason)
 
     def raise_alarm(self, name: str, sentence: str) -> None:
-        """List a problem in `errors` until `clear_alarm`. Use it when it is unknown which peer is corrupt."""
+        """Add a message to `problem` until `clear_alarm`. Use it when it is unknown which peer is corrupt."""
         self._alarms[name] = sentence
 
     def clear_alarm(self, name: str) -> None:

@@ -18,6 +18,7 @@ from typing import BinaryIO
 from raftreg.config import Limits
 from raftreg.raft.clock import now
 from raftreg.raft.flow_control import SLOW_MESSAGE_BYTES
+from raftreg.service.problems import Problem
 from raftreg.storage.snapshot_copy import CopyProcess
 from raftreg.storage.snapshot_file import (
     CheckedRows,
@@ -150,7 +151,7 @@ class SpoolKeeper:
         self._removal: threading.Thread | None = None
         self._checked_rows = checked_rows
         self._copy_module = copy_module
-        self.trouble: str | None = None
+        self.problem = Problem("snapshot copy", logger, level=logging.ERROR)
         self.damage: str | None = None
         self._directory.mkdir(exist_ok=True)
         for leftover in self._directory.iterdir():
@@ -266,16 +267,14 @@ class SpoolKeeper:
         spool.copy = None
         spool.complete = True
         spool.used_at = now()
-        self.trouble = None
+        self.problem.clear()
         logger.info("copied a snapshot of index %d in %.1f s", spool.index, now() - spool.since)
 
     def fail(self, why: str, retry_s: float | None = None) -> None:
         """Record why the snapshot copy failed, and delete its file. A waiting peer triggers a new copy after `retry_s`,
         by default `snapshot_retry_s`.
         """
-        if why != self.trouble:
-            logger.error("%s", why)
-        self.trouble = why
+        self.problem.set(why)
         self._not_before = now() + (self._limits.snapshot_retry_s if retry_s is None else retry_s)
         self.drop()
 

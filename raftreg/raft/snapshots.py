@@ -24,6 +24,7 @@ from raftreg.raft.clock import now
 from raftreg.raft.journal import Journal
 from raftreg.raft.messages import Held, Transmission
 from raftreg.raft.snapshot_spool import SpoolKeeper, SpoolReader
+from raftreg.service.problems import Problem
 from raftreg.storage.records import LogEntry
 from raftreg.storage.snapshot_file import (
     CheckedRows,
@@ -131,8 +132,8 @@ class Snapshots:
         self._compacted_at = float("-inf")
         self.installed = 0
         self.sent = 0
-        self._trouble: str | None = None
-        self._given_up: set[str] = set()  # the peers that `_trouble` names
+        self.problem = Problem("snapshot transfer", logger, level=logging.ERROR)
+        self._given_up: set[str] = set()  # the peers that `problem` names
 
     @property
     def damage(self) -> str | None:
@@ -145,11 +146,6 @@ class Snapshots:
         disconnected counts until the first log compaction after `snapshot_resume_s`.
         """
         return bool(self._served)
-
-    @property
-    def trouble(self) -> str | None:
-        """The reason why a peer that needs a snapshot does not get it, or None."""
-        return self.spool.trouble or self._trouble
 
     # -- log compaction -------------------------------------------------------------------------------------------
 
@@ -211,12 +207,11 @@ class Snapshots:
         """Abort all snapshot transfers, because the entries after the snapshot are about to be compacted. The receivers
         will need a new snapshot.
         """
-        self._trouble = (
+        self.problem.set(
             f"{', '.join(sorted(self._served))} took so long to receive a snapshot that the log grew above "
             f"limits.log_serving_bytes_max ({self._limits.log_serving_bytes_max}); the transfer starts again. "
             "Pause the writing clients, or raise the limit"
         )
-        logger.error("%s", self._trouble)
         self._given_up = set(self._served)
         self._served.clear()
         self.spool.drop()
@@ -249,7 +244,7 @@ class Snapshots:
             self._close_sender(peer)  # the transport does not cancel for a recovering voter
             self._served.pop(peer, None)
             self._given_up.discard(peer)
-            self._trouble = None
+            self.problem.clear()
 
     def _is_close(self, index: int) -> bool:
         """Return whether a peer that has the log up to `index` has nearly caught up: it lacks at most half of what log

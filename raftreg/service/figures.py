@@ -30,7 +30,9 @@ class Figure:
 
 
 class Field(NamedTuple):
-    """A field of a status record. `record` is the type of the record or records that it holds, if any."""
+    """A field of a status record. `record` is the type of its nested record, or of the records in a mapping with a
+    label, if these declare the metrics.
+    """
 
     name: str
     figure: Figure
@@ -44,7 +46,9 @@ def fields_of(record: type) -> tuple[Field, ...]:
     for name, hint in get_type_hints(record, include_extras=True).items():
         parts = list(_parts(hint))
         declared = next((part for part in parts if isinstance(part, Figure)), Figure(""))
-        fields.append(Field(name, declared, next(filter(is_typeddict, parts), None)))
+        is_collection = any(get_origin(part) in (dict, list) for part in parts)
+        has_records = not declared.metric and (declared.label or not is_collection)
+        fields.append(Field(name, declared, next(filter(is_typeddict, parts), None) if has_records else None))
     return tuple(fields)
 
 

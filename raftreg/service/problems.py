@@ -16,6 +16,7 @@ class Problem:
 
     The component calls `set` and `clear`. If the fault follows from other state, it passes `find` instead, which is
     called whenever the problem is read. `log` is the component's logger, and `level` that of the line at the beginning.
+    A component that logs each of its findings by itself chooses DEBUG.
 
     With `of_leader`, only the leader of a group knows the problem, and the other gateways report the leader's message.
     """
@@ -66,7 +67,7 @@ class Problem:
 
     def _replace(self, messages: list[str]) -> None:
         if self._messages and not messages:
-            self._write(logging.INFO, "the problem %r has ended", self.name)
+            self._write(min(self._level, logging.INFO), "the problem %r has ended", self.name)
         self._messages = messages
 
     def _write(self, level: int, template: str, argument: str) -> None:

@@ -13,6 +13,8 @@ from pathlib import Path
 
 import lmdb
 
+from raftreg.service.problems import Problem
+
 logger = logging.getLogger(__name__)
 
 _OVERDUE_S = 10.0  # grace period, in which a reader that still runs ends by itself
@@ -31,7 +33,8 @@ class Readers:
         self._lock_file = Path(env.path()) / "lock.mdb"
         self._since: dict[_Reader, float] = {}
         self.oldest_s = 0.0
-        self.trouble: str | None = None
+        self._failure: str | None = None
+        self.problem = Problem("readers", logger, lambda: self._failure)
 
     def check(self, now: float) -> None:
         """Free the slots of dead readers, and end the processes that read for too long. `now` is monotonic."""
@@ -44,7 +47,7 @@ class Readers:
             if now - since > self._reader_max_s + _OVERDUE_S and int(process) != os.getpid()
         }
         failures = [self._end(process, age_s) for process, age_s in overdue.items()]
-        self.trouble = next(filter(None, failures), None)
+        self._failure = next(filter(None, failures), None)
 
     def _open(self) -> list[_Reader]:
         rows = [line.split() for line in self._env.readers().splitlines()[1:]]

@@ -84,7 +84,7 @@ class _Name:
     last: _Result = _Result()
     lookup: _Lookup | None = None
 
-    def problem(self, now: float) -> str | None:
+    def describe_problem(self, now: float) -> str | None:
         """Describe the name's slow or failed lookup, if it has a recent one."""
         if self.last.is_bad and now - self.last.ended_at <= REPORT_MAX_S:
             error = self.last.error
@@ -236,7 +236,7 @@ class Resolver:
             for name in self._names.values():
                 if name.last.is_unknown_name and now - name.used_at > REPORT_MAX_S:
                     continue  # such as the name of a removed peer
-                if problem := name.problem(now):
+                if problem := name.describe_problem(now):
                     problems[name.host] = problem
                 if name.last.is_bad and name.lookup is None and now - name.last.ended_at >= RECHECK_S:
                     name.lookup = _Lookup(now)
@@ -245,7 +245,7 @@ class Resolver:
             self._start(name, lookup)
         return problems
 
-    def problem(self) -> str | None:
+    def describe_problem(self) -> str | None:
         """Return an error message for the status that names the hosts whose DNS lookups are slow or fail, or None if
         there are none.
         """

@@ -28,6 +28,7 @@ from raftreg.raft.founding import Standing
 from raftreg.raft.snapshots import Fatal
 from raftreg.service.failed_start import closed_on_failure
 from raftreg.service.logs import STATE_CHANGE
+from raftreg.service.problems import messages_of
 from raftreg.service.process_end import end_process
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import has_store
@@ -409,7 +410,7 @@ class Replica(Host):
         raft = self.raft
         disconnected = self._disconnected_voters()
         problems = [f"not connected with {', '.join(disconnected)}"] if disconnected and not self._stuck() else []
-        problems += self.errors()
+        problems += messages_of(self.problems())
         problems += raft.storage_reports.of_others().values()
         if disconnected and not raft.status.connected and (own := self.addresses.own()) != self._listen:
             problems.append(
@@ -417,7 +418,7 @@ class Replica(Host):
             )
         waiting = [name for name in sorted(raft.members.effect.learners) if not raft.status.is_linked(name)]
         problems += [f"{name} has not joined at {self.addresses.raft()[name][0]}" for name in waiting if raft.is_leader]
-        return "; ".join(filter(None, [*problems, self.holder.problem()])) or None
+        return "; ".join(filter(None, [*problems, self.holder.problem.text])) or None
 
     def status(self) -> dict[str, Any]:
         """Return this peer's Raft status for the status document. Only the leader knows the peers' `connected` and

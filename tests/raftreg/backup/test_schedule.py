@@ -275,7 +275,7 @@ async def test_backups_follow_each_other_and_a_later_start_knows_the_last(tmp_pa
     async with keeping(scheduled(peer, directory)) as (keeper, failures):
         await until(third_is_there, "three backups")
     assert failures == []
-    assert keeper.errors() == []
+    assert keeper.problem.messages() == []
     assert keeper.status()["last"]["seconds"] > 0
     *_, newest = sorted(str(file) for file in directory.glob("*.backup"))
     assert len(list(directory.glob("*.backup"))) <= 3
@@ -287,7 +287,7 @@ async def test_backups_follow_each_other_and_a_later_start_knows_the_last(tmp_pa
     full = scheduled(peer, directory, disk_reserve_bytes=1 << 60)
     async with keeping(full) as (later, failures):
         await until(lambda: failures != [], "a failure")
-        assert newest in later.errors()[0]
+        assert newest in later.problem.messages()[0]
 
 
 @pytest.mark.slow
@@ -297,13 +297,13 @@ async def test_failures_are_reported_until_the_next_success(tmp_path: Path) -> N
     directory.parent.write_bytes(b"a file")
     async with keeping(scheduled(peer, directory)) as (keeper, failures):
         await until(lambda: len(failures) >= 2, "two failures")
-        (error,) = keeper.errors()
+        (error,) = keeper.problem.messages()
         assert "no earlier backup is known" in error
         assert "in the way" in error
         directory.parent.unlink()
         directory.parent.mkdir()
         await until(lambda: keeper.status()["last"] is not None, "a backup")
-        await until(lambda: keeper.errors() == [], "the failure is over")
+        await until(lambda: keeper.problem.messages() == [], "the failure is over")
     assert set(failures) == {backup_run.OTHER}
     assert keeper.status()["failures"] == len(failures)
 
@@ -317,7 +317,7 @@ async def test_a_process_that_is_killed_or_hangs_is_a_failure_and_leaves_the_pee
         pid = await _child_pid()
         os.kill(pid, signal.SIGKILL)
         await until(lambda: failures == [backup_run.DIED], "a failure")
-        assert "running the backup failed" in keeper.errors()[0]
+        assert "running the backup failed" in keeper.problem.messages()[0]
     # Stopped as a process is whose disk hangs; nothing is heard of it, so it is killed.
     hurried = scheduled(peer, tmp_path / "others", snapshot_reader_max_s=1.0, every_s=3600.0)
     with pytest.MonkeyPatch.context() as patch:
@@ -326,7 +326,7 @@ async def test_a_process_that_is_killed_or_hangs_is_a_failure_and_leaves_the_pee
             pid = await _child_pid()
             os.kill(pid, signal.SIGSTOP)
             await until(lambda: failures == [backup_run.DIED], "a failure")
-            assert "reported nothing" in keeper.errors()[0]
+            assert "reported nothing" in keeper.problem.messages()[0]
             assert not _lives(pid)
 
 

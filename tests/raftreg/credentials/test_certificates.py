@@ -89,11 +89,11 @@ def test_the_end_of_a_certificate_is_announced(
     monkeypatch.setattr(certificates, "_CERTIFICATE_DAYS", last_day)
     files = issue(authority, tmp_path, Subject("a", "peer"))
     holder = CertificateHolder(files)
-    found = holder.problem()
+    found = holder.problem.text
     assert found is None if problem is None else problem in str(found)
     files.cert.unlink()
     holder.reload()
-    assert str(files.cert) in str(holder.problem())
+    assert str(files.cert) in str(holder.problem.text)
 
 
 @pytest.mark.parametrize("name", ["ca", "cert", "key"])

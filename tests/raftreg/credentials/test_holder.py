@@ -94,7 +94,7 @@ async def test_a_voter_whose_certificate_has_ended_renews_it_with_its_present_ad
     with pytest.raises(ssl.SSLError, match=r"clock says [\d-]+, and the certificate of a expired on [\d-]+"):
         await handshake(listening, certificates.client_context(client))
     async with running(voter):
-        await until(lambda: voter.problem() is None, "the renewal")
+        await until(lambda: voter.problem.text is None, "the renewal")
     assert (await handshake(listening, certificates.client_context(client)))[1] == VOTER
     assert files.key.read_bytes() == key
 
@@ -279,14 +279,14 @@ async def test_a_renewal_that_fails_is_shown_and_repeated(
         return await asking(voter, files)()
 
     async with running(gateway, ask):
-        await until(lambda: "can't be renewed: the zone is cut off" in str(gateway.problem()), "the first reason")
+        await until(lambda: "can't be renewed: the zone is cut off" in str(gateway.problem.text), "the first reason")
         away.clear()
         await until(
-            lambda: "the certificate's directory must be writable" in str(gateway.problem()), "the second reason"
+            lambda: "the certificate's directory must be writable" in str(gateway.problem.text), "the second reason"
         )
         assert await handshake(certificates.server_context(voter), gateway.client_context()) == (GATEWAY, VOTER)
         obstacle.rmdir()
-        await until(lambda: gateway.problem() is None, "the renewal")
+        await until(lambda: gateway.problem.text is None, "the renewal")
 
 
 async def test_the_authority_of_an_earlier_release_goes_on_and_can_be_extended(tmp_path: Path) -> None:
@@ -328,7 +328,7 @@ async def test_new_files_are_used_once_they_fit_together(authority: Authority, t
             getattr(files, name).unlink()
             shutil.copy(getattr(source, name), getattr(files, name))
         gateway.reload()
-        return gateway.problem() or ""
+        return gateway.problem.text or ""
 
     foreign = issue(certificates.create_authority("c2"), tmp_path / "foreign", GATEWAY)
     for source, names, problem in [
@@ -344,7 +344,7 @@ async def test_new_files_are_used_once_they_fit_together(authority: Authority, t
     assert copy(issue(authority, tmp_path / "new", GATEWAY), "cert", "key") == ""
     assert await handshake(voter.server_context(), dialling) == (GATEWAY, VOTER)
     assert "is of another authority than" in str(
-        CertificateHolder(TlsFiles(files.ca, foreign.cert, foreign.key)).problem()
+        CertificateHolder(TlsFiles(files.ca, foreign.cert, foreign.key)).problem.text
     )
 
 
@@ -442,6 +442,6 @@ async def test_renewal_resumes_when_a_symlink_returns_to_the_files_in_use(author
         files.cert.unlink()
         files.cert.symlink_to(target)
         voter.reload()
-        assert ("are not used" in (voter.problem() or "")) == (target != original)
+        assert ("are not used" in (voter.problem.text or "")) == (target != original)
     async with running(voter):
         await until(lambda: voter.expiry_times() > before, "the renewal")

@@ -28,7 +28,7 @@ def test_every_peer_knows_whose_clock_is_wrong(make_cluster: MakeCluster) -> Non
     for name in "ABCO":
         wrong = cluster.nodes[name].clocks.wrong()
         assert {voter: skew.ahead_s for voter, skew in wrong.items()} == {"B": pytest.approx(3 * DAY_S, abs=1.0)}
-        (error,) = time_of(cluster, name).errors()
+        (error,) = time_of(cluster, name).problem.messages()
         assert "the clock of B is 3.0 days ahead" in error
     cluster.ahead_s = {}
     cluster.settle(times=3)
@@ -57,7 +57,7 @@ def test_dates_are_those_of_the_majority_and_go_on_when_all_clocks_are_set(
                 )
             cluster.ahead_s = dict.fromkeys(names, together_s)
             cluster.settle(times=3)
-            assert not any(time_of(cluster, name).errors() for name in names)
+            assert not any(time_of(cluster, name).problem.messages() for name in names)
             assert any(node.is_leader for node in cluster.nodes.values())
         finally:
             cluster.close()
@@ -77,7 +77,7 @@ def test_an_entry_with_a_date_after_the_clocks_is_an_error(make_cluster: MakeClu
     cluster = make_cluster("A", compares_clocks=True)
     late_us = cluster.wall_us("A") + round(3 * DAY_S * 1e6)
     time = RegistryTime("A", cluster.nodes["A"].clocks, wall_us=lambda: cluster.wall_us("A"), state_us=lambda: late_us)
-    assert "3.0 days ahead" in time.errors()[0]
+    assert "3.0 days ahead" in time.problem.messages()[0]
 
 
 def test_without_a_majority_that_agrees_time_goes_on_and_the_reason_is_shown(make_cluster: MakeCluster) -> None:
@@ -88,7 +88,7 @@ def test_without_a_majority_that_agrees_time_goes_on_and_the_reason_is_shown(mak
     cluster.ahead_s = {"A": 400 * DAY_S, "B": -DAY_S}
     cluster.settle(times=3)
     assert time.now_us() / 1e6 == pytest.approx(cluster.right_s(), abs=1)
-    assert "disagree" in time.errors()[0]
+    assert "disagree" in time.problem.messages()[0]
     assert any(node.is_leader for node in cluster.nodes.values())
 
 
@@ -209,4 +209,4 @@ def test_the_error_gives_the_direction_of_a_wrong_clock(make_cluster: MakeCluste
     cluster = make_cluster("ABC", compares_clocks=True)
     cluster.ahead_s = {"B": days * DAY_S}
     cluster.settle()
-    assert f"3.0 days {direction} the majority's" in time_of(cluster, "A").errors()[0]
+    assert f"3.0 days {direction} the majority's" in time_of(cluster, "A").problem.messages()[0]

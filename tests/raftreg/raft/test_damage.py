@@ -36,8 +36,8 @@ def test_a_deviating_voter_keeps_running_until_the_others_are_a_connected_majori
     pass_digest_period(cluster, times=2)
     assert cluster.dead == {}
     assert cluster.nodes["B"].damage.found is not None
-    assert "once the others have a quorum without it" in cluster.nodes["B"].damage.errors()[0]
-    assert any("peer B" in error for error in cluster.nodes["A"].damage.errors())
+    assert "once the others have a quorum without it" in cluster.nodes["B"].damage.problem.messages()[0]
+    assert any("peer B" in error for error in cluster.nodes["A"].damage.problem.messages())
     acknowledged = write(cluster, "A", ["with the damaged one"])
     cluster.settle()
     assert acknowledged == ["with the damaged one"]

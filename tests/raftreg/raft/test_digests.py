@@ -59,7 +59,7 @@ def test_all_voters_learn_at_which_index_their_digests_agree_without_an_alarm(ma
     indexes = {node.digests.compared_index for node in cluster.nodes.values()}
     assert indexes == {8}, "the last multiple of four that all have applied"
     for node in cluster.nodes.values():
-        assert (node.digests.mismatches, node.damage.errors(), node.damage.found) == (0, [], None)
+        assert (node.digests.mismatches, node.damage.problem.messages(), node.damage.found) == (0, [], None)
         age = node.digests.status()["compared_age_s"]
         assert age is not None
         assert age <= PERIOD_S + 1
@@ -117,7 +117,7 @@ def test_a_deviating_follower_stops_and_comes_back_with_a_new_store_only_while_t
     corrupt_row(cluster, "B")
     pass_digest_period(cluster, times=2)
     assert "raftreg rejoin" in cluster.dead["B"]
-    assert "differ" not in "".join(cluster.nodes["C"].damage.errors())
+    assert "differ" not in "".join(cluster.nodes["C"].damage.problem.messages())
     assert set(cluster.nodes) == {"A", "C"}
     assert cluster.nodes["A"].is_leader
     assert cluster.nodes["A"].digests.mismatches > 0
@@ -217,7 +217,7 @@ def test_two_voters_with_different_digests_raise_an_alarm_until_the_third_decide
     pass_digest_period(cluster, times=3)
     assert cluster.dead == {}
     for name in "AB":
-        (alarm,) = cluster.nodes[name].damage.errors()
+        (alarm,) = cluster.nodes[name].damage.problem.messages()
         assert "no majority" in alarm
         assert "A=" in alarm
         assert "B=" in alarm
@@ -227,8 +227,8 @@ def test_two_voters_with_different_digests_raise_an_alarm_until_the_third_decide
     cluster.settle()
     pass_digest_period(cluster, times=2)
     assert cluster.dead.keys() == {"B"}
-    assert cluster.nodes["C"].damage.errors() == []
-    (reported,) = cluster.nodes["A"].damage.errors()
+    assert cluster.nodes["C"].damage.problem.messages() == []
+    (reported,) = cluster.nodes["A"].damage.problem.messages()
     assert reported.startswith("peer B: its state at index"), "what the leader tells as long as B is away"
 
 
@@ -239,7 +239,7 @@ def test_three_different_digests_raise_an_alarm_and_no_voter_stops(make_cluster:
     pass_digest_period(cluster, times=3)
     assert cluster.dead == {}
     for node in cluster.nodes.values():
-        assert any("no majority" in error for error in node.damage.errors())
+        assert any("no majority" in error for error in node.damage.problem.messages())
 
 
 @with_and_without(("raftreg.raft.digests.majority_digest", lambda said, _all: majority_digest(said, len(said))))
@@ -255,7 +255,7 @@ def test_a_majority_is_one_of_all_voters_not_of_those_heard(make_cluster: MakeCl
         cluster.nodes[name].digests._checks = checks(version=2)
     pass_digest_period(cluster, times=3)
     assert list(cluster.dead) == ([] if rule else ["B"]), "digests of another version do not count either"
-    assert any("no majority" in error for error in cluster.nodes["A"].damage.errors()) is rule
+    assert any("no majority" in error for error in cluster.nodes["A"].damage.problem.messages()) is rule
 
 
 # -- what does not count ------------------------------------------------------------------------------------------
@@ -275,7 +275,7 @@ def test_a_recovering_voter_makes_no_majority(
     pass_digest_period(cluster, times=3)
     assert cluster.dead == {}, "nor would it stop: with C recovering there is no quorum without it"
     assert (cluster.nodes["A"].damage.found is None) is rule
-    assert any("no majority" in error for error in cluster.nodes["A"].damage.errors()) is rule
+    assert any("no majority" in error for error in cluster.nodes["A"].damage.problem.messages()) is rule
 
 
 def test_a_recovering_voter_that_differs_from_the_majority_is_damaged_too(

@@ -105,9 +105,9 @@ def test_a_log_that_grows_out_of_bounds_is_trimmed_and_the_peer_begins_again(
         write(cluster, "A", [f"during{round_}-{number}" for number in range(4)])
         one_round(cluster, "A", to="C", frames=1)
         longest = max(longest, leader.journal.bytes)
-        if leader.snapshots.trouble is not None:
+        if leader.snapshots.problem.text is not None:
             break
-    assert "log_serving_bytes_max" in (leader.snapshots.trouble or "")
+    assert "log_serving_bytes_max" in (leader.snapshots.problem.text or "")
     assert longest < 3_000
     if link_breaks:  # then no data in flight can complete its log
         cluster.isolate("C")
@@ -115,7 +115,7 @@ def test_a_log_that_grows_out_of_bounds_is_trimmed_and_the_peer_begins_again(
         cluster.settle()
     cluster.settle(times=2)
     assert cluster.values("C") == cluster.values("A")
-    assert leader.snapshots.trouble is None
+    assert leader.snapshots.problem.text is None
 
 
 # -- the log in pieces --------------------------------------------------------------------------------------------
@@ -194,13 +194,13 @@ def test_no_copy_is_begun_on_a_disk_without_room_for_it(
     cluster.heal("C")
     for _ in range(10):
         one_round(cluster, "A", to="C")
-    assert "disk lacks" in (leader.snapshots.trouble or "")
+    assert "disk lacks" in (leader.snapshots.spool.problem.text or "")
     assert list((cluster.directory / "A" / "spool").iterdir()) == []
     monkeypatch.setattr(Store, "free_disk_bytes", free_disk_bytes)
     for _ in range(40):
         one_round(cluster, "A", to="C")
     assert cluster.values("C") == cluster.values("A")
-    assert leader.snapshots.trouble is None
+    assert leader.snapshots.spool.problem.text is None
 
 
 def test_peers_that_wait_for_a_snapshot_are_asked_once_per_heartbeat(

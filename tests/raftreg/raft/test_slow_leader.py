@@ -51,9 +51,9 @@ def voters(make_cluster):
 def test_a_blocked_leader_chooses_the_quickest_voter_and_says_what_is_wrong(voters):
     assert voters.run(20, A=0.9, B=0.2) == ["C"]
     assert voters.cluster.nodes["C"].is_leader
-    assert "A waits for its CPU or disk for 90 %" in voters.successions["A"].error()
+    assert "A waits for its CPU or disk for 90 %" in voters.successions["A"].problem.text
     assert voters.run(20, C=0.9) == ["B"]
-    assert voters.successions["A"].error() is None
+    assert voters.successions["A"].problem.text is None
 
 
 @pytest.mark.parametrize("followers", [0.3, 0.9])

@@ -122,17 +122,17 @@ def test_a_copy_begins_only_when_the_disk_has_space_for_it_beside_the_reserve(st
         with closing(keeper_of(store, threaded=False)) as keeper:
             request_copy(keeper)
             assert (keeper.ready(1) is not None) == is_copied
-            assert ("the disk lacks" in (keeper.trouble or "")) != is_copied
+            assert ("the disk lacks" in (keeper.problem.text or "")) != is_copied
     store.close()
 
 
 def test_a_copying_process_that_fails_is_reported_and_leaves_no_file(store, tmp_path):
     with closing(keeper_of(store, threaded=True, copy_module="no_such_module")) as keeper:
         request_copy(keeper)
-        while keeper.trouble is None:
+        while keeper.problem.text is None:
             keeper.follow(in_use=True)
             time.sleep(0.01)
-        assert "the copying process ended early" in keeper.trouble
+        assert "the copying process ended early" in keeper.problem.text
         assert keeper.ready(1) is None
         assert keeper.damage is None
     assert list((tmp_path / "spool").iterdir()) == []

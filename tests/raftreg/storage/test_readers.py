@@ -36,7 +36,7 @@ def test_a_stopped_reader_is_seen_and_killed_after_its_time(tmp_path: Path) -> N
             readers.check(1020.0 + LIMIT_S)
             assert reader.wait() == -signal.SIGKILL
         readers.check(1030.0 + LIMIT_S)
-        assert (readers.oldest_s, readers.trouble) == (0.0, None)
+        assert (readers.oldest_s, readers.problem.text) == (0.0, None)
 
 
 def test_this_process_is_never_ended(tmp_path: Path) -> None:
@@ -44,4 +44,4 @@ def test_this_process_is_never_ended(tmp_path: Path) -> None:
         readers = Readers(env, LIMIT_S)
         readers.check(0.0)
         readers.check(10 * LIMIT_S)
-        assert (readers.oldest_s, readers.trouble) == (10 * LIMIT_S, None)
+        assert (readers.oldest_s, readers.problem.text) == (10 * LIMIT_S, None)

@@ -105,12 +105,12 @@ async def test_slow_dns_is_reported_and_followed_but_not_waited_for(dns, resolve
     await abandon_lookup(resolver, HOST)
     clock.now += 2 * FOR_EVER_S
     assert await resolver.resolve(HOST) == (OLD,)
-    assert "no response for 2000 s" in resolver.problem()
+    assert "no response for 2000 s" in resolver.describe_problem()
     dns.set(HOST, NEW)
     await lookups_ended(resolver, 2)
     dns.hold(HOST)
     assert await resolver.resolve(HOST) == (NEW,)
-    assert "took 2000 s" in resolver.problem()
+    assert "took 2000 s" in resolver.describe_problem()
 
 
 @pytest.mark.parametrize("error", [SERVER_FAILURE, NO_SUCH_NAME])
@@ -119,10 +119,10 @@ async def test_a_failure_keeps_the_address_and_clears_without_a_connection(dns, 
     await resolver.resolve(HOST)
     dns.set(HOST, error=error)
     assert await resolver.resolve(HOST) == (OLD,)
-    assert HOST in resolver.problem()
+    assert HOST in resolver.describe_problem()
     dns.set(HOST, OLD)
     clock.now += RECHECK_S
-    await until(lambda: resolver.problem() is None, "the error to clear")
+    await until(lambda: resolver.describe_problem() is None, "the error to clear")
 
 
 @pytest.mark.needs("root")
@@ -131,10 +131,10 @@ async def test_a_deleted_name_is_reported_only_while_it_is_used(dns, resolver, c
     with pytest.raises(socket.gaierror, match=f"DNS lookup of {HOST} failed"):
         await resolver.resolve(HOST)
     clock.now += REPORT_MAX_S
-    assert resolver.problem()
+    assert resolver.describe_problem()
     await lookups_ended(resolver, 2)
     clock.now += 1
-    assert resolver.problem() is None
+    assert resolver.describe_problem() is None
 
 
 @pytest.mark.needs("root")
@@ -233,7 +233,7 @@ async def test_voters_and_clients_reconnect_while_dns_fails_and_the_status_says_
         by_name = {name: address.replace(OLD, HOST) for name, address in config.raft_peers.items()}
         cluster.configs["b"] = replace(config, raft_peers=by_name)
         await cluster.start("b")
-        await until(shared_resolver().problem, "the voter's lookup")
+        await until(shared_resolver().describe_problem, "the voter's lookup")
         endpoints = [url.replace(OLD, HOST) for url in cluster.urls]
         async with Client.from_config(cluster.directory, endpoints=endpoints, deadline_s=60) as client:
             assert await client.allocate_ids() == (1, 1)

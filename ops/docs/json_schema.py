@@ -28,6 +28,7 @@ from typing import (
 import msgspec
 
 from raftreg.model.api_schema import Schema
+from raftreg.service.figures import Figure
 
 Node = dict[str, Any]
 
@@ -133,6 +134,8 @@ class Converter:
         for item in _metadata(hint):
             if isinstance(item, Schema):
                 schema = schema | {keyword: self._keyword(keyword, value) for keyword, value in item.keywords.items()}
+            elif isinstance(item, Figure):
+                schema = schema | {"description": item.description}
             elif isinstance(item, msgspec.Meta):
                 schema = schema | _bounds(item, schema)
         return schema
@@ -226,11 +229,9 @@ def _keys_of(record: Any) -> tuple[dict[str, str], set[str]]:
 @cache
 def _docstrings(record: type) -> tuple[str, dict[str, str]]:
     """Return the first paragraph of a class's own docstring, and of each field's docstring, inherited fields too."""
-    node = next(
-        node
-        for node in _parsed(record.__module__).body
-        if isinstance(node, ast.ClassDef) and node.name == record.__name__
-    )
+    classes = {node.name: node for node in _parsed(record.__module__).body if isinstance(node, ast.ClassDef)}
+    if (node := classes.get(record.__name__)) is None:  # it was made by a call of TypedDict
+        return "", {}
     meanings: dict[str, str] = {}
     # In Python 3.11, only the source shows the bases of a TypedDict.
     for base in node.bases:

@@ -32,9 +32,14 @@ from raftreg.api import (
     voters,
     zones,
 )
+from raftreg.api.status_document import StatusDocument
 from raftreg.model import findings, public_images
 from raftreg.model.api_schema import Schema
+from raftreg.peer.archive_keeper import ArchiveStatus
+from raftreg.peer.status import Link
 from raftreg.protocol import feed_messages, zone_report
+from raftreg.raft.digests import DigestStatus
+from raftreg.raft.scrub import ScrubStatus
 from raftreg.state import schema
 
 FILE = ROOT / "raftreg" / "api" / "openapi.json"
@@ -156,6 +161,12 @@ TYPES: Mapping[str, Any] = {
     "FeedOwn": feed_messages.OwnRun,
     "SelectionRequest": bulk.SelectionBody,
     "ZoneFilter": changes.ZoneBody,
+    # The status of a peer.
+    "Archive": ArchiveStatus,
+    "DigestState": DigestStatus,
+    "Link": Link,
+    "ScrubProgress": ScrubStatus,
+    "Status": StatusDocument,
     # The cluster.
     "Invitation": joins.JoinBody,
     "RaiseRequest": level.RaiseBody,

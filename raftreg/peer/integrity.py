@@ -8,14 +8,13 @@ from raftreg.model.api_schema import Schema
 from raftreg.raft.digests import DigestStatus
 from raftreg.raft.node import RaftNode
 from raftreg.raft.scrub import Scrubber, ScrubStatus
-from raftreg.service.figures import Figure
 
 
 class IntegrityStatus(TypedDict):
     """The results of this peer's checks for corruption."""
 
     digest: DigestStatus
-    scrub: Annotated[ScrubStatus | None, Figure("The progress of the scrub; null if the peer has no state to scrub.")]
+    scrub: Annotated[ScrubStatus | None, Schema("Scrub")]
     damage: Annotated[str | None, Schema("Damage")]
 
 

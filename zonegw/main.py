@@ -13,12 +13,13 @@ from raftreg.credentials.metrics import CertificateMetrics
 from raftreg.listeners import gc_tuning
 from raftreg.listeners.connections import Connections, raise_open_files_limit
 from raftreg.service import logs, mistakes, service_manager
-from raftreg.service.failed_start import closed_on_failure, stopped_on_failure
+from raftreg.service.failed_start import closed_on_failure
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.errors import ConfigError
 from zonegw.gateway.listeners import READS, Address, Listeners, as_writers
 from zonegw.gateway.machine import Machine, open_store
 from zonegw.gateway.role import Role
+from zonegw.gateway.service import UPLOADS_UNTIL, Grace, Service
 from zonegw.group import declared
 from zonegw.group.directory import PeerDirectory
 from zonegw.group.gateway import GroupGateway, Witness
@@ -33,70 +34,56 @@ Load = Callable[[], Config | WitnessConfig]
 PRIVATE = 0o077
 
 
-class Gateway(Role):
+class Gateway(Role, Service):
     """A gateway that serves its zone alone, without a group. `async with` starts and stops it."""
 
     def __init__(self, config: Config) -> None:
+        Service.__init__(self, config.limits.shutdown_grace_s)
         store = open_store(config)
         with closed_on_failure(store.abandon):
             machine = Machine(config, store)
-            super().__init__(config, Uplink(config, holder=machine.holder), machine)
+            Role.__init__(self, config, Uplink(config, holder=machine.holder), machine)
             machine.metrics.registry.register(CertificateMetrics("zonegw", machine.holder))
             self.connections = Connections(config.limits)
             self.listeners = Listeners(config, self.machine, self.connections)
-        self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     @property
     def address(self) -> Address:
         """The host and port at which the Images API listens."""
         return self.listeners.address
 
-    # Start the listeners first, because clients are served whether or not the registry is reachable.
-
-    async def __aenter__(self) -> "Gateway":
+    async def _listen(self) -> None:
         listeners = self.listeners
         store = self.store
         zone = self.config.zone
-        async with stopped_on_failure(self.__aexit__):
-            await store.durable()  # commit what startup has recovered
-            await listeners.start(
-                self.status,
-                images=as_writers(store, listeners.images_routes(self), but=READS, zone=zone),
-                interzone=as_writers(store, listeners.interzone_routes(self), but=READS, zone=zone),
-                operators=as_writers(store, listeners.operator_routes(self)),
-            )
-        self.background.start(self.sync.retirement.until_retired(self.tasks(self.status.document)), self._fail)
-        return self
+        await store.durable()  # commit what startup has recovered
+        await listeners.start(
+            self.status,
+            images=as_writers(store, listeners.images_routes(self), but=READS, zone=zone),
+            interzone=as_writers(store, listeners.interzone_routes(self), but=READS, zone=zone),
+            operators=as_writers(store, listeners.operator_routes(self)),
+        )
 
-    # Stop, in the reverse order: requests under way get a grace period, then the background tasks end.
+    async def _start_work(self) -> None:
+        self.start_workers(self.workers(self.status.document), self._fail)
 
-    async def __aexit__(self, *exc: object) -> None:
-        await self._let_uploads_end()
-        await self.listeners.stop()
-        if self.machine.reports:
-            await self.machine.reports.finish(self.blobs.ingest.ask)
-        await self.machine.blobs.transfers.stop_imports()
-        await self.machine.copying.stop()
-        self.connections.close()
-        await self.background.stop()
-        await self.uplink.close()
-        await self.machine.close()
+    async def _finish_requests(self, grace: Grace) -> None:
+        # Uploads come first, because a stopping listener reads no more request bodies.
+        await grace.allow(self._wait_for_uploads(), UPLOADS_UNTIL)
+        await self.listeners.stop(grace, self.blobs.ingest.ask)
 
-    async def _let_uploads_end(self) -> None:
-        """Wait up to `limits.shutdown_grace_s` for running uploads to finish.
-
-        This comes before the listeners stop, because a stopping listener reads no more request bodies.
-        """
-        clock = asyncio.get_running_loop().time
+    async def _wait_for_uploads(self) -> None:
         places = self.machine.blobs.transfers.places
-        deadline = clock() + self.config.limits.shutdown_grace_s
-        while places.running and not self.failed.done() and clock() < deadline:  # noqa: ASYNC110 - once in a process
+        while places.running and not self.failed.done():  # noqa: ASYNC110 - once in a process
             await asyncio.sleep(0.05)
 
-    def _fail(self, error: BaseException | None) -> None:
-        """Make the process stop after a fatal error: a failure of the metadata store, or a lack of memory."""
-        if not self.failed.done():
-            self.failed.set_exception(error or RuntimeError("a background task ended"))
+    async def _stop_work(self) -> None:
+        await self.background.stop()
+
+    async def _close(self) -> None:
+        self.connections.close()
+        await self.uplink.close()
+        await self.machine.close()
 
 
 async def serve(config: Config | WitnessConfig, load: Load | None = None) -> None:

@@ -2,92 +2,15 @@
 NaN."""
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from prometheus_client import Counter, Histogram
 from prometheus_client.metrics_core import Metric
 
-from raftreg.listeners.metrics import AtScrape, RequestMetrics, process_registry, reading, readings, render_metrics
+from raftreg.listeners.metrics import AtScrape, RequestMetrics, process_registry, record_metrics, render_metrics
 from zonegw import aliases
 
-_GAUGES = {
-    "online": "1 while the gateway's state is online",
-    "staleness_seconds": "Time since the catalogue was last known to be current; NaN before the first time",
-    "queue_depth": "Pending writes that wait to be sent to the registry",
-    "queue_depth_limit": "Pending writes beyond which writes are refused (limits.queue_depth_max)",
-    "queue_oldest_seconds": "Age of the oldest pending write",
-    "drain_estimate_seconds": "Estimated time until the write queue is empty; NaN while it does not shrink",
-    "link_round_trip_seconds": "Duration of the last heartbeat to the registry; NaN during a partition",
-    "link_sent_bytes_per_second": "Throughput to the registry and other zones over the last minute",
-    "link_received_bytes_per_second": "Throughput from the registry and other zones over the last minute",
-    "parked": "Parked writes, which wait in the dead-letter queue for an operator",
-    "quarantined": "Records that could not be processed and are quarantined",
-    "public_images_held": "Public images that boot in this zone during a partition",
-    "public_images_lacking": "Public images that can't boot during a partition, except hidden and superseded builds",
-    "images_lacking_data": "Copies of images whose data are missing in this zone",
-    "tasks_failed": "Background tasks that have recently failed and are restarted",
-    "ids_on_hand": "Unused image numbers in this gateway's ID blocks",
-    "ids_low": "1 while few image numbers are left for the rate at which they are used",
-    "runway_seconds": "How long the image numbers last at the current rate; NaN while none are being used",
-    "feed_revision": "Revision that the catalogue has reached",
-    "catalogue_images": "Images in the catalogue",
-    "storage_full": "1 while writes that add data or metadata are refused for lack of space",
-    "full_in_seconds": "Time until a disk, the metadata store or a filesystem data store is full; NaN: no forecast",
-    "disk_free_bytes": "Free bytes on the disk of the metadata store",
-    "disk_reserve_bytes": "Free bytes of a disk below which writes are refused",
-    "store_used_bytes": "Used bytes of the metadata store",
-    "store_soft_limit_bytes": "Used bytes of the metadata store beyond which writes are refused",
-    "cache_used_bytes": "Bytes of other zones' image data in the cache",
-    "cache_pinned_bytes": "Size of all pinned images, including those that are not fetched yet",
-    "staged_images": "Images with staged data that wait for their import",
-    "deposits": "Uploads from other zones that no image owns yet",
-    "far_garbage": "Unused data that this zone has uploaded to other zones, and has yet to delete there",
-    "unregistered_images": "Images that this zone holds and that a restored registry lacks",
-    "unseen_images": "Images with data here that a resync did not find and whose deletion is not confirmed",
-    "copied_image_bytes": "Size of all images that this zone has copied from others",
-    "copied_link_bytes": "Bytes on the link for the images that this zone has copied",
-    "deletions_to_confirm": "Deletions that this zone has yet to confirm to the registry",
-    "deleted_images_kept": "Deleted images in the trash",
-    "deleted_data_held_bytes": "Data of deleted images that a partitioned zone retains until it reaches the registry",
-    "data_removals_refused": "Objects that garbage collection has failed to delete",
-    "dedup_images": "Deduplicated copies of images in this zone",
-    "dedup_uploaded_bytes": "Original size of the deduplicated images of this zone",
-    "dedup_stored_bytes": "Size of this zone's packs and manifests, counted once even if several gateways have them",
-    "dedup_sweeps_due": "Deduplicating stores in which this gateway has yet to collect garbage or examine corruption",
-    "data_damaged": "Copies of image data that are marked corrupt and not repaired yet",
-    "data_damage_found": "Corrupt copies of image data that this process has found",
-    "data_checked_bytes": "Bytes of image data that this process has compared with their sha512",
-    "data_scrub_age_seconds": "Time since the end of the last scrub of image data; NaN before the first",
-    "data_scrub_needed_bytes_per_second": "Throughput that this gateway's scrub needs to read all data in its period",
-    "data_scrub_bytes_per_second": "The scrub's configured throughput, or the average of a pass that is slower",
-    "notifications_waiting": "Notifications that the broker has yet to confirm",
-    "notifications_oldest_seconds": "Age of the oldest notification that the broker has yet to confirm",
-    "notifications_dropped_total": "Notifications that this zone has dropped, for example for lack of space",
-    # Only in a group.
-    "group_leads": "1 while this gateway leads its group",
-    "group_has_leader": "1 while this peer knows a leader of its group",
-    "group_recovering": "1 while this peer has no vote because its disk is new or was rolled back",
-    "group_term": "Raft term of the group",
-    "group_applied_index": "Index of the group's log that this peer has applied",
-    "group_voters": "Gateways and witnesses that vote",
-    "group_voters_connected": "Voters that this peer is connected with, itself included",
-    "group_stalled_seconds_total": "Total delay of this peer's heartbeats because it was too busy",
-    "group_digest_mismatches_total": "Comparisons in which the databases of the peers differed",
-    "group_digest_compared_age_seconds": "Time since this peer's database last matched a majority; NaN: not yet",
-    "group_scrub_pass_age_seconds": "Time since all rows of this peer's database were last verified; NaN: not yet",
-    "copies_missing": "Files of image data that are on fewer gateways than group.copies; NaN until counted",
-}
-# Gauges with a label: name -> (label, help).
-_LABELLED = {
-    "state": ("state", "1 for the state of this gateway, 0 for the others"),
-    "error": ("part", "1 for each component that has an error in the status"),
-    "space_kept": ("store", "1 for each data store in which deleted data still take space; the status says why"),
-    "data_used_bytes": ("store", "Bytes of image data in a filesystem data store"),
-    "data_limit_bytes": ("store", "Bytes in a filesystem data store beyond which uploads are refused"),
-    "data_free_bytes": ("store", "Free bytes on the disk of a filesystem data store"),
-    "group_peer_connected": ("peer", "1 while the link to this voter of the group is open"),
-}
 TRANSFERS = frozenset(
     {
         "GET /v2/images/{id}/file",
@@ -109,25 +32,14 @@ class PeerMetrics:
     """The metrics that gateways and witnesses have in common: process metrics and status gauges."""
 
     def __init__(self) -> None:
-        self._values: Mapping[str, Any] = {}
+        self._figures: list[Metric] = []
         self.registry = process_registry("zonegw")
-        self.registry.register(AtScrape(self._gauges))
+        self.registry.register(AtScrape(lambda: self._figures))
 
-    def render(self, values: Mapping[str, Any]) -> bytes:
-        """Return the metrics in Prometheus' text format. `values` has the gauges' values by name; gauges that it lacks
-        are omitted.
-        """
-        self._values = values
+    def render(self, record: type, values: Mapping[str, Any]) -> bytes:
+        """Return the metrics in Prometheus' text format, with the `values` of the figures that `record` declares."""
+        self._figures = list(record_metrics("zonegw", record, values))
         return render_metrics(self.registry, aliases.METRICS)
-
-    def _gauges(self) -> Iterator[Metric]:
-        values = self._values
-        for name, text in _GAUGES.items():
-            if name in values:
-                yield reading(f"zonegw_{name}", text, values[name])
-        for name, (label, text) in _LABELLED.items():
-            if name in values:
-                yield readings(f"zonegw_{name}", text, label, values[name])
 
 
 class GatewayMetrics(PeerMetrics):
@@ -195,9 +107,9 @@ class GatewayMetrics(PeerMetrics):
         if has_failed:
             self._fetch_failures.labels(_bounded(zone, self._fetch_zones, FETCH_ZONES_MAX)).inc()
 
-    def render(self, values: Mapping[str, Any]) -> bytes:
+    def render(self, record: type, values: Mapping[str, Any]) -> bytes:
         self._count_new(values["sessions_lost"], values["reoffers"])
-        return super().render(values)
+        return super().render(record, values)
 
     def _count_new(self, losses: Sequence[Mapping[str, Any]], reoffers: Sequence[Mapping[str, Any]]) -> None:
         """Add the lost sessions and resent writes that are new since the last scrape to their counters.

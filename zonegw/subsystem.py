@@ -1,37 +1,24 @@
 """The base class of the gateway's subsystems.
 
 Packages such as `blobs` and `sync` define a subsystem in their module `subsystem`. It builds the package's parts, and
-provides their background tasks and status. `zonegw.gateway.role` builds the subsystems in order.
+provides their workers, figures and problems. `zonegw.gateway.role` builds the subsystems in order.
 """
 
-from collections.abc import Callable, Coroutine
-from typing import Any
+from collections.abc import Mapping
 
-Run = Callable[[], Coroutine[Any, Any, None]]
-Tasks = dict[str, Run]
-Problems = dict[str, str | None]
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Workers
 
 
 class Subsystem:
-    # The fields of `document` that only a group's leader knows. The other gateways report the leader's values.
-    OF_LEADER: tuple[str, ...] = ()
-
-    def tasks(self) -> Tasks:
-        """Return this subsystem's background tasks, by the name under which the status shows their failures. Each runs
-        until cancelled.
-        """
+    def workers(self) -> Workers:
+        """Return this subsystem's background workers."""
         return {}
 
-    def document(self) -> dict[str, Any]:
-        """Return this subsystem's fields of the gateway's status document."""
+    def document(self) -> Mapping[str, object]:
+        """Return this subsystem's status record, whose type is a part of `zonegw.gateway.status.StatusDocument`."""
         return {}
 
-    def problems(self) -> Problems:
-        """Return this gateway's problems by component, for the `errors` in its status. None means no problem."""
-        return {}
-
-    def zone_problems(self) -> Problems:
-        """Return the zone-wide problems, by component, that only a group's leader knows. The other gateways report the
-        leader's values.
-        """
-        return {}
+    def problems(self) -> list[Problem]:
+        """Return the kinds of problems that this subsystem can have, for the `errors` in the status."""
+        return []

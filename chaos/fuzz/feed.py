@@ -104,7 +104,7 @@ class _Gateway:
     async def _changes(self, after: str) -> AsyncGenerator[Any, None]:
         if self.last:
             self._findings.report(
-                "feed again", f"feed: the gateway reconnected ({self.role.sync.feed.last_error}) after {self.last}"
+                "feed again", f"feed: the gateway reconnected ({self.role.sync.feed.problem.text}) after {self.last}"
             )
         revision = int(after.partition(".")[2])
         records = self._records()

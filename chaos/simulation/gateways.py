@@ -156,8 +156,8 @@ class GatewayProcess(Caller):
                 clock=self.clock,
                 new_uuid=new_uuid,
             )
-            background = self.role.tasks()
-            for run in (background["uplink"], background["drainer"], self._work):
+            workers = self.role.workers()
+            for run in (workers["uplink"].step, workers["drainer"].step, self._work):
                 self.loop.create_task(run())
 
     def crash(self) -> None:

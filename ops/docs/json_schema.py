@@ -236,7 +236,7 @@ def _docstrings(record: type) -> tuple[str, dict[str, str]]:
     # In Python 3.11, only the source shows the bases of a TypedDict.
     for base in node.bases:
         parent = eval(ast.unparse(base), vars(sys.modules[record.__module__]))
-        if isinstance(parent, type) and parent.__module__.startswith(f"{record.__module__.partition('.')[0]}."):
+        if isinstance(parent, type) and parent.__module__.startswith(("raftreg.", "zonegw.", record.__module__)):
             meanings |= _docstrings(parent)[1]
     for statement, following in itertools.pairwise(node.body):
         match statement, following:

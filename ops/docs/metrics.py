@@ -17,6 +17,7 @@ from raftreg.listeners.metrics import ConnectionMetrics
 from zonegw import aliases as gateway_aliases
 from zonegw.blobs.remote.traffic import Traffic
 from zonegw.fair_queue import waiting_metrics
+from zonegw.group.status import GroupFigures
 from zonegw.metrics import GatewayMetrics
 
 
@@ -61,7 +62,7 @@ def page() -> Iterator[str]:
     yield _table("raftreg", peer.PeerMetrics().registry, *read)
     yield "## Gateway metrics"
     gateway = GatewayMetrics()
-    gateway.render(_BLANK)
+    gateway.render(GroupFigures, _BLANK)
     yield _table("zonegw", gateway.registry, waiting_metrics(), Traffic().metrics())
     yield "## Deprecated names"
     former = (*peer_aliases.METRICS, *gateway_aliases.METRICS)

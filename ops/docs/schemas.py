@@ -1,4 +1,4 @@
-"""Generates the object schemas of `raftreg/api/openapi.json` from the registry's types: `python -m ops.docs.schemas`.
+"""Generates the object schemas of the OpenAPI documents from Python types: `python -m ops.docs.schemas`.
 
 The command rewrites the schemas that `TYPES` names, and leaves the rest of the file as it was written. The result is
 committed, so that a peer only serves a file. A test fails while that file is outdated.
@@ -40,7 +40,10 @@ from raftreg.peer.status import Link
 from raftreg.protocol import feed_messages, zone_report
 from raftreg.raft.digests import DigestStatus
 from raftreg.raft.scrub import ScrubStatus
+from raftreg.service.workers import WorkersStatus
 from raftreg.state import schema
+from zonegw.gateway import status as gateway_status
+from zonegw.group.status import GroupDocument
 
 FILE = ROOT / "raftreg" / "api" / "openapi.json"
 MARK = "Generated from a Python type by ops/docs/schemas.py."
@@ -181,6 +184,21 @@ TYPES: Mapping[str, Any] = {
 A Literal has no docstring at run time, so its description is written in the document.
 """
 
+GATEWAY_FILE = ROOT / "zonegw" / "api" / "openapi.json"
+_IN_EVERY_RELEASE = """
+zone gateway state staleness_s feed_position queue_depth queue_oldest_s parked quarantined images_lacking_data
+storage_full disk_free_bytes tasks_failed ids_low ids_on_hand runway_s block session sessions_lost began_empty
+reoffers errors cache_pinned_bytes unseen_images deletions_to_confirm deleted_images_kept
+""".split()  # noqa: SIM905
+
+
+class _GatewayStatus(gateway_status.StatusDocument, GroupDocument, WorkersStatus):
+    """The state of a gateway and its zone."""
+
+
+GATEWAY_TYPES: Mapping[str, Any] = {"Status": Annotated[_GatewayStatus, Schema(required=_IN_EVERY_RELEASE)]}
+"""The generated schemas of the gateway's document. Glance defines most of the others."""
+
 
 def regenerate(text: str, types: Mapping[str, Any] = TYPES) -> str:
     """Return the text of an OpenAPI document in which the schemas of `types` are current.
@@ -216,4 +234,5 @@ def _formatted(value: object, indent: str, label: str = "") -> str:
 
 
 if __name__ == "__main__":
-    FILE.write_text(regenerate(FILE.read_text(encoding="utf-8")), encoding="utf-8")
+    for file, types in ((FILE, TYPES), (GATEWAY_FILE, GATEWAY_TYPES)):
+        file.write_text(regenerate(file.read_text(encoding="utf-8"), types), encoding="utf-8")

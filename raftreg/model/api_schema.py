@@ -27,6 +27,7 @@ class Schema:
 Count = Annotated[int, Schema(minimum=0)]
 ExactCount = Annotated[int, Schema(minimum=0, maximum=2**53 - 1)]
 """A count that every JSON parser reads exactly."""
+NonNegative = Annotated[float, Schema(minimum=0)]
 Positive = Annotated[int, Schema(minimum=1)]
 ShortText = Annotated[str, Schema(maxLength=255)]
 ShortName = Annotated[str, Schema(minLength=1, maxLength=255)]

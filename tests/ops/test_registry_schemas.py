@@ -21,8 +21,14 @@ from tests.harness.openapi_document import Document, walk
 TEXT = schemas.FILE.read_text(encoding="utf-8")
 
 
-def test_the_document_is_current():
-    is_current = schemas.regenerate(TEXT) == TEXT
+@pytest.mark.parametrize(
+    ("file", "types"),
+    [(schemas.FILE, schemas.TYPES), (schemas.GATEWAY_FILE, schemas.GATEWAY_TYPES)],
+    ids=["registry", "gateway"],
+)
+def test_the_document_is_current(file, types):
+    text = file.read_text(encoding="utf-8")
+    is_current = schemas.regenerate(text, types) == text
     assert is_current, "a type has changed: run `.venv/bin/python -m ops.docs.schemas`"
 
 

@@ -9,7 +9,10 @@ from uuid import uuid4
 import lmdb
 import pytest
 
+from raftreg.service.workers import Worker
+from tests.harness.background import FailingOnce
 from tests.harness.gateway import FORMATS, Zone, running, settings, until
+from tests.harness.group import group
 from zonegw.background import Background
 from zonegw.cli.main import main
 from zonegw.config.limits import Limits
@@ -97,24 +100,37 @@ async def test_operators_list_and_retry_what_is_set_aside(tmp_path: Path, capsys
         await until(lambda: not quarantine.count(store.read()) + store.read().count("garbage"), "the removal")
 
 
-async def test_a_task_that_fails_begins_again_and_is_shown() -> None:
-    background = Background(Limits(task_restart_min_s=0.001, task_restart_max_s=0.01))
-    runs = 0
+async def test_each_worker_of_a_gateway_runs_again_after_a_bug_and_the_status_shows_the_failure(tmp_path, monkeypatch):
+    failing = FailingOnce(monkeypatch)
+    async with running(tmp_path, task_restart_min_s=0.01) as zone:
+        await check_recovery(zone, failing, {"uplink", "drainer", "feed", "garbage", "retirement"})
 
-    async def run() -> None:
-        nonlocal runs
-        runs += 1
-        if runs < 4:
-            raise ExceptionGroup("subtasks", [KeyError("size")])
-        assert "KeyError" in background.failures()["one"]
-        await asyncio.Event().wait()
 
-    ended: list[BaseException | None] = []
-    background.start({"one": run}, ended.append)
-    await until(lambda: runs == 4, "the restart")
-    await until(lambda: not background.failures(), "the task to count as healthy")
-    await background.stop()
-    assert not ended
+async def test_each_worker_of_a_group_runs_again_after_a_bug(tmp_path, monkeypatch):
+    failing = FailingOnce(monkeypatch)
+    async with group(tmp_path, "a", task_restart_min_s=0.01) as zone:
+        await check_recovery(zone["a"], failing, {"uplink", "repair", "probes", "ballast", "tokens"})
+
+
+async def check_recovery(zone, failing, some_names):
+    """Check that every worker of a gateway has failed and runs again, and that the gateway works."""
+
+    def all_run_again():
+        workers = zone.gateway.status.workers()["workers"]
+        return workers.keys() >= some_names and all(
+            worker["failures"] and worker["state"] in ("running", "idle", "retrying") for worker in workers.values()
+        )
+
+    await until(all_run_again, "all restarts")
+    status = await zone.get("/zonegw/v1/status")
+    assert status["tasks_failed"] == len(status["workers"])
+    for name, worker in status["workers"].items():
+        assert worker["failures"] >= 1
+        assert status["errors"][name] == f"failed 1 times: ZeroDivisionError: {failing.MESSAGE}"
+    metrics = (await zone.ask("GET", "/metrics")).body.decode()
+    assert 'zonegw_worker_failures_total{worker="uplink"} 1.0' in metrics
+    await zone.create_active(b"bytes", **FORMATS)
+    await zone.drained()
 
 
 @pytest.mark.parametrize("error", [lmdb.CorruptedError("page"), ExceptionGroup("both", [KeyError(), MemoryError()])])
@@ -124,7 +140,7 @@ async def test_a_failure_of_the_store_or_of_memory_stops_the_process(error: Exce
 
     ended: list[BaseException | None] = []
     background = Background(Limits())
-    background.start({"one": run}, ended.append)
+    background.start({"one": Worker(run)}, ended.append)
     await until(lambda: bool(ended), "the end")
     assert ended == [error]
     await background.stop()

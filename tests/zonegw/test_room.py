@@ -28,4 +28,4 @@ async def test_a_store_that_got_a_quarter_of_its_limit_in_a_day_is_full_in_three
         blobs.forecast.sample()
         shown = await zone.get("/zonegw/v1/status")
         assert (shown["full_first"], shown["full_in_s"]) == ("max_bytes of store default", 3 * 86_400)
-        assert zone.gateway.status.gauges()["full_in_seconds"] == 3 * 86_400
+        assert zone.gateway.status.figures()["full_in_s"] == 3 * 86_400

@@ -1,10 +1,12 @@
 """Subsystems give their own tasks and status, and the packages import each other in one direction."""
 
-import asyncio
+import logging
 
 import grimp
 import pytest
 
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Worker
 from tests.harness.gateway import FORMATS, OCTETS, running, until
 from zonegw.copies.subsystem import Copies
 
@@ -12,17 +14,16 @@ pytestmark = pytest.mark.slow
 
 
 async def test_a_new_task_and_its_status_need_nothing_outside_its_subsystem(tmp_path, monkeypatch):
-    tasks, document, runs = Copies.tasks, Copies.document, []
+    workers, document, runs = Copies.workers, Copies.document, []
 
     async def tidy():
         runs.append(1)
         if len(runs) == 1:
             raise ValueError("out of order")
-        await asyncio.Event().wait()
 
-    monkeypatch.setattr(Copies, "tasks", lambda self: tasks(self) | self._db.at_leader({"tidying": tidy}))
+    monkeypatch.setattr(Copies, "workers", lambda self: workers(self) | self._db.at_leader({"tidying": Worker(tidy)}))
     monkeypatch.setattr(Copies, "document", lambda self: document(self) | {"tidied": len(runs)})
-    monkeypatch.setattr(Copies, "problems", lambda _self: {"untidy": "very"})
+    monkeypatch.setattr(Copies, "problems", lambda _self: [Problem("untidy", logging.getLogger(), lambda: "very")])
     async with running(tmp_path, task_restart_min_s=0.01) as zone:
         await until(lambda: len(runs) == 2, "the task to start again")
         status = await zone.get("/zonegw/v1/status")
@@ -32,9 +33,9 @@ async def test_a_new_task_and_its_status_need_nothing_outside_its_subsystem(tmp_
 
 async def test_no_subsystem_hides_a_task_field_or_problem_of_another(zone):
     for report in (
-        lambda one: one.tasks(),
+        lambda one: one.workers(),
         lambda one: one.document(),
-        lambda one: one.problems() | one.zone_problems(),
+        lambda one: [problem.name for problem in one.problems()],
     ):
         names = [name for subsystem in zone.gateway.subsystems for name in report(subsystem)]
         assert len(names) == len(set(names)) > 10

@@ -14,6 +14,7 @@ import pytest
 
 from raftreg import errors
 from raftreg.client.client import Client
+from raftreg.service.workers import Worker
 from raftreg.state.encoding.tables import FEATURE_LEVEL
 from raftreg.state.limits import RETIREMENT_IMAGES_MAX
 from tests.harness.cli.in_process import output, raftreg, retire
@@ -244,12 +245,11 @@ async def test_background_tasks_stop_when_the_store_says_that_the_zone_is_retire
             finally:
                 stopped.set()
 
-        task = asyncio.create_task(fra.gateway.sync.retirement.until_retired({"work": work})["work"]())
+        fra.gateway.background.start({"work": Worker(work)})
         await began.wait()
         with fra.gateway.store.transaction() as txn:  # as if another process had heard of it
             zone_end.retire(txn, 1)
         await until(stopped.is_set, "the task to stop")
-        assert not task.done()
-        task.cancel()
+        assert {worker["state"] for worker in fra.gateway.background.status().values()} == {"stopped"}
         await fra.gateway.store.durable()
         assert await fra.status("GET", "/v2/images") == 503

@@ -9,6 +9,7 @@ from aiohttp import web
 
 from raftreg.listeners.metrics import CONTENT_TYPE
 from raftreg.listeners.monitoring import Check, probe_routes
+from raftreg.service.workers import WorkersStatus
 from zonegw.api.context import Links, forwarded_for
 from zonegw.api.discovery import PROBES
 from zonegw.metrics import GatewayMetrics, PeerMetrics
@@ -20,7 +21,9 @@ _PROXY_HEADERS = ("X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X
 
 
 class Monitored(Protocol):
-    """The source of a gateway's health checks, status document and gauges."""
+    """The source of a gateway's health checks, status document and figures. `FIGURES` is the type of those."""
+
+    FIGURES: type
 
     async def check_health(self) -> None: ...
 
@@ -28,7 +31,9 @@ class Monitored(Protocol):
 
     def document(self) -> dict[str, Any]: ...
 
-    def gauges(self) -> dict[str, Any]: ...
+    def workers(self) -> WorkersStatus: ...
+
+    def figures(self) -> dict[str, Any]: ...
 
 
 def is_from_this_machine(request: web.Request, links: Links) -> bool:
@@ -49,8 +54,8 @@ def is_from_this_machine(request: web.Request, links: Links) -> bool:
     return address.is_loopback or (own is not None and str(address) == own[0])
 
 
-def metrics_response(metrics: PeerMetrics, gauges: Mapping[str, Any]) -> web.Response:
-    return web.Response(body=metrics.render(gauges), headers={"Content-Type": CONTENT_TYPE})
+def metrics_response(metrics: PeerMetrics, record: type, values: Mapping[str, Any]) -> web.Response:
+    return web.Response(body=metrics.render(record, values), headers={"Content-Type": CONTENT_TYPE})
 
 
 class Monitoring:
@@ -78,7 +83,8 @@ class Monitoring:
         return web.Response(text="OK")
 
     async def metrics(self, request: web.Request) -> web.Response:
-        return metrics_response(self._metrics, self._status.gauges())
+        return metrics_response(self._metrics, self._status.FIGURES, self._status.figures())
 
     async def status(self, request: web.Request) -> web.Response:
-        return web.Response(body=orjson.dumps(self._status.document()), content_type="application/json")
+        document = {**self._status.document(), **self._status.workers()}
+        return web.Response(body=orjson.dumps(document), content_type="application/json")

@@ -198,7 +198,7 @@ class Deletions:
         needs no current catalogue, since it can't get one before something is removed. Garbage collection still makes
         its own check with the registry.
         """
-        return self._registry.up and (self._feed.is_current or self._store.problem() is not None)
+        return self._registry.up and (self._feed.is_current or self._store.describe_problem() is not None)
 
     async def _purge_expired(self) -> None:
         if not self._store.read().count(schema.GRAVES):

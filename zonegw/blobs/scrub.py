@@ -13,9 +13,11 @@ import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from functools import partial
-from typing import Any
+from typing import Annotated, TypedDict
 
+from raftreg.model.api_schema import Count, NonNegative
 from raftreg.service.backoff import Backoff
+from raftreg.service.figures import Figure
 from zonegw.blobs import keys
 from zonegw.blobs.checks import CACHE, Checks, Copy
 from zonegw.blobs.data import Data
@@ -84,6 +86,35 @@ class _Pass:
         with self._database.transaction() as txn:
             txn.set_row(self._row, position)
         await self._database.durable()
+
+
+class ScrubStatus(TypedDict):
+    """The results of this gateway's checks of image data."""
+
+    data_damaged: Annotated[
+        Count,
+        Figure(
+            "The number of copies of image data that are marked corrupt and not repaired yet.", metric="data_damaged"
+        ),
+    ]
+    data_damage_found: Annotated[
+        Count,
+        Figure(
+            "The number of corrupt copies of image data that this process has found since it started.",
+            metric="data_damage_found",
+        ),
+    ]
+    data_checked_bytes: Annotated[
+        Count,
+        Figure("Bytes of image data that this process has compared with their sha512.", metric="data_checked_bytes"),
+    ]
+    data_scrub_age_s: Annotated[
+        NonNegative | None,
+        Figure(
+            "Seconds since the last scrub of image data ended; unknown before the first has ended.",
+            metric="data_scrub_age_seconds",
+        ),
+    ]
 
 
 class Scrub:
@@ -156,7 +187,7 @@ class Scrub:
         image = owners.owner(self._store.committed(), damaged[0])
         return f"{len(damaged)} copies of image data are corrupt and not replaced yet, among them one of image {image}"
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> ScrubStatus:
         positions = [scan.position() for scan in (self._disks, self._shared) if scan.stores or scan is self._disks]
         ended_us = min(position["ended_us"] or 0 for position in positions)
         findings = self._checks.findings

@@ -5,8 +5,11 @@ import math
 import time
 from collections import Counter
 from contextlib import suppress
+from typing import Annotated, TypedDict
 
 from raftreg.model import feature_levels
+from raftreg.model.api_schema import Count
+from raftreg.service.figures import Figure
 from zonegw.blobs import scrub
 from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.blobs.ledger import manifests, owners
@@ -76,6 +79,26 @@ class Verified:
                     await self._ask(NoteVerified(gateways[0], times))
 
 
+class ThroughputStatus(TypedDict):
+    """Whether the scrub is fast enough."""
+
+    data_scrub_needed_bytes_per_s: Annotated[
+        Count,
+        Figure(
+            "The bytes per second that this gateway's scrub must read to verify all data within its period.",
+            metric="data_scrub_needed_bytes_per_second",
+        ),
+    ]
+    data_scrub_bytes_per_s: Annotated[
+        Count,
+        Figure(
+            "The scrub's throughput in bytes per second: the configured value, or the average of a pass that is "
+            "slower.",
+            metric="data_scrub_bytes_per_second",
+        ),
+    ]
+
+
 class Throughput:
     """Compares the throughput of this gateway's scrub with what is needed to read all data in one period."""
 
@@ -95,7 +118,7 @@ class Throughput:
         needed = max(self._data_bytes, read_bytes) / (self._rules.period_h * 3600)
         return math.ceil(needed), int(min(self._rules.bytes_per_s, measured))
 
-    def document(self) -> dict[str, int]:
+    def document(self) -> ThroughputStatus:
         needed, present = self._rates()
         return {"data_scrub_needed_bytes_per_s": needed, "data_scrub_bytes_per_s": present}
 

@@ -2,10 +2,16 @@
 database.
 """
 
+import logging
 from collections.abc import Callable
-from typing import Any, Protocol
+from functools import partial
+from typing import Annotated, Protocol
 
+from raftreg.model.api_schema import Count
 from raftreg.service.capacity.forecast import FreeSpaceForecast
+from raftreg.service.figures import Figure
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Worker, Workers
 from zonegw.blobs import addresses, evidence, last_copies, other_users, places, unseen
 from zonegw.blobs.audit import Audit
 from zonegw.blobs.cache.cached_images import CachedImages
@@ -14,7 +20,7 @@ from zonegw.blobs.cache.fetch import Receiver, Siblings
 from zonegw.blobs.checks import Checks, Findings
 from zonegw.blobs.collector import Collector
 from zonegw.blobs.dedup.steps import ManifestSteps
-from zonegw.blobs.dedup.upkeep import Upkeep
+from zonegw.blobs.dedup.upkeep import DedupStatus, Upkeep
 from zonegw.blobs.deletions import Deletions
 from zonegw.blobs.ingest import Ingest, RunningTransfers
 from zonegw.blobs.last_copies import LastCopies
@@ -26,8 +32,8 @@ from zonegw.blobs.reader import Reader
 from zonegw.blobs.remote.bandwidth import Bandwidth
 from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.blobs.remote.link import Link
-from zonegw.blobs.scrub import Scrub
-from zonegw.blobs.scrub_report import Throughput, Verified
+from zonegw.blobs.scrub import Scrub, ScrubStatus
+from zonegw.blobs.scrub_report import Throughput, ThroughputStatus, Verified
 from zonegw.blobs.steps import SendStep, Steps
 from zonegw.blobs.stores import OwnStores
 from zonegw.blobs.unconfirmed_deletes import UnconfirmedDeletes
@@ -38,7 +44,9 @@ from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store, Txn, free_bytes
 from zonegw.database.subsystem import Database
 from zonegw.records import Image
-from zonegw.subsystem import Problems, Subsystem, Tasks
+from zonegw.subsystem import Subsystem
+
+logger = logging.getLogger(__name__)
 
 
 class BlobsLink(
@@ -90,14 +98,104 @@ class MachineBlobs:
         await self.own_stores.close()
 
 
+class BlobsStatus(ScrubStatus, ThroughputStatus, DedupStatus):
+    """The figures of the image data and their storage."""
+
+    data_used_bytes: Annotated[
+        Count,
+        Figure("The bytes of image data in the gateway's filesystem data stores. Ceph, Swift and S3 are not counted."),
+    ]
+    full_first: Annotated[str | None, Figure("The disk or limit that will be full first; null without a forecast.")]
+    full_in_s: Annotated[
+        int | None,
+        Figure(
+            "Seconds until `full_first` is full, at the growth rate of the last day; unknown without a forecast.",
+            metric="full_in_seconds",
+        ),
+    ]
+    cache_used_bytes: Annotated[
+        Count, Figure("The bytes of other zones' image data in this gateway's cache.", metric="cache_used_bytes")
+    ]
+    cache_pinned_bytes: Annotated[
+        Count,
+        Figure(
+            "The total size of the images pinned in the cache, in bytes, including those that are not fetched yet.",
+            metric="cache_pinned_bytes",
+        ),
+    ]
+    staged_images: Annotated[
+        Count, Figure("The number of images whose staged data wait for their import.", metric="staged_images")
+    ]
+    deposits: Annotated[
+        Count, Figure("The number of uploads from other zones that no image owns yet.", metric="deposits")
+    ]
+    far_garbage: Annotated[
+        Count,
+        Figure(
+            "The number of unused objects that this zone has uploaded to other zones, and has yet to delete there.",
+            metric="far_garbage",
+        ),
+    ]
+    unseen_images: Annotated[
+        Count,
+        Figure(
+            "The number of images with data in this zone that the registry no longer lists, and that are not known "
+            "to be deleted.",
+            metric="unseen_images",
+        ),
+    ]
+    deletions_to_confirm: Annotated[
+        Count,
+        Figure(
+            "The number of deleted images for which the zone has yet to confirm to the registry that it removed the "
+            "data.",
+            metric="deletions_to_confirm",
+        ),
+    ]
+    deleted_images_kept: Annotated[
+        Count,
+        Figure("The number of deleted images whose data are retained in the trash.", metric="deleted_images_kept"),
+    ]
+    deleted_data_held_bytes: Annotated[
+        Count,
+        Figure(
+            "The bytes of deleted images that a partitioned zone retains until it reaches the registry.",
+            metric="deleted_data_held_bytes",
+            of_leader=True,
+        ),
+    ]
+    data_removals_refused: Annotated[
+        Count,
+        Figure(
+            "The number of objects that garbage collection has failed to delete.",
+            metric="data_removals_refused",
+            of_leader=True,
+        ),
+    ]
+    space_kept: Annotated[
+        dict[str, str],
+        Figure(
+            "For each data store in which deleted data still take space: why, and what to do.",
+            metric="space_kept",
+            label="store",
+        ),
+    ]
+    unregistered_images: Annotated[
+        Count,
+        Figure(
+            "The number of images that the zone holds and that a restored registry lacks.",
+            metric="unregistered_images",
+            of_leader=True,
+        ),
+    ]
+
+
 class Blobs(Subsystem):
     """The gateway's subsystem for image data: ledger, ingest, reads, scrub, trash and garbage collection.
 
     `ask` sends steps to the leader; if it is None, this gateway executes them itself. Later subsystems add their step
     handlers to `steps`.
     """
-
-    OF_LEADER = ("deleted_data_held_bytes", "data_removals_refused", "unregistered_images")
 
     def __init__(
         self, db: Database, machine: MachineBlobs, registry: BlobsLink, jobs: Jobs, ask: SendStep | None
@@ -141,75 +239,55 @@ class Blobs(Subsystem):
         manifest_steps = ManifestSteps(store, catalogue, zone, own.pack_stores)
         self.steps.add(self.leases, self.checks, self.scrub, self.verified, self.unconfirmed, manifest_steps)
 
-    def tasks(self) -> Tasks:
+    def workers(self) -> Workers:
         mounts = self.machine.mounts
-        everywhere: Tasks = {
-            "data stores": self.own_stores.watch,
-            "lease": self.ingest.run,
-            "absent stores": mounts.await_returns,
-            "deduplication": self.upkeep.run,
-            "scrub": self.scrub.run,
-            "forecast": self.forecast.run,
-            "room": self.unconfirmed.watch,
-            "scrub times": self.verified.run,
-            "scrub size": self.scrub_throughput.run,
+        everywhere: Workers = {
+            "data stores": Worker(self.own_stores.watch),
+            "lease": Worker(self.ingest.run),
+            "absent stores": Worker(mounts.await_returns),
+            "deduplication": Worker(self.upkeep.run),
+            "scrub": Worker(self.scrub.run),
+            "forecast": self.forecast.worker(),
+            "room": Worker(self.unconfirmed.watch),
+            "scrub times": Worker(self.verified.run),
+            "scrub size": Worker(self.scrub_throughput.run),
         }
-        writers: Tasks = {
-            "garbage": self.collector.remove,
-            "far garbage": self.collector.withdraw,
-            "leases": self.leases.run,
-            "receipts": self.leases.drop_receipts,
-            "held data": self.unconfirmed.run,
-            "deletions": self.deletions.run,
-            "last copies": self.last_copies.run,
-            "lost zones": self.last_copies.watch_homes,
-            "places": self.places.run,
-            "unseen images": self.unseen.run,
+        writers: Workers = {
+            "garbage": Worker(self.collector.remove),
+            "far garbage": Worker(self.collector.withdraw),
+            "leases": Worker(self.leases.run),
+            "receipts": Worker(self.leases.drop_receipts),
+            "held data": Worker(self.unconfirmed.run),
+            "deletions": Worker(self.deletions.run),
+            "last copies": Worker(self.last_copies.run),
+            "lost zones": Worker(self.last_copies.watch_homes),
+            "places": Worker(self.places.run),
+            "unseen images": Worker(self.unseen.run),
         }
-        return everywhere | (self._db.at_leader(writers) or {"mounts": mounts.watch})
+        return everywhere | (self._db.at_leader(writers) or {"mounts": Worker(mounts.watch)})
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> BlobsStatus:
         read = self._db.store.committed()
         full = self.forecast.full()
-        return (
-            self.scrub.document()
-            | self.scrub_throughput.document()
-            | self.upkeep.document()
-            | {
-                "data_used_bytes": sum(files.used_bytes for files in self.own_stores.files()),
-                "full_first": full.first,
-                "full_in_s": full.in_s,
-                "cache_used_bytes": self.cache.used_bytes,
-                "cache_pinned_bytes": self.cache.pinned_bytes,
-                "staged_images": read.count(schema.STAGED),
-                "deposits": read.count(schema.DEPOSITS),
-                "far_garbage": read.count(schema.FAR_GARBAGE),
-                "unseen_images": read.count(schema.UNSEEN),
-                "deletions_to_confirm": read.count(schema.CONFIRMATIONS),
-                "deleted_images_kept": read.count(schema.GRAVES),
-                "deleted_data_held_bytes": self.unconfirmed.size,
-                "data_removals_refused": self.collector.refused,
-                "space_kept": dict(self.own_stores.checks.space_kept),
-                "unregistered_images": (self.unseen.homes + self.last_copies.unregistered).total(),
-            }
-        )
-
-    def problems(self) -> Problems:
-        own = self.own_stores
         return {
-            "data room": own.why_full(),
-            "deduplication": self.upkeep.problem,
-            "damage": self.scrub.problem,
-            "scrub throughput": self.scrub_throughput.problem,
-            **own.checks.problems,
-        }
-
-    def zone_problems(self) -> Problems:
-        return {
-            "removal": self.collector.problem,
-            "held data": self.unconfirmed.problem,
-            "shared stores": self.places.problem,
-            "unregistered": self._unregistered(),
+            **self.scrub.document(),
+            **self.scrub_throughput.document(),
+            **self.upkeep.document(),
+            "data_used_bytes": sum(files.used_bytes for files in self.own_stores.files()),
+            "full_first": full.first,
+            "full_in_s": full.in_s,
+            "cache_used_bytes": self.cache.used_bytes,
+            "cache_pinned_bytes": self.cache.pinned_bytes,
+            "staged_images": read.count(schema.STAGED),
+            "deposits": read.count(schema.DEPOSITS),
+            "far_garbage": read.count(schema.FAR_GARBAGE),
+            "unseen_images": read.count(schema.UNSEEN),
+            "deletions_to_confirm": read.count(schema.CONFIRMATIONS),
+            "deleted_images_kept": read.count(schema.GRAVES),
+            "deleted_data_held_bytes": self.unconfirmed.size,
+            "data_removals_refused": self.collector.refused,
+            "space_kept": dict(self.own_stores.checks.space_kept),
+            "unregistered_images": (self.unseen.homes + self.last_copies.unregistered).total(),
         }
 
     def _unregistered(self) -> str | None:
@@ -242,3 +320,21 @@ class Blobs(Subsystem):
             if files.device != device:
                 free[f"disk of store {files.name}"] = files.free_bytes - limits.disk_reserve_bytes
         return free
+
+    def problems(self) -> list[Problem]:
+        return [
+            Problem("data room", logger, lambda: self.own_stores.why_full()),
+            Problem("deduplication", logger, lambda: self.upkeep.problem),
+            Problem("damage", logger, lambda: self.scrub.problem),
+            Problem("scrub throughput", logger, lambda: self.scrub_throughput.problem),
+            Problem("removal", logger, lambda: self.collector.problem, of_leader=True),
+            Problem("held data", logger, lambda: self.unconfirmed.problem, of_leader=True),
+            Problem("shared stores", logger, lambda: self.places.problem, of_leader=True),
+            Problem("unregistered", logger, lambda: self._unregistered(), of_leader=True),
+            *(
+                Problem(
+                    f"store {store.name}", logger, partial(self.own_stores.checks.problems.get, f"store {store.name}")
+                )
+                for store in self.own_stores.checks._stores
+            ),
+        ]

@@ -318,8 +318,8 @@ class Limits(ListenerLimits):
     others are counted together.
     """
     shutdown_grace_s: Amount = 5
-    """How long a stopping gateway waits for requests in progress. A gateway without a group first waits equally long
-    for uploads.
+    """The most time that a stopping gateway gives its uploads, other requests and background work together. Uploads
+    get 70 % of it. A gateway of a group first waits up to `group.drain_max_s`.
     """
 
     # Image data.

@@ -3,10 +3,12 @@
 import asyncio
 import logging
 from collections import Counter
-from typing import Any
+from typing import Annotated, Any, TypedDict
 
 from raftreg.model import public_images
+from raftreg.model.api_schema import Count
 from raftreg.model.public_images import VERDICTS, WHY, Holdings
+from raftreg.service.figures import Figure
 from zonegw.blobs.predecessors import Predecessors, Rollout
 from zonegw.copies.builds import Build
 from zonegw.copies.prefetch import Prefetch
@@ -18,6 +20,28 @@ from zonegw.sync.uplink import Uplink
 logger = logging.getLogger(__name__)
 
 _POLL_S = 1.0
+
+
+class HoldingsStatus(TypedDict):
+    """How many public images this zone holds."""
+
+    public_images_held: Annotated[
+        Count,
+        Figure(
+            "The number of public images that can boot in this zone during a partition.",
+            metric="public_images_held",
+            of_leader=True,
+        ),
+    ]
+    public_images_lacking: Annotated[
+        Count,
+        Figure(
+            "The number of public images that can't boot in this zone during a partition, except hidden and "
+            "superseded builds.",
+            metric="public_images_lacking",
+            of_leader=True,
+        ),
+    ]
 
 
 class HeldImages:
@@ -67,7 +91,7 @@ class HeldImages:
             uuid: rollout.predecessor.row["uuid"] for rollout in self._rollouts() for uuid in rollout.decision.replaces
         }
 
-    def document(self) -> dict[str, int]:
+    def document(self) -> HoldingsStatus:
         """Count the held and missing base images among the newest `IMAGES_MAX`, for the status.
 
         The status is public, so it names no image.

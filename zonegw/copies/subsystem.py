@@ -1,15 +1,20 @@
 """Builds the copier and the components that use it, such as prefetch, replication and repair."""
 
+import logging
 from functools import partial
-from typing import Any
+from typing import Annotated
 
+from raftreg.model.api_schema import Count
+from raftreg.service.figures import Figure
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Worker, Workers
 from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.cache_management import CacheManagement
 from zonegw.copies.conversion import Conversion
 from zonegw.copies.copier import Copier, RunningCopies
 from zonegw.copies.findings import Findings
 from zonegw.copies.health_report import HealthReporter
-from zonegw.copies.holdings import HeldImages
+from zonegw.copies.holdings import HeldImages, HoldingsStatus
 from zonegw.copies.lifecycle import DataLifecycle
 from zonegw.copies.lost_data import LostData
 from zonegw.copies.orders import Orders
@@ -23,8 +28,37 @@ from zonegw.copies.steps import CopySteps, totals
 from zonegw.database.subsystem import Database
 from zonegw.identity.copy_owners import CopyOwners
 from zonegw.images.images import Images
-from zonegw.subsystem import Problems, Subsystem, Tasks
+from zonegw.subsystem import Subsystem
 from zonegw.sync.subsystem import Sync
+
+logger = logging.getLogger(__name__)
+
+
+class CopiesStatus(HoldingsStatus):
+    """The figures of this zone's copies of images."""
+
+    copied_image_bytes: Annotated[
+        Count,
+        Figure(
+            "The total size of the images that the zone has copied from other zones, in bytes.",
+            metric="copied_image_bytes",
+        ),
+    ]
+    copied_link_bytes: Annotated[
+        Count,
+        Figure(
+            "The bytes that were actually transferred for the images in `copied_image_bytes`.",
+            metric="copied_link_bytes",
+        ),
+    ]
+    images_lacking_data: Annotated[
+        Count,
+        Figure(
+            "The number of copies that this zone should hold, but whose data are missing.",
+            metric="images_lacking_data",
+            of_leader=True,
+        ),
+    ]
 
 
 class Copies(Subsystem):
@@ -33,8 +67,6 @@ class Copies(Subsystem):
     Prefetch and the replicator come from `lifecycle`, which is built earlier and records wanted copies before the
     copier exists.
     """
-
-    OF_LEADER = ("images_lacking_data", "public_images_held", "public_images_lacking")
 
     def __init__(
         self,
@@ -73,24 +105,24 @@ class Copies(Subsystem):
             self.remote_uploads, CopySteps(images, blobs.ledger.arrivals), self.prefetch, self.prefetch.spare
         )
 
-    def tasks(self) -> Tasks:
-        prefetch = self._db.writers({"prefetch": partial(self.prefetch.run, self.copier)})
-        writers: Tasks = {
-            "replicator": partial(self.replicator.run, self.copier, self.kept_bounds),
-            "remote uploads": self.remote_uploads.run,
-            "conversion": self.conversion.run,
-            "lost data": self.lost_data.run,
-            "lost data in remote stores": self.lost_data.run_remote,
-            "spot checks": self.spot_checks.run_stores,
-            "spot checks of last copies": self.spot_checks.run_last_copies,
-            "doubts": self.doubts.run,
-            "findings": self.findings.run,
-            "rollouts": self.rollouts.run,
-            "holdings": self.held.run,
+    def workers(self) -> Workers:
+        prefetch = self._db.writers({"prefetch": Worker(partial(self.prefetch.run, self.copier))})
+        writers: Workers = {
+            "replicator": Worker(partial(self.replicator.run, self.copier, self.kept_bounds)),
+            "remote uploads": Worker(self.remote_uploads.run),
+            "conversion": Worker(self.conversion.run),
+            "lost data": Worker(self.lost_data.run),
+            "lost data in remote stores": Worker(self.lost_data.run_remote),
+            "spot checks": Worker(self.spot_checks.run_stores),
+            "spot checks of last copies": Worker(self.spot_checks.run_last_copies),
+            "doubts": Worker(self.doubts.run),
+            "findings": Worker(self.findings.run),
+            "rollouts": Worker(self.rollouts.run),
+            "holdings": Worker(self.held.run),
         }
-        return {"journals": self.copier.delete_stale_journals, **prefetch, **self._db.at_leader(writers)}
+        return {"journals": Worker(self.copier.delete_stale_journals), **prefetch, **self._db.at_leader(writers)}
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> CopiesStatus:
         copied = totals(self._db.store.committed())
         lacking = self.lost_data.count
         return {
@@ -100,13 +132,11 @@ class Copies(Subsystem):
             **self.held.document(),
         }
 
-    def problems(self) -> Problems:
-        return {"data": self.lost_data.problem or self.spot_checks.problem}
-
-    def zone_problems(self) -> Problems:
-        return {
-            "replication": self.replicator.problem,
-            "unlisted servers": self.findings.problem,
-            "kept": self.kept_bounds.problem,
-            "public images": self.held.problem,
-        }
+    def problems(self) -> list[Problem]:
+        return [
+            Problem("data", logger, lambda: self.lost_data.problem or self.spot_checks.problem),
+            Problem("replication", logger, lambda: self.replicator.problem, of_leader=True),
+            Problem("unlisted servers", logger, lambda: self.findings.problem, of_leader=True),
+            Problem("kept", logger, lambda: self.kept_bounds.problem, of_leader=True),
+            Problem("public images", logger, lambda: self.held.problem, of_leader=True),
+        ]

@@ -1,5 +1,6 @@
 """The use cases on image data: upload, download, adoption and undelete."""
 
+from raftreg.service.workers import Worker, Workers
 from zonegw.blobs.subsystem import Blobs
 from zonegw.data.backups import Backups
 from zonegw.data.holds import Holds
@@ -12,7 +13,7 @@ from zonegw.database import restrictions
 from zonegw.database.subsystem import Database
 from zonegw.images.images import Images
 from zonegw.key_manager.signatures import Certificates
-from zonegw.subsystem import Subsystem, Tasks
+from zonegw.subsystem import Subsystem
 from zonegw.sync.zones import Zones
 
 
@@ -45,5 +46,5 @@ class DataUseCases(Subsystem):
         self.refused_sizes = uploads.refused_sizes
         blobs.steps.add(self.image_data, uploads)
 
-    def tasks(self) -> Tasks:
-        return self._db.at_leader({"late hashes": self.late_hashes.run})
+    def workers(self) -> Workers:
+        return self._db.at_leader({"late hashes": Worker(self.late_hashes.run)})

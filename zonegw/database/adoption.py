@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from raftreg.service.workers import Worker
 from zonegw.database import schema
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.quarantine import skip_bad_record
@@ -43,13 +44,16 @@ async def wait_until_complete(store: Store) -> None:
         await asyncio.sleep(0.1)
 
 
-async def run(store: Store, catalogue: Catalogue, zone: str) -> None:
-    """Run the remaining steps of the migration as a background task, then idle until cancelled."""
-    while not is_complete(store.read()):
-        with store.transaction() as txn:
-            step(txn, catalogue, zone)
-        await store.pause()
-    await asyncio.Event().wait()
+def worker(store: Store, catalogue: Catalogue, zone: str) -> Worker:
+    """Return the worker that runs the remaining steps of the migration."""
+
+    async def migrate() -> None:
+        while not is_complete(store.read()):
+            with store.transaction() as txn:
+                step(txn, catalogue, zone)
+            await store.pause()
+
+    return Worker(migrate)
 
 
 def step(txn: Txn, catalogue: Catalogue, zone: str) -> None:

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
+from raftreg.service.workers import Worker
 from zonegw.database import schema
 from zonegw.database.store import Store, Txn
 from zonegw.records import Position
@@ -21,7 +22,7 @@ def in_force(txn: Txn) -> int:
 
 
 class LevelRecorder:
-    """The background task that stores the registry's feature level, as reported in heartbeat responses."""
+    """Stores the registry's feature level, as reported in heartbeat responses."""
 
     def __init__(self, store: Store, registry: LevelSource) -> None:
         self._store = store
@@ -29,11 +30,11 @@ class LevelRecorder:
         self._heartbeat_arrived = asyncio.Event()
         registry.on_position(lambda _position, _age_s: self._heartbeat_arrived.set())
 
-    async def run(self) -> None:
-        """Store the registry's feature level whenever a heartbeat reports a change. Runs until cancelled."""
-        while True:
-            await self._heartbeat_arrived.wait()
-            self._heartbeat_arrived.clear()
-            if self._registry.level != in_force(self._store.read()):
-                with self._store.transaction(reserved=True) as txn:
-                    txn.set_row(schema.FEATURE_LEVEL, self._registry.level)
+    def worker(self) -> Worker:
+        """Return the worker that stores the registry's feature level whenever a heartbeat reports a change."""
+        return Worker(self._record, wake=self._heartbeat_arrived, waits_first=True)
+
+    async def _record(self) -> None:
+        if self._registry.level != in_force(self._store.read()):
+            with self._store.transaction(reserved=True) as txn:
+                txn.set_row(schema.FEATURE_LEVEL, self._registry.level)

@@ -221,7 +221,7 @@ class Quarantine:
         """
         return [row["key"] for row in self.listed(txn) if row["source"] == REGISTRY and not row["data"]]
 
-    def problem(self, txn: Txn) -> str | None:
+    def describe_problem(self, txn: Txn) -> str | None:
         """Return the status message about quarantined records, or None if the quarantine is empty."""
         first = next(iter(self.listed(txn, 1)), None)
         if first is None:

@@ -6,10 +6,11 @@ it ends, readers check every entry (`Catalogue.walk`). The image's entries also 
 recounted.
 """
 
-import asyncio
 import time
 from collections.abc import Callable
 
+from raftreg.service.pacing import Pace
+from raftreg.service.workers import Due, Worker
 from zonegw.database import listing, schema, usage
 from zonegw.database.store import Store, Txn, uuid_text
 from zonegw.database.table import UuidKey
@@ -19,7 +20,7 @@ _PASS_IMAGES_MAX = 256
 # Index entries per step; a step takes a few milliseconds.
 STEP_ENTRIES = 4096
 # The fraction of the event loop's time that the repair may use.
-_BUSY_PART = 0.2
+_PACE = Pace(busy_share=0.2)
 
 Read = Callable[[Txn, str], Image | None]
 """A function that returns the image with a given UUID as readers see it."""
@@ -50,18 +51,20 @@ def note_owner_change(txn: Txn, image: Image, key: UuidKey) -> None:
         usage.schedule_recount(txn, image["owner"])
 
 
-async def run(store: Store, read: Read, zone: str) -> None:
-    """Repair the index and recount usage in throttled steps, whenever either is scheduled. Runs until cancelled."""
-    while True:
+def worker(store: Store, read: Read, zone: str) -> Worker:
+    """Return the worker that repairs the index and recounts usage in throttled steps, whenever either is scheduled."""
+
+    async def step_if_due() -> Due | None:
         if not (is_due(store.read()) or usage.is_recount_due(store.read())):
-            await asyncio.sleep(store.limits.retry_delay_max_s)
-            continue
+            return None
         began = time.perf_counter()
         with store.transaction() as txn:
             step(txn, read, zone)
-        busy_s = time.perf_counter() - began
+        busy_s = time.perf_counter() - began  # without the wait for the disk
         await store.durable()
-        await asyncio.sleep(busy_s * (1 / _BUSY_PART - 1))
+        return Due(_PACE.rest_s(busy_s))
+
+    return Worker(step_if_due, store.limits.retry_delay_max_s)
 
 
 def step(txn: Txn, read: Read, zone: str) -> None:

@@ -423,7 +423,7 @@ class Store(ABC):
             return "the gateway's disk is nearly full; delete images, or free space"
         return None
 
-    def problem(self) -> str | None:
+    def describe_problem(self) -> str | None:
         """Return why writes that add metadata are currently refused (quota or disk full), or None if they are
         accepted.
         """

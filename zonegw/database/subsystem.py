@@ -1,10 +1,16 @@
 """The database subsystem, which bundles the zone's database with the objects that manage its main tables."""
 
+import logging
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Annotated, TypedDict
 
+from raftreg.model.api_schema import Count, NonNegative, Schema
+from raftreg.service.figures import Figure
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Workers
 from zonegw.config.gateway import Config
 from zonegw.database import adoption, learnt_projects, repair, schema, zone_end
 from zonegw.database.catalogue import Catalogue
@@ -13,8 +19,121 @@ from zonegw.database.id_pool import IdPool
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store, free_bytes
 from zonegw.database.write_queue import WriteQueue
-from zonegw.records import Access
-from zonegw.subsystem import Problems, Subsystem, Tasks
+from zonegw.records import Access, BeganEmpty, SessionLoss
+from zonegw.subsystem import Subsystem
+
+logger = logging.getLogger(__name__)
+
+
+class BlockStatus(TypedDict):
+    """An ID block."""
+
+    first: Annotated[int, Schema("Number"), Figure("The lowest image number of the block.")]
+    last: Annotated[int, Schema("Number"), Figure("The highest image number of the block, inclusive.")]
+    next: Annotated[int, Schema("Number"), Figure("The number that the next new image gets.")]
+
+
+class DatabaseStatus(TypedDict):
+    """The figures of the catalogue, the write queue and the image numbers."""
+
+    learnt_projects: Annotated[
+        int | None,
+        Figure(
+            "The number of projects whose images the zone has fetched on demand; null unless the zone learns its "
+            "projects."
+        ),
+    ]
+    catalogue_images: Annotated[
+        Count,
+        Figure("The number of images in the catalogue, the gateway's copy of the metadata.", metric="catalogue_images"),
+    ]
+    queue_depth: Annotated[
+        Count,
+        Figure(
+            "The number of pending writes, which the zone has acknowledged and the registry has yet to confirm.",
+            metric="queue_depth",
+        ),
+    ]
+    queue_oldest_s: Annotated[
+        NonNegative | None,
+        Figure(
+            "The age of the oldest pending write, in seconds; null, and 0 in the metric, without one.",
+            metric="queue_oldest_seconds",
+            unknown=0,
+        ),
+    ]
+    parked: Annotated[
+        Count,
+        Figure(
+            "The number of parked writes, which wait in the dead-letter queue for an operator. `zonegw parked list` "
+            "shows them.",
+            metric="parked",
+        ),
+    ]
+    quarantined: Annotated[
+        Count,
+        Figure(
+            "The number of records that could not be processed, and were set aside. `zonegw quarantine list` shows "
+            "them.",
+            metric="quarantined",
+        ),
+    ]
+    ids_low: Annotated[
+        bool,
+        Figure("Whether few image numbers are left for the present rate of creates.", metric="ids_low", of_leader=True),
+    ]
+    ids_on_hand: Annotated[
+        Count, Figure("How many unused image numbers the gateway has in its ID blocks.", metric="ids_on_hand")
+    ]
+    runway_s: Annotated[
+        NonNegative | None,
+        Figure(
+            "Seconds until the gateway's image numbers run out at the present rate of creates; unknown while none "
+            "are being used.",
+            metric="runway_seconds",
+            of_leader=True,
+        ),
+    ]
+    id_rate_per_s: Annotated[
+        NonNegative, Figure("The recent rate at which image numbers are used, per second.", of_leader=True)
+    ]
+    sealed_blocks: Annotated[
+        Count, Figure("The number of recorded ID blocks that the gateway has given up, as after a lost session.")
+    ]
+    block: Annotated[
+        BlockStatus | None,
+        Figure("The ID block from which the gateway numbers new images; null if it has no usable block."),
+    ]
+    session: Annotated[
+        str | None,
+        Figure(
+            "The UUID of the session in which the gateway sends its writes to the registry; null before the first is"
+            " created."
+        ),
+    ]
+    acked_sequence: Annotated[
+        Count,
+        Figure(
+            "The sequence number of the session's last write that the registry has acknowledged; 0 if there is none."
+        ),
+    ]
+    sessions_lost: Annotated[
+        list[SessionLoss], Figure("The latest sessions that the registry fenced or found diverged.")
+    ]
+    began_empty: Annotated[
+        BeganEmpty | None,
+        Figure(
+            "Null unless the gateway began with an empty database although the registry knew an earlier session of "
+            "it. Writes that were only queued or parked in the earlier database are lost."
+        ),
+    ]
+    disk_free_bytes: Annotated[
+        Count, Figure("The free space on the disk of the gateway's database, in bytes.", metric="disk_free_bytes")
+    ]
+    store_used_bytes: Annotated[
+        Count,
+        Figure("The bytes in use in the gateway's database, which holds the metadata.", metric="store_used_bytes"),
+    ]
 
 
 class Database(Subsystem):
@@ -22,8 +141,6 @@ class Database(Subsystem):
 
     `shows` returns whether an image belongs to the configured tenants.
     """
-
-    OF_LEADER = ("runway_s", "id_rate_per_s", "ids_low")
 
     def __init__(
         self,
@@ -43,22 +160,20 @@ class Database(Subsystem):
         self.ids = IdPool(config.limits, clock=clock)
         self.feed_state = FeedState()
 
-    def writers(self, tasks: Tasks) -> Tasks:
-        """Wrap each task in `Store.writer`, so that a slow commit suspends the task instead of blocking the event
-        loop.
-        """
-        return {name: partial(self.store.writer, run) for name, run in tasks.items()}
+    def writers(self, workers: Workers) -> Workers:
+        """Run the workers' steps in `Store.writer`, so that a slow commit suspends them instead of the event loop."""
+        return {name: replace(worker, step=partial(self.store.writer, worker.step)) for name, worker in workers.items()}
 
-    def at_leader(self, tasks: Tasks) -> Tasks:
-        """Return the tasks wrapped by `writers` if this gateway leads its zone, and no tasks otherwise."""
-        return self.writers(tasks) if self.store.is_writable else {}
+    def at_leader(self, workers: Workers) -> Workers:
+        """Return the workers as `writers` if this gateway leads its zone, and no workers otherwise."""
+        return self.writers(workers) if self.store.is_writable else {}
 
-    def tasks(self) -> Tasks:
-        adopt = partial(adoption.run, self.store, self.catalogue, self.config.zone)
-        repair_index = partial(repair.run, self.store, self.catalogue.get, self.config.zone)
+    def workers(self) -> Workers:
+        adopt = adoption.worker(self.store, self.catalogue, self.config.zone)
+        repair_index = repair.worker(self.store, self.catalogue.get, self.config.zone)
         return self.at_leader({"adoption": adopt, "repair of the index": repair_index})
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> DatabaseStatus:
         read = self.store.committed()
         queue = self.queue
         runway = self.ids.runway(read)
@@ -78,7 +193,7 @@ class Database(Subsystem):
             "runway_s": runway.seconds,
             "id_rate_per_s": runway.rate_per_s,
             "sealed_blocks": sum(1 for block in blocks if block["sealed"]),
-            "block": {name: live[name] for name in ("first", "last", "next")} if live else None,
+            "block": {"first": live["first"], "last": live["last"], "next": live["next"]} if live else None,
             "session": session.uuid if session else None,
             "acked_sequence": session.acked_sequence if session else 0,
             "sessions_lost": read.row(schema.SESSION_LOSSES) or [],
@@ -87,11 +202,13 @@ class Database(Subsystem):
             "store_used_bytes": self.store.used_bytes(),
         }
 
-    def problems(self) -> Problems:
-        read = self.store.committed()
-        return {
-            "zone": zone_end.retired_problem(read),
-            "disk": self.store.hanging_problem(),
-            "metadata room": self.store.problem(),
-            "quarantine": self.quarantine.problem(read),
-        }
+    def problems(self) -> list[Problem]:
+        store = self.store
+        return [
+            Problem("zone", logger, lambda: zone_end.retired_problem(store.committed()), level=logging.DEBUG),
+            Problem("disk", logger, store.hanging_problem, level=logging.ERROR),
+            Problem("metadata room", logger, store.describe_problem, level=logging.DEBUG),
+            Problem(
+                "quarantine", logger, lambda: self.quarantine.describe_problem(store.committed()), level=logging.DEBUG
+            ),
+        ]

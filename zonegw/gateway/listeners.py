@@ -1,5 +1,6 @@
 """The HTTP listeners of a gateway, and the routes that connect them to the subsystems of a `Role`."""
 
+import asyncio
 from collections.abc import Collection
 from functools import partial
 from ssl import SSLContext
@@ -26,6 +27,7 @@ from zonegw.api.learning import CatalogueWaits
 from zonegw.api.monitoring import Monitoring
 from zonegw.api.restore_leases import RestoreLeases
 from zonegw.api.v2_cache import CacheV2
+from zonegw.blobs.steps import SendStep
 from zonegw.config.gateway import Config
 from zonegw.config.images_tls import ReloadingContext
 from zonegw.database import learnt_projects, zone_end
@@ -34,6 +36,7 @@ from zonegw.errors import GatewayError, ZoneRetired
 from zonegw.fair_queue import waiting_metrics
 from zonegw.gateway.machine import Machine
 from zonegw.gateway.role import Role
+from zonegw.gateway.service import EVENTS_UNTIL, REQUESTS_UNTIL, Grace
 from zonegw.gateway.write_deadline import WriteDeadline
 from zonegw.operators.app import Handlers, build_operators_app
 from zonegw.operators.cache import CacheHandlers
@@ -195,12 +198,16 @@ class Listeners:
         host, port = runner.addresses[0][:2]
         return host, port
 
-    async def stop(self) -> None:
-        """Stop all listeners. Each listener that `listen` started gives its running requests `shutdown_grace_s` to
-        finish.
-        """
-        for runner in self.runners:
-            await runner.cleanup()
+    async def stop(self, grace: Grace, ask: SendStep | None) -> None:
+        """Stop all listeners, imports and copies within the grace period. Then send the last events with `ask`."""
+        machine = self._machine
+        await asyncio.gather(
+            grace.allow(machine.blobs.transfers.stop_imports(), REQUESTS_UNTIL),
+            grace.allow(machine.copying.stop(), REQUESTS_UNTIL),
+            *map(grace.stop_listener, self.runners),
+        )
+        if machine.reports and ask:
+            await grace.allow(machine.reports.finish(ask), EVENTS_UNTIL)
 
 
 def as_writers(store: Store, routes: Routes, *, but: Collection[str] = (), zone: str | None = None) -> Routes:

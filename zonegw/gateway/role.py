@@ -1,7 +1,7 @@
 """Builds the subsystems of a gateway for one role: single gateway, leader of a group, or follower.
 
 Nothing listens and nothing runs yet: `zonegw.main` adds the listeners and starts `background`, and the simulator of
-`chaos` starts the tasks that it needs.
+`chaos` starts the workers that it needs.
 """
 
 import logging
@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 from uuid import UUID, uuid4
 
+from raftreg.service.workers import Worker, Workers
 from zonegw.background import Background
 from zonegw.blobs.subsystem import Blobs
 from zonegw.config.gateway import Config
@@ -34,7 +35,6 @@ from zonegw.images.subsystem import Metadata
 from zonegw.imports.subsystem import Importing
 from zonegw.key_manager.subsystem import KeyManager
 from zonegw.notifications.subsystem import Notifications
-from zonegw.subsystem import Tasks
 from zonegw.sync.damaged_rows import CorruptRowHandler
 from zonegw.sync.subsystem import Sync
 from zonegw.sync.uplink import StatusSource, Uplink
@@ -158,12 +158,18 @@ class Role:
             else:
                 self.activity.follow(self.store.read(), table, key)
 
-    def tasks(self, status: StatusSource | None = None) -> Tasks:
-        """Return the background tasks of all subsystems and, at the leader, the heartbeat task, which reports `status`.
+    def workers(self, status: StatusSource | None = None) -> Workers:
+        """Return the workers of all subsystems and, at the leader, that of the heartbeats, which reports `status`.
 
         The heartbeats don't run as a `Store.writer`, because a slow disk must not look like a lost link.
         """
-        tasks = {name: run for subsystem in self.subsystems for name, run in subsystem.tasks().items()}
+        workers = {name: worker for subsystem in self.subsystems for name, worker in subsystem.workers().items()}
         if self.store.is_writable:
-            tasks["uplink"] = partial(self.uplink.run_heartbeats, status)
-        return tasks
+            workers["uplink"] = Worker(partial(self.uplink.run_heartbeats, status))
+        return workers
+
+    def start_workers(self, workers: Workers, on_fatal: Callable[[BaseException], None]) -> None:
+        """Run workers until the role ends or the zone is retired. `on_fatal` gets an error that ends the process."""
+        retirement = self.sync.retirement
+        if not retirement.is_retired():
+            self.background.start(workers | {"retirement": retirement.worker(self.background.cancel)}, on_fatal)

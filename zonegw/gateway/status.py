@@ -1,20 +1,31 @@
 """The state of a gateway: its status document, the values of its metrics, and what response headers report."""
 
 import asyncio
+import logging
 import re
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
+from typing import Annotated, Any, Literal, TypedDict
 
 from raftreg.listeners.monitoring import Check, failing_if
+from raftreg.model.api_schema import Count, NonNegative, Schema
+from raftreg.service.figures import Figure
+from raftreg.service.problems import Problem, texts_by_name
+from raftreg.service.workers import WorkersStatus
 from raftreg.wan.resolver import shared_resolver
 from zonegw.background import Background
 from zonegw.blobs.stores import OwnStores
+from zonegw.blobs.subsystem import BlobsStatus
+from zonegw.copies.subsystem import CopiesStatus
 from zonegw.database import zone_end
-from zonegw.database.subsystem import Database
+from zonegw.database.subsystem import Database, DatabaseStatus
 from zonegw.errors import BadRequest, GatewayError, Unavailable
-from zonegw.subsystem import Problems, Subsystem
-from zonegw.sync.subsystem import Sync
+from zonegw.key_manager.subsystem import KeyManagerStatus
+from zonegw.notifications.publisher import NotificationsStatus
+from zonegw.subsystem import Subsystem
+from zonegw.sync.subsystem import Sync, SyncStatus
+
+logger = logging.getLogger(__name__)
 
 # `catching-up` lasts from the link's return until the catalogue is current and the writes of the outage are drained.
 ONLINE = "online"
@@ -22,8 +33,92 @@ CATCHING_UP = "catching-up"
 DEGRADED = "degraded"
 
 
+class OwnStatus(TypedDict):
+    """The figures of a gateway's status that belong to no subsystem."""
+
+    zone: Annotated[str, Schema("ZoneName")]
+    gateway: Annotated[
+        str, Figure("The name under which the registry knows this gateway. All gateways of a group share it.")
+    ]
+    state: Annotated[str, Schema("State")]
+    feed_position: Annotated[
+        str,
+        Figure(
+            "The position in the changefeed that the catalogue has reached, as EPOCH.REVISION; `none` until the "
+            "catalogue is first filled."
+        ),
+    ]
+    tasks_failed: Annotated[
+        Count,
+        Figure(
+            "The number of workers that have recently had an unexpected error. `errors` has the reasons.",
+            metric="tasks_failed",
+        ),
+    ]
+    storage_full: Annotated[
+        Literal[0, 1],
+        Figure("1 while writes that add data or metadata are refused for lack of space.", metric="storage_full"),
+    ]
+    uptime_s: Annotated[NonNegative, Figure("Seconds since the gateway started or, in a group, last changed its role.")]
+    errors: Annotated[
+        dict[str, str],
+        Figure(
+            "The present problem of each component that has one, by the component's name.", metric="error", label="part"
+        ),
+    ]
+
+
+class StatusDocument(
+    OwnStatus, DatabaseStatus, SyncStatus, BlobsStatus, NotificationsStatus, KeyManagerStatus, CopiesStatus
+):
+    """The state of a gateway and its zone."""
+
+
+class Gauges(TypedDict):
+    """The figures that are metrics of a gateway, but not in its status."""
+
+    online: Annotated[bool, Figure("1 while the gateway's state is online.", metric="online")]
+    states: Annotated[
+        dict[str, bool], Figure("1 for the state of this gateway, 0 for the others.", metric="state", label="state")
+    ]
+    feed_revision: Annotated[int, Figure("Revision that the catalogue has reached.", metric="feed_revision")]
+    queue_depth_limit: Annotated[
+        int,
+        Figure("Pending writes beyond which writes are refused (limits.queue_depth_max).", metric="queue_depth_limit"),
+    ]
+    store_soft_limit_bytes: Annotated[
+        int,
+        Figure("Used bytes of the metadata store beyond which writes are refused.", metric="store_soft_limit_bytes"),
+    ]
+    disk_reserve_bytes: Annotated[
+        int, Figure("Free bytes of a disk below which writes are refused.", metric="disk_reserve_bytes")
+    ]
+    data_used_bytes_by_store: Annotated[
+        dict[str, int],
+        Figure("Bytes of image data in a filesystem data store.", metric="data_used_bytes", label="store"),
+    ]
+    data_limit_bytes_by_store: Annotated[
+        dict[str, int],
+        Figure(
+            "Bytes in a filesystem data store beyond which uploads are refused.",
+            metric="data_limit_bytes",
+            label="store",
+        ),
+    ]
+    data_free_bytes_by_store: Annotated[
+        dict[str, int],
+        Figure("Free bytes on the disk of a filesystem data store.", metric="data_free_bytes", label="store"),
+    ]
+
+
+class GatewayFigures(StatusDocument, WorkersStatus, Gauges):
+    """All figures of which a gateway makes its metrics."""
+
+
 class Status:
     """The gateway's state, health checks, status document and gauges, assembled from the reports of its subsystems."""
+
+    FIGURES: type = GatewayFigures
 
     def __init__(
         self, db: Database, sync: Sync, stores: OwnStores, background: Background, subsystems: Sequence[Subsystem]
@@ -37,6 +132,10 @@ class Status:
         self._stores = stores
         self._background = background
         self._subsystems = subsystems
+        problems = [problem for subsystem in subsystems for problem in subsystem.problems()]
+        self.problems_of_leader = [problem.name for problem in problems if problem.of_leader]
+        self._problems = [problem for problem in problems if db.store.is_writable or not problem.of_leader]
+        self._problems.append(Problem("dns", logger, lambda: shared_resolver().describe_problem()))
         self._started = time.monotonic()
         # Every response needs these two values. Each is cached with the database version at which it was read.
         self._retired: tuple[object, bool] = None, False
@@ -92,61 +191,46 @@ class Status:
     # Documents.
 
     def document(self) -> dict[str, Any]:
-        """Return the gateway's status document, as a dict that can be serialized to JSON."""
+        """Return the gateway's `StatusDocument`. Each heartbeat needs it, so it lacks the workers."""
         failures = self._background.failures()
-        problems = self.zone_problems()
-        document = dict[str, Any]()
-        for subsystem in self._subsystems:
-            document |= subsystem.document()
-            problems |= subsystem.problems()
-        problems["dns"] = shared_resolver().problem()
-        errors = {name: error for name, error in (problems | failures).items() if error}
-        return {
+        errors = texts_by_name(self._problems) | failures
+        own: OwnStatus = {
             "zone": self.config.zone,
             "gateway": self.config.gateway,
             "state": self.state,
             "feed_position": self.cursor(),
-            **document,
             "tasks_failed": len(failures),
-            "storage_full": int("metadata room" in errors or "data room" in errors),
+            "storage_full": 1 if "metadata room" in errors or "data room" in errors else 0,
             "uptime_s": time.monotonic() - self._started,
             "errors": errors,
         }
+        document = dict(own)
+        for subsystem in self._subsystems:
+            document.update(subsystem.document())
+        return document
 
-    def zone_problems(self) -> Problems:
-        return {name: text for subsystem in self._subsystems for name, text in subsystem.zone_problems().items()}
+    def workers(self) -> WorkersStatus:
+        return {"workers": self._background.status()}
 
-    def gauges(self, document: dict[str, Any] | None = None) -> dict[str, Any]:
-        """Return the values of the gauges in `zonegw.metrics`, from `document` or else from the current status."""
-        document = document or self.document()
+    def figures(self) -> dict[str, Any]:
+        """Return the values of `FIGURES`, for the metrics."""
+        return {**self.document(), **self.workers(), **self.gauges(self.state)}
+
+    def gauges(self, state: str) -> Gauges:
+        """Return the metrics that are not in the status, for a gateway in `state`."""
         position = self.catalogue.position(self.store.committed())
         limits = self.config.limits
         files = self._stores.files()
-        return document | {
-            "online": document["state"] == ONLINE,
-            "staleness_seconds": document["staleness_s"],
-            "state": {state: state == document["state"] for state in (ONLINE, CATCHING_UP, DEGRADED, zone_end.RETIRED)},
-            "data_scrub_age_seconds": document["data_scrub_age_s"],
-            "full_in_seconds": document["full_in_s"],
-            "data_scrub_needed_bytes_per_second": document["data_scrub_needed_bytes_per_s"],
-            "data_scrub_bytes_per_second": document["data_scrub_bytes_per_s"],
-            "drain_estimate_seconds": document["drain_estimate_s"],
-            "link_round_trip_seconds": document["link_round_trip_s"],
-            "link_sent_bytes_per_second": document["link_sent_bytes_per_s"],
-            "link_received_bytes_per_second": document["link_received_bytes_per_s"],
-            "notifications_oldest_seconds": document["notifications_oldest_s"],
-            "notifications_dropped_total": document["notifications_dropped"],
-            "error": dict.fromkeys(document["errors"], 1),
-            "space_kept": dict.fromkeys(document["space_kept"], 1),
-            "queue_oldest_seconds": document["queue_oldest_s"] or 0,
-            "runway_seconds": document["runway_s"],
+        return {
+            "online": state == ONLINE,
+            "states": {name: name == state for name in (ONLINE, CATCHING_UP, DEGRADED, zone_end.RETIRED)},
             "feed_revision": position[1] if position else 0,
             "queue_depth_limit": limits.queue_depth_max,
             "store_soft_limit_bytes": limits.store_soft_limit_bytes,
             "disk_reserve_bytes": limits.disk_reserve_bytes,
-            "data_used_bytes": {store.name: store.used_bytes for store in files},
-            "data_limit_bytes": {store.name: store.max_bytes for store in files},
-            "data_free_bytes": {store.name: store.free_bytes for store in files},
+            "data_used_bytes_by_store": {store.name: store.used_bytes for store in files},
+            "data_limit_bytes_by_store": {store.name: store.max_bytes for store in files},
+            "data_free_bytes_by_store": {store.name: store.free_bytes for store in files},
         }
 
 

@@ -18,6 +18,7 @@ from aiohttp import web
 
 from raftreg.raft.clock import now
 from raftreg.service.logs import STATE_CHANGE
+from raftreg.service.workers import Worker
 from raftreg.wan.idle_timeout import IdleTimeout
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
@@ -69,11 +70,9 @@ class Fitness:
         report = _Report(await self._faults(), self._replica.succession.has_slow_disk, now() < self._rests_until)
         return web.Response(body=msgspec.json.encode(report))
 
-    async def run(self) -> None:
-        """Check periodically whether a healthier gateway should lead. Runs until cancelled."""
-        while True:
-            await asyncio.sleep(self._limits.store_probe_keep_s)
-            await self.examine()
+    def worker(self) -> Worker:
+        """Return the worker that checks periodically whether a healthier gateway should lead."""
+        return Worker(self.examine, self._limits.store_probe_keep_s, waits_first=True)
 
     async def examine(self) -> None:
         """Transfer leadership if this gateway leads and another is healthier: it fails fewer probes, and no different

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 from contextlib import suppress
-from functools import partial
 
 import msgspec
 from aiohttp import web
@@ -12,7 +11,9 @@ from raftreg.credentials.metrics import CertificateMetrics
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.metrics import ConnectionMetrics
 from raftreg.listeners.monitoring import probe_routes, serve_monitoring
-from raftreg.service.failed_start import closed_on_failure, stopped_on_failure
+from raftreg.service.failed_start import closed_on_failure
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Worker, Workers
 from zonegw.api.app import build_forwarded_images_app
 from zonegw.api.interzone import build_forwarded_interzone_app
 from zonegw.api.monitoring import metrics_response
@@ -25,6 +26,7 @@ from zonegw.errors import ConfigError, GatewayError, Unavailable
 from zonegw.gateway.listeners import Address, Listeners
 from zonegw.gateway.machine import Machine, open_store
 from zonegw.gateway.role import Role
+from zonegw.gateway.service import Grace, Service
 from zonegw.gateway.status import DEGRADED
 from zonegw.group import routing, tokens
 from zonegw.group.app import TOKENS_PATH, PeerHandlers, build_group_app
@@ -40,21 +42,16 @@ from zonegw.group.repair import Repair
 from zonegw.group.replica import Replica, engine_limits
 from zonegw.group.roles import Roles
 from zonegw.group.routing import Router, Surface
-from zonegw.group.status import GroupStatus, LeaderReports, checks_of_peer, gauges_of_witness
+from zonegw.group.status import GroupFigures, GroupStatus, LeaderReports, checks_of_peer, figures_of_witness
 from zonegw.metrics import PeerMetrics
 from zonegw.operators.app import build_operators_app
-from zonegw.subsystem import Run
 from zonegw.sync.uplink import Uplink
 
 logger = logging.getLogger(__name__)
 
 
-class GroupGateway:
-    """A running gateway of a group; use it with `async with`.
-
-    The future `failed` resolves when the process must end: with the fatal error, or with None if the gateway was
-    removed from its group.
-    """
+class GroupGateway(Service):
+    """A running gateway of a group; use it with `async with`."""
 
     def __init__(self, config: Config, rules: GroupRules) -> None:
         self.config = config
@@ -69,7 +66,7 @@ class GroupGateway:
                 f"group.name is {rules.name!r}, but {rules.directory} belongs to peer {record.name}: correct "
                 "group.name or group.directory"
             )
-        self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        super().__init__(limits.shutdown_grace_s)
         self.connections = Connections(limits)
         self._background = Background(limits)
 
@@ -85,7 +82,7 @@ class GroupGateway:
         rules = self._rules
         limits = self.config.limits
         replica = self.replica
-        replica.on_removed(partial(_end, self.failed))
+        replica.on_removed(self._end)
         self.peers = Peers(replica, limits)
         self.stores = ReplicatedStores(config, rules, self.peers)
         self._tokens = tokens.GroupTokens(replica.rows)
@@ -107,12 +104,12 @@ class GroupGateway:
             rules,
             replica,
             self.machine,
-            tasks=self._tasks_of,
+            workers=self._workers_of,
             fail=self._fail,
             new_uplink=lambda: Uplink(config, holder=self.machine.holder, was_up=reports.state != DEGRADED),
             keeps_uploads=self.peers.all_take_steps,
         )
-        self.status = GroupStatus(config, replica, self.roles, self.peers, reports, self.repair)
+        self.status = GroupStatus(config, replica, self.roles, self.peers, reports, self.repair, self._background)
         self.fitness = Fitness(replica, self.roles, self.peers, self.stores, limits)
         self._router = Router(config, rules, replica, self.roles, self.peers)
         self._leader = Leader(self._router, self.roles)
@@ -124,25 +121,17 @@ class GroupGateway:
         """The host and port at which the Images API listens."""
         return self.listeners.address
 
-    def _tasks_of(self, role: Role) -> dict[str, Run]:
+    def _workers_of(self, role: Role) -> Workers:
         if not role.store.is_writable:
-            return role.tasks()
-        return role.tasks(self.status.document) | {"repair": partial(self.repair.run, role.store)}
+            return role.workers()
+        return role.workers(self.status.document) | self.repair.workers(role.store)
 
     async def _ask(self, step: Step[Result], /) -> Result:
         return await self._leader.ask(step)
 
-    def _fail(self, error: BaseException | None) -> None:
-        _fail(self.failed, error)
-
     # Start.
 
-    async def __aenter__(self) -> "GroupGateway":
-        async with stopped_on_failure(self._stop):
-            await self._start()
-        return self
-
-    async def _start(self) -> None:
+    async def _listen(self) -> None:
         listeners = self.listeners
         router = self._router
         limits = self.config.limits
@@ -186,17 +175,19 @@ class GroupGateway:
             max_field_size=FIELD_MAX_BYTES,
             max_headers=FIELDS_MAX,
         )
+
+    async def _start_work(self) -> None:
         self.roles.start()
         await self.replica.start()
-        tasks: dict[str, Run] = {
-            "group status": self.status.run,
-            "tokens": partial(self._tokens.run, self._record_tokens),
-            "probes": self.peers.probe,
-            "ballast": self._keep_ballast,
-            "group renewal": self.replica.holder.run,
-            "fitness": self.fitness.run,
+        workers = {
+            "group status": self.status.worker(),
+            "tokens": self._tokens.worker(self._record_tokens),
+            "probes": self.peers.worker(),
+            "ballast": Worker(self._adjust_ballast, self.config.limits.heartbeat_interval_s),
+            "group renewal": self.replica.holder.worker(),
+            "fitness": self.fitness.worker(),
         }
-        self._background.start(tasks, self._fail)
+        self._background.start(workers, self._fail)
 
     async def _record_tokens(self, changes: list[tokens.TokenChange]) -> None:
         async def send(leader: str) -> None:
@@ -208,30 +199,24 @@ class GroupGateway:
 
         await self._router.at_leader(lambda: self.roles.write(lambda role: tokens.record(role.store, changes)), send)
 
-    async def _keep_ballast(self) -> None:
-        """Periodically release or recreate the ballast file that reserves disk space. Runs until cancelled.
+    async def _adjust_ballast(self) -> None:
+        """Release or recreate the ballast file that reserves disk space.
 
         The local database does that at each commit, but in a group it seldom commits.
         """
-        while True:
-            self.machine.store.adjust_ballast()
-            await asyncio.sleep(self.config.limits.heartbeat_interval_s)
+        self.machine.store.adjust_ballast()
 
     # Stop.
 
-    async def __aexit__(self, *exc: object) -> None:
-        if not self.failed.done():
-            await self._drain()
-        await self._stop()
+    async def _finish_requests(self, grace: Grace) -> None:
+        await self.listeners.stop(grace, None if self.failed.done() else self.machine.ask)
 
-    async def _stop(self) -> None:
-        await self.machine.blobs.transfers.stop_imports()
-        await self.machine.copying.stop()
-        await self.listeners.stop()
-        if self.machine.reports and self.machine.ask and not self.failed.done():
-            await self.machine.reports.finish(self.machine.ask)
-        await self._background.stop()
+    async def _stop_work(self) -> None:
+        self._background.cancel()
         await self.roles.stop()
+        await self._background.wait_until_ended()
+
+    async def _close(self) -> None:
         await self.replica.stop()
         self.connections.close()
         await self.peers.close()
@@ -261,17 +246,14 @@ class GroupGateway:
                 logger.warning("stopping without a leadership transfer: %s", error)
 
 
-class Witness:
-    """A running peer that votes but serves no clients; use it with `async with`.
-
-    The future `failed` resolves when the peer was removed from its group, or after a fatal error.
-    """
+class Witness(Service):
+    """A running peer that votes but serves no clients; use it with `async with`."""
 
     def __init__(self, config: WitnessConfig) -> None:
         record = PeerDirectory(config.group.directory).read()
         if not record.is_witness:
             raise ConfigError(f"{record.name} was added as a gateway: start it without --witness")
-        self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        super().__init__(config.limits.shutdown_grace_s)
         self._monitoring_listen = config.monitoring_listen
         self._monitoring: web.AppRunner | None = None
         self._store = open_store(config)  # for its lock
@@ -282,37 +264,32 @@ class Witness:
         with closed_on_failure(self._store.close):
             limits = engine_limits(config.limits, config.group)
             self.replica = Replica(config.data_dir, config.group, limits, self._connections)
-        self.replica.on_removed(partial(_end, self.failed))
+        self.replica.on_removed(self._end)
+        self._problem = Problem("group", logger, self.replica.describe_problems)
         self.metrics.registry.register(CertificateMetrics("zonegw", None, self.replica.holder))
 
     async def _serve_metrics(self, _request: web.Request) -> web.Response:
-        return metrics_response(self.metrics, gauges_of_witness(self.replica))
+        figures = figures_of_witness(self.replica, self._background, self._problem)
+        return metrics_response(self.metrics, GroupFigures, figures)
 
-    async def __aenter__(self) -> "Witness":
-        async with stopped_on_failure(self.__aexit__):
-            if self._monitoring_listen:
-                routes = [*probe_routes(checks_of_peer(self.replica)), web.get("/metrics", self._serve_metrics)]
-                self._monitoring = await serve_monitoring(routes, self._monitoring_listen, self._connections)
-            await self.replica.start()
-        self._background.start({"group renewal": self.replica.holder.run}, partial(_fail, self.failed))
-        return self
+    async def _listen(self) -> None:
+        if self._monitoring_listen:
+            routes = [*probe_routes(checks_of_peer(self.replica)), web.get("/metrics", self._serve_metrics)]
+            self._monitoring = await serve_monitoring(routes, self._monitoring_listen, self._connections)
 
-    async def __aexit__(self, *exc: object) -> None:
+    async def _start_work(self) -> None:
+        await self.replica.start()
+        self._background.start({"group renewal": self.replica.holder.worker()}, self._fail)
+
+    async def _finish_requests(self, grace: Grace) -> None:
         if self._monitoring is not None:
-            await self._monitoring.cleanup()
+            await grace.stop_listener(self._monitoring)
+
+    async def _stop_work(self) -> None:
         await self._background.stop()
+
+    async def _close(self) -> None:
         await self.replica.stop()
         self._connections.close()
         self.replica.close()
         self._store.close()
-
-
-def _fail(failed: asyncio.Future[None], error: BaseException | None) -> None:
-    """Resolve `failed` with a fatal error, such as a failure of the database or memory, so that the process stops."""
-    if not failed.done():
-        failed.set_exception(error or RuntimeError("a background task ended unexpectedly"))
-
-
-def _end(failed: asyncio.Future[None]) -> None:
-    if not failed.done():
-        failed.set_result(None)

@@ -24,6 +24,7 @@ from raftreg.listeners import request_log
 from raftreg.protocol.http_once import send_once
 from raftreg.raft.clock import now
 from raftreg.service.causes import cause_of
+from raftreg.service.workers import Worker
 from raftreg.wan.outgoing import HttpConnector
 from zonegw.api.file_response import PIECE_BYTES
 from zonegw.config.limits import Limits
@@ -198,6 +199,7 @@ class Peers:
         # For each connected gateway: its last response to `probe`, or why there is none.
         self._settings: dict[str, dict[str, str]] = {}
         self._unreachable: dict[str, str] = {}
+        self._probe_all_at = 0.0
         # Whether each gateway supports steps, as of its last response. This outlasts a broken link.
         self.takes_steps: dict[str, bool] = {}
         replica.on_period(self._track_links)
@@ -252,19 +254,19 @@ class Peers:
 
     # Probes of the gateways' APIs. Raft may work although an API address is wrong, or its port is closed.
 
-    async def probe(self) -> None:
-        """Poll each connected gateway for its settings, which also shows that its API works. Runs until cancelled."""
+    def worker(self) -> Worker:
+        """Return the worker that polls each connected gateway for its settings, which also shows that its API works."""
+        return Worker(self._probe_due, _PROBE_AGAIN_S)
+
+    async def _probe_due(self) -> None:
         raft = self._replica.raft
-        probe_all_at = 0.0
-        while True:
-            members = raft.members.effect.members
-            linked = [name for name in members if members[name].api and raft.status.is_linked(name)]
-            if now() < probe_all_at:
-                linked = [name for name in linked if name not in self._settings]
-            else:
-                probe_all_at = now() + _PROBE_EVERY_S
-            await asyncio.gather(*map(self._probe, linked))
-            await asyncio.sleep(_PROBE_AGAIN_S)
+        members = raft.members.effect.members
+        linked = [name for name in members if members[name].api and raft.status.is_linked(name)]
+        if now() < self._probe_all_at:
+            linked = [name for name in linked if name not in self._settings]
+        else:
+            self._probe_all_at = now() + _PROBE_EVERY_S
+        await asyncio.gather(*map(self._probe, linked))
 
     async def _probe(self, name: str) -> None:
         try:
@@ -279,7 +281,7 @@ class Peers:
             self.takes_steps[name] = TAKES_STEPS in self._settings[name]
             self._unreachable.pop(name, None)
 
-    def problems(self, settings: Mapping[str, str]) -> list[str]:
+    def describe_problems(self, settings: Mapping[str, str]) -> list[str]:
         """Return status messages about the gateways whose API is unreachable, or whose settings differ from
         `settings`.
         """

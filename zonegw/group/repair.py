@@ -9,12 +9,15 @@ checked on the way against their SHA-512, if that is known.
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Iterator
-from contextlib import aclosing
+from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice, product
 
 from raftreg.raft.clock import now
 from raftreg.service.backoff import Backoff
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Worker, Workers
 from zonegw.blobs.dedup.layout import id_of
 from zonegw.blobs.dedup.manifest import Manifest
 from zonegw.blobs.dedup.pack_store import Copy, PackStore
@@ -67,7 +70,7 @@ class _File:
 
 
 class Repair:
-    """The leader's background task that keeps the configured number of copies of each file on the group's gateways."""
+    """Keeps, at the leader, the configured number of copies of each file on the group's gateways."""
 
     def __init__(self, stores: ReplicatedStores, peers: Peers, rules: GroupRules) -> None:
         self._stores = stores
@@ -80,51 +83,66 @@ class Repair:
         self._changes = 0
         self._due_at = 0.0
         self._missing: int | None = None
-        self._problem: str | None = None
+        self._pass_error: str | None = None
+        self.problem = Problem("copies", logger, self._describe_problem, of_leader=True)
 
     @property
     def missing(self) -> int | None:
         """The number of files with too few copies; None while a recount is due, as after a gateway has connected."""
         return self._missing if self._seen == self._situation() else None
 
-    @property
-    def problem(self) -> str | None:
-        """The status message if too few gateways are connected for uploads, or the last repair pass had an error."""
+    def _describe_problem(self) -> str | None:
+        """Return the status message if too few gateways are connected for uploads, or the last repair pass had an
+        error.
+        """
         connected = 1 + len(self._peers.linked())
         needed = self._stores.copies_needed
         if connected < needed:
             return f"uploads are refused: they need {needed} gateways (group.copies_min), {connected} are connected"
-        return self._problem and f"image data may have too few copies: {self._problem}"
+        return self._pass_error and f"image data may have too few copies: {self._pass_error}"
 
     def _situation(self) -> object:
         return self._peers.others(), self._peers.linked(), self._peers.links_made(), self._stores.rechecks
 
-    async def run(self, store: Store) -> None:
-        """Create missing copies and delete leftover copies whenever that is due. Runs at the leader until cancelled."""
+    def workers(self, store: Store) -> Workers:
+        """Return the leader's workers, which create missing copies and delete leftover copies when that is due."""
+        limits = store.limits
+        backoff = Backoff(limits.retry_delay_max_s, limits.lost_data_check_s)
+        compare = partial(self._compare_if_due, store, backoff)
+        return {
+            "gateways for repair": Worker(self._watch_gateways, _POLL_INTERVAL_S, scope=self._leading),
+            "repair": Worker(compare, _POLL_INTERVAL_S, waits_first=True, scope=self._comparing_anew),
+            "leftover copies": Worker(
+                partial(self._delete_leftovers, store), limits.retry_delay_max_s, waits_first=True
+            ),
+        }
+
+    @asynccontextmanager
+    async def _leading(self) -> AsyncIterator[None]:
+        """Forget what was seen of the gateways outside the block, since another leader may have made changes."""
         self._linked_at = {}
         self._seen = None
-        self._problem = None
+        self._pass_error = None
         try:
-            async with asyncio.TaskGroup() as group:
-                group.create_task(self._watch_gateways())
-                group.create_task(self._delete_leftovers(store))
-                await self._compare_when_due(store)
+            yield
         finally:
             self._seen = None
 
+    @asynccontextmanager
+    async def _comparing_anew(self) -> AsyncIterator[None]:
+        """Make a repair pass due, because an error may have interrupted the last one."""
+        self._due_at = 0.0
+        yield
+
     async def _watch_gateways(self) -> None:
-        """Poll the gateways, and schedule a repair pass when they change or one has missed a copy. Runs until
-        cancelled.
-        """
-        while True:
-            if self._seen != self._situation():
-                self._seen = self._situation()
-                self._due_at = 0.0
-                self._missing = None
-                self._changes += 1
-            unreachable = {name: since for name, since in self._linked_at.items() if name not in self._peers.linked()}
-            self._linked_at = {name: unreachable.get(name, now()) for name in self._peers.others()}
-            await asyncio.sleep(_POLL_INTERVAL_S)
+        """Poll the gateways, and schedule a repair pass if they have changed or one has missed a copy."""
+        if self._seen != self._situation():
+            self._seen = self._situation()
+            self._due_at = 0.0
+            self._missing = None
+            self._changes += 1
+        unreachable = {name: since for name, since in self._linked_at.items() if name not in self._peers.linked()}
+        self._linked_at = {name: unreachable.get(name, now()) for name in self._peers.others()}
 
     def _may_be_restarting(self) -> bool:
         """Return whether a gateway has been unreachable for less than `repair_after_s`, and so may only be
@@ -133,18 +151,14 @@ class Repair:
         unreachable = self._linked_at.keys() - self._peers.linked()
         return any(now() - self._linked_at[name] < self._rules.repair_after_s for name in unreachable)
 
-    async def _compare_when_due(self, store: Store) -> None:
-        limits = store.limits
-        backoff = Backoff(limits.retry_delay_max_s, limits.lost_data_check_s)
-        while True:
-            await asyncio.sleep(_POLL_INTERVAL_S)
-            if now() < self._due_at or self._may_be_restarting():
-                continue
-            self._due_at = now() + limits.lost_data_check_s
-            if await self.compare(store):
-                backoff.reset()
-            else:
-                self._due_at = min(self._due_at, now() + backoff.next_s())
+    async def _compare_if_due(self, store: Store, backoff: Backoff) -> None:
+        if now() < self._due_at or self._may_be_restarting():
+            return
+        self._due_at = now() + store.limits.lost_data_check_s
+        if await self.compare(store):
+            backoff.reset()
+        else:
+            self._due_at = min(self._due_at, now() + backoff.next_s())
 
     async def compare(self, store: Store) -> bool:
         """Run one repair pass: count the files with too few copies, and copy them. Return whether it fully succeeded.
@@ -178,7 +192,7 @@ class Repair:
             if left or not problems:
                 note(left)
             missing = left
-        self._problem = problems[-1] if problems else None
+        self._pass_error = problems[-1] if problems else None
         return not missing and not problems
 
     async def _find_under_replicated(self, store: Store, problems: list[str]) -> AsyncIterator[_File]:
@@ -336,24 +350,22 @@ class Repair:
                 yield piece
 
     async def _delete_leftovers(self, store: Store) -> None:
-        """Repeat the deletes of copies that a gateway missed, as while it was unreachable. Runs until cancelled.
+        """Repeat the deletes of copies that a gateway missed, as while it was unreachable.
 
         For a gateway that was removed from the group, only the records are dropped.
         """
-        while True:
-            await asyncio.sleep(store.limits.retry_delay_max_s)
-            after = b""
-            while row := next(store.committed().scan_after(schema.GARBAGE_COPIES, after), None):
-                gateway, name, key = copy_of(row[0])
-                after = row[0]
-                is_here = gateway in (self._peers.name, *self._peers.linked())
-                is_removed = not is_here and gateway not in self._peers.others()
-                if is_removed or (is_here and await self._stores.delete_at(gateway, name, key)):
-                    with store.transaction() as txn:
-                        Garbage.copy_removed(txn, row[0])
-                    await store.pause()
-                else:
-                    after = gateway.encode() + b"\x01"  # its other copies wait too
+        after = b""
+        while row := next(store.committed().scan_after(schema.GARBAGE_COPIES, after), None):
+            gateway, name, key = copy_of(row[0])
+            after = row[0]
+            is_here = gateway in (self._peers.name, *self._peers.linked())
+            is_removed = not is_here and gateway not in self._peers.others()
+            if is_removed or (is_here and await self._stores.delete_at(gateway, name, key)):
+                with store.transaction() as txn:
+                    Garbage.copy_removed(txn, row[0])
+                await store.pause()
+            else:
+                after = gateway.encode() + b"\x01"  # its other copies wait too
 
 
 def _recorded_copies(store: Store, uuid: str, key: str) -> Iterator[tuple[str | None, int]]:

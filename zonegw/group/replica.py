@@ -405,7 +405,7 @@ class Replica(Host):
 
     # Status.
 
-    def problem(self) -> str | None:
+    def describe_problems(self) -> str | None:
         """Return a status message with the group's problems that this peer knows, or None if there are none."""
         raft = self.raft
         disconnected = self._disconnected_voters()

@@ -8,13 +8,15 @@ import asyncio
 import logging
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, TypeVar
 from uuid import UUID, uuid4
 
 from raftreg import errors as engine_errors
 from raftreg.service.logs import STATE_CHANGE
+from raftreg.service.pacing import is_set_within
+from raftreg.service.workers import Workers
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
 from zonegw.database import schema, store_identity
@@ -24,7 +26,6 @@ from zonegw.gateway.role import Role
 from zonegw.group import state
 from zonegw.group.replica import Replica, to_gateway_error
 from zonegw.group.store import ReplicatedStore, leadership_lost
-from zonegw.subsystem import Run
 from zonegw.sync.uplink import Uplink
 
 logger = logging.getLogger(__name__)
@@ -53,8 +54,8 @@ class GroupRole(Role):
 class Roles:
     """Keeps the gateway's current role in step with its Raft node, admits writes, and transfers leadership.
 
-    Roles change only after `start`. `new_uplink()` creates the link to the registry. `tasks(role)` returns a role's
-    background tasks. `fail(error)` ends the process. `keeps_uploads()` returns whether running uploads would survive a
+    Roles change only after `start`. `new_uplink()` creates the link to the registry. `workers(role)` returns a role's
+    workers. `fail(error)` ends the process. `keeps_uploads()` returns whether running uploads would survive a
     transfer to any successor. The other keyword arguments are passed to `Role`.
     """
 
@@ -66,8 +67,8 @@ class Roles:
         machine: Machine,
         *,
         new_uplink: Callable[[], Uplink],
-        tasks: Callable[[Role], Mapping[str, Run]],
-        fail: Callable[[BaseException | None], None],
+        workers: Callable[[Role], Workers],
+        fail: Callable[[BaseException], None],
         now_us: Callable[[], int] = wall_clock_us,
         clock: Callable[[], float] = time.monotonic,
         new_uuid: Callable[[], UUID] = uuid4,
@@ -78,7 +79,7 @@ class Roles:
         self._replica = replica
         self._machine = machine
         self._new_uplink = new_uplink
-        self._tasks = tasks
+        self._workers = workers
         self._fail = fail
         self._now_us = now_us
         self._clock = clock
@@ -102,18 +103,17 @@ class Roles:
 
     def start(self) -> None:
         self._is_running = True
-        self._start_tasks(self.current)
-
-    def _start_tasks(self, role: Role) -> None:
-        role.background.start(role.sync.retirement.until_retired(self._tasks(role)), self._fail)
+        self.current.start_workers(self._workers(self.current), self._fail)
 
     async def stop(self) -> None:
         """End the current role without starting another, and wait until its background tasks have stopped."""
         self._is_running = False
-        if self._leaving is not None:
-            self._leaving.cancel()
-            await asyncio.wait([self._leaving])
-        self._end(self.current)
+        try:
+            if self._leaving is not None:
+                self._leaving.cancel()
+                await asyncio.wait([self._leaving])
+        finally:
+            self._end(self.current)
         await asyncio.gather(*self._ending)
 
     # Changes of the role.
@@ -167,7 +167,7 @@ class Roles:
         before.store.end()
         self.current = self._build_role(leads=leads)
         self._end(before)
-        self._start_tasks(self.current)
+        self.current.start_workers(self._workers(self.current), self._fail)
         if leads != before.leads:
             what = "leads its zone" if leads else "no longer leads its zone"
             logger.info("%s %s", self._replica.name, what, extra=STATE_CHANGE)
@@ -207,8 +207,10 @@ class Roles:
 
     @staticmethod
     async def _close(role: Role) -> None:
-        await role.background.wait_until_ended()
-        await role.uplink.close()
+        try:
+            await role.background.wait_until_ended()
+        finally:
+            await role.uplink.close()
 
     # Waiting for a change.
 
@@ -218,9 +220,7 @@ class Roles:
 
     async def wait_for_change(self, wait_s: float) -> None:
         """Wait up to `wait_s` for a possible change of the role, the leader, or the admission of writes."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(wait_s):
-                await self._changed.wait()
+        await is_set_within(self._changed, wait_s)
 
     # Writes.
 

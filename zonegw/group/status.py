@@ -1,24 +1,29 @@
 """The status of a gateway in a group. Only the leader syncs with the registry, so followers relay its status."""
 
-import asyncio
+import logging
 from contextlib import suppress
 from hashlib import sha256
-from typing import Any
+from typing import Annotated, Any, TypedDict
 
 import orjson
 
 from raftreg.listeners.monitoring import Check, failing_if
 from raftreg.peer.readiness import votes
 from raftreg.service.age_clock import age_now
+from raftreg.service.figures import Figure, fields_of
+from raftreg.service.problems import Problem, texts_by_name
+from raftreg.service.workers import Runner, Worker, WorkersStatus
 from zonegw.config.gateway import Config
 from zonegw.database import restrictions
 from zonegw.database.zone_end import RETIRED
 from zonegw.errors import Unavailable
-from zonegw.gateway.status import DEGRADED, check_from, readiness
+from zonegw.gateway.status import DEGRADED, GatewayFigures, check_from, readiness
 from zonegw.group.peers import PeerAway, Peers
 from zonegw.group.repair import Repair
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
+
+logger = logging.getLogger(__name__)
 
 STATUS_PATH = "/status"
 _REFRESH_EVERY_S = 0.5
@@ -31,8 +36,83 @@ def checks_of_peer(replica: Replica) -> dict[str, Check]:
     return {"voting": votes(replica.raft), "quorum": check_from(replica.caught_up)}
 
 
-def gauges_of_peer(replica: Replica) -> dict[str, Any]:
-    """Return the values of the gauges in `zonegw.metrics` that both gateways and witnesses of a group have."""
+class PeerGauges(TypedDict):
+    """The metrics that both gateways and witnesses of a group have."""
+
+    group_has_leader: Annotated[
+        bool, Figure("1 while this peer knows a leader of its group.", metric="group_has_leader")
+    ]
+    group_recovering: Annotated[
+        bool,
+        Figure("1 while this peer has no vote because its disk is new or was rolled back.", metric="group_recovering"),
+    ]
+    group_term: Annotated[int, Figure("Raft term of the group.", metric="group_term")]
+    group_applied_index: Annotated[
+        int, Figure("Index of the group's log that this peer has applied.", metric="group_applied_index")
+    ]
+    group_voters: Annotated[int, Figure("Gateways and witnesses that vote.", metric="group_voters")]
+    group_voters_connected: Annotated[
+        int, Figure("Voters that this peer is connected with, itself included.", metric="group_voters_connected")
+    ]
+    group_peer_connected: Annotated[
+        dict[str, bool],
+        Figure("1 while the link to this voter of the group is open.", metric="group_peer_connected", label="peer"),
+    ]
+    group_stalled_seconds_total: Annotated[
+        float,
+        Figure("Total delay of this peer's heartbeats because it was too busy.", metric="group_stalled_seconds_total"),
+    ]
+    group_digest_mismatches_total: Annotated[
+        int, Figure("Comparisons in which the databases of the peers differed.", metric="group_digest_mismatches_total")
+    ]
+    group_digest_compared_age_seconds: Annotated[
+        float | None,
+        Figure(
+            "Time since this peer's database last matched a majority; unknown: not yet.",
+            metric="group_digest_compared_age_seconds",
+        ),
+    ]
+    group_scrub_pass_age_seconds: Annotated[
+        float | None,
+        Figure(
+            "Time since all rows of this peer's database were last verified; unknown: not yet.",
+            metric="group_scrub_pass_age_seconds",
+        ),
+    ]
+
+
+class GroupDocument(TypedDict, total=False):
+    """The part of a gateway's status that exists only in a group."""
+
+    group: Annotated[
+        dict[str, Any],
+        Figure(
+            "Only at a gateway of a group: its `name` and `role`, whether it `leads`, the `leader`, `term`, "
+            "`applied` index, the number of `voters` and `voters_connected`, the number of `older_gateways` that "
+            "don't enforce restrictions, the `integrity` of its database, and the `peers` by name."
+        ),
+    ]
+    copies_missing: Annotated[
+        int | None,
+        Figure(
+            "Only in a group: the number of files of image data that are on fewer gateways than `group.copies`; "
+            "unknown until they are counted.",
+            metric="copies_missing",
+            of_leader=True,
+        ),
+    ]
+
+
+class GroupFigures(GatewayFigures, GroupDocument, PeerGauges):
+    """All figures of which a gateway of a group makes its metrics. A witness has a few of them."""
+
+    group_leads: Annotated[bool, Figure("1 while this gateway leads its group.", metric="group_leads")]
+
+
+_OF_LEADER = [field.name for field in fields_of(GroupFigures) if field.figure.of_leader]
+
+
+def gauges_of_peer(replica: Replica) -> PeerGauges:
     raft = replica.raft
     integrity = replica.integrity.status()
     connected = {name: raft.is_connected(name) for name in raft.others}
@@ -47,14 +127,16 @@ def gauges_of_peer(replica: Replica) -> dict[str, Any]:
         "group_stalled_seconds_total": raft.stalls.total_s,
         "group_digest_mismatches_total": integrity["digest"]["mismatches"],
         "group_digest_compared_age_seconds": integrity["digest"]["compared_age_s"],
-        "group_scrub_pass_age_seconds": integrity["scrub"]["finished_age_s"],
+        "group_scrub_pass_age_seconds": integrity["scrub"]["finished_age_s"] if integrity["scrub"] else None,
     }
 
 
-def gauges_of_witness(replica: Replica) -> dict[str, Any]:
-    """Return the gauge values of a witness: those of every peer, plus its errors and disk space."""
-    return gauges_of_peer(replica) | {
-        "error": {"group": 1} if replica.problem() else {},
+def figures_of_witness(replica: Replica, background: Runner, problem: Problem) -> dict[str, Any]:
+    """Return the values of `GroupFigures` that a witness has."""
+    return {
+        **gauges_of_peer(replica),
+        "errors": texts_by_name([problem]) | background.failures(),
+        "workers": background.status(),
         "disk_free_bytes": replica.store.free_disk_bytes(),
         "disk_reserve_bytes": replica.limits.disk_reserve_bytes,
     }
@@ -111,11 +193,20 @@ class LeaderReports:
 
 class GroupStatus:
     """The state, health checks and status document of a gateway in a group. Implements
-    `zonegw.api.admission.Status`.
+    `zonegw.api.admission.Status`. `background` runs the workers that outlive roles.
     """
 
+    FIGURES: type = GroupFigures
+
     def __init__(
-        self, config: Config, replica: Replica, roles: Roles, peers: Peers, reports: LeaderReports, repair: Repair
+        self,
+        config: Config,
+        replica: Replica,
+        roles: Roles,
+        peers: Peers,
+        reports: LeaderReports,
+        repair: Repair,
+        background: Runner,
     ) -> None:
         self._config = config
         self._replica = replica
@@ -123,13 +214,13 @@ class GroupStatus:
         self._peers = peers
         self._reports = reports
         self._repair = repair
+        self._background = background
+        self._problem = Problem("group", logger, self._find_problems)
         self.is_stopping = False
 
-    async def run(self) -> None:
-        """Periodically refresh the cached status document of the leader. Runs until cancelled."""
-        while True:
-            await self.refresh()
-            await asyncio.sleep(_REFRESH_EVERY_S)
+    def worker(self) -> Worker:
+        """Return the worker that refreshes the cached status document of the leader."""
+        return Worker(self.refresh, _REFRESH_EVERY_S)
 
     async def refresh(self) -> None:
         if self._roles.current.leads:
@@ -213,28 +304,40 @@ class GroupStatus:
             contents["the settings of [key_manager]"] = repr(sorted(key_manager.certificates.items())).encode()
         return {name: sha256(content).hexdigest() for name, content in contents.items()}
 
-    def document(self) -> dict[str, Any]:
-        role = self._roles.current
-        report = self._reports.document
-        document = role.status.document()
+    def _find_problems(self) -> list[str | None]:
+        problems = [self._replica.describe_problems(), *self._peers.describe_problems(self.settings())]
         older = self._peers.unaware_of_restrictions()
-        group = self._replica.status() | {"leads": role.leads, "older_gateways": len(older)}
-        problems = [self._replica.problem(), *self._peers.problems(self.settings())]
-        if older and restrictions.zones(role.store.committed()):
+        if older and restrictions.zones(self._roles.current.store.committed()):
             problems.append(f"upgrade {', '.join(older)}: that release serves any image data to restricted zones")
-        errors = document["errors"] | {"group": "; ".join(filter(None, problems))}
-        document |= {"state": self.state, "staleness_s": self.staleness_s(), "group": group, "copies_missing": None}
-        if role.leads:
-            document["copies_missing"] = self._repair.missing
-            errors["copies"] = self._repair.problem
-        else:
-            errors |= {name: report and report["errors"].get(name) for name in ("copies", *role.status.zone_problems())}
-        if not role.leads and report is not None:
-            names = ["copies_missing", *(name for subsystem in role.subsystems for name in subsystem.OF_LEADER)]
-            document |= {name: report[name] for name in names if name in report}  # an older leader lacks some
-            group["peers"] = report["group"]["peers"]
-        return document | {"errors": {name: error for name, error in errors.items() if error}}
+        return problems
 
-    def gauges(self) -> dict[str, Any]:
+    def document(self) -> dict[str, Any]:
+        """Return the gateway's `StatusDocument` and `GroupDocument`. A follower adds what only the leader knows."""
         role = self._roles.current
-        return role.status.gauges(self.document()) | gauges_of_peer(self._replica) | {"group_leads": role.leads}
+        document = role.status.document()
+        failures = self._background.failures()
+        older = self._peers.unaware_of_restrictions()
+        own: GroupDocument = {
+            "group": self._replica.status() | {"leads": role.leads, "older_gateways": len(older)},
+            "copies_missing": self._repair.missing if role.leads else None,
+        }
+        document.update(own, state=self.state, staleness_s=self.staleness_s())
+        document["tasks_failed"] += len(failures)
+        document["errors"] |= texts_by_name([self._problem]) | failures
+        if role.leads:
+            document["errors"] |= texts_by_name([self._repair.problem])
+        elif (report := self._reports.document) is not None:
+            problems = (self._repair.problem.name, *role.status.problems_of_leader)
+            document["errors"] |= {name: report["errors"][name] for name in problems if name in report["errors"]}
+            document |= {name: report[name] for name in _OF_LEADER if name in report}  # an older leader lacks some
+            document["group"]["peers"] = report["group"]["peers"]
+        return document
+
+    def workers(self) -> WorkersStatus:
+        return {"workers": self._roles.current.background.status() | self._background.status()}
+
+    def figures(self) -> dict[str, Any]:
+        """Return the values of `FIGURES`, for the metrics."""
+        role = self._roles.current
+        gauges = {**role.status.gauges(self.state), **gauges_of_peer(self._replica), "group_leads": role.leads}
+        return {**self.document(), **self.workers(), **gauges}

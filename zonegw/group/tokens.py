@@ -5,10 +5,12 @@ They are rows of the zone's database, so a follower has the leader write them. N
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from itertools import islice
 
 import msgspec
 
+from raftreg.service.workers import AT_ONCE, Delays, Due, Worker
 from zonegw.database import schema
 from zonegw.database.store import Store, Txn
 from zonegw.errors import GatewayError
@@ -27,6 +29,9 @@ class TokenChange(msgspec.Struct, array_like=True):
     key: bytes
     seen: SeenToken | None = None
     ended_before: int = 0
+
+
+Send = Callable[[list[TokenChange]], Awaitable[None]]
 
 
 class GroupTokens:
@@ -61,22 +66,20 @@ class GroupTokens:
         self._waiting[change.key] = change
         self._changed.set()
 
-    async def run(self, send: Callable[[list[TokenChange]], Awaitable[None]]) -> None:
-        """Send the buffered token changes to the leader in batches, retrying after failures. Runs until cancelled."""
-        while True:
-            self._changed.clear()
-            changes = list(islice(self._waiting.values(), _BATCH_MAX))
-            if not changes:
-                await self._changed.wait()
-                continue
-            try:
-                await send(changes)
-            except GatewayError:
-                await asyncio.sleep(_RETRY_S)
-                continue
-            for change in changes:
-                if self._waiting.get(change.key) is change:
-                    del self._waiting[change.key]
+    def worker(self, send: Send) -> Worker:
+        """Return the worker that sends the buffered token changes to the leader in batches."""
+        retry = Delays(_RETRY_S, _RETRY_S)
+        return Worker(partial(self._send_batch, send), wake=self._changed, retry_on=(GatewayError,), retry=retry)
+
+    async def _send_batch(self, send: Send) -> Due | None:
+        changes = list(islice(self._waiting.values(), _BATCH_MAX))
+        if not changes:
+            return None
+        await send(changes)
+        for change in changes:
+            if self._waiting.get(change.key) is change:
+                del self._waiting[change.key]
+        return AT_ONCE
 
 
 async def record(store: Store, changes: list[TokenChange]) -> None:

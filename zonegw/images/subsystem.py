@@ -1,5 +1,9 @@
 """The use cases on metadata: images, quotas and metadata definitions."""
 
+import logging
+
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Worker, Workers
 from zonegw.blobs.predecessors import Predecessors
 from zonegw.database.subsystem import Database
 from zonegw.images import images, metadefs
@@ -8,8 +12,10 @@ from zonegw.images.events import Events
 from zonegw.images.quotas import Bounds, Quotas
 from zonegw.images.remapping import Remapping
 from zonegw.images.writes import DataLifecycle
-from zonegw.subsystem import Problems, Subsystem, Tasks
+from zonegw.subsystem import Subsystem
 from zonegw.sync.subsystem import Sync
+
+logger = logging.getLogger(__name__)
 
 
 class Metadata(Subsystem):
@@ -31,8 +37,10 @@ class Metadata(Subsystem):
         self.remapping = Remapping(self.images, config.auth.projects | config.auth.respelled)
         self.metadefs = metadefs.Metadefs(db, sync.uplink, sync.feed.wait_for_position, self.images.turns, events)
 
-    def tasks(self) -> Tasks:
-        return self._db.at_leader({"remapping": self.remapping.run} if self._db.config.auth.projects else {})
+    def workers(self) -> Workers:
+        return self._db.at_leader({"remapping": Worker(self.remapping.run)} if self._db.config.auth.projects else {})
 
-    def zone_problems(self) -> Problems:
-        return {"project map": self.remapping.problem}
+    def problems(self) -> list[Problem]:
+        return [
+            Problem("project map", logger, lambda: self.remapping.problem, of_leader=True),
+        ]

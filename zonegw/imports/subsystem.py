@@ -1,5 +1,6 @@
 """Builds the components for image imports: the use cases, the leader's step handlers, and the job runner."""
 
+from raftreg.service.workers import Worker, Workers
 from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.copier import Copier
 from zonegw.data.subsystem import DataUseCases
@@ -10,7 +11,7 @@ from zonegw.imports.job_steps import JobSteps
 from zonegw.imports.runner import Runner
 from zonegw.imports.web_download import WebDownload
 from zonegw.imports.workspace import ImportEnvironment
-from zonegw.subsystem import Subsystem, Tasks
+from zonegw.subsystem import Subsystem
 
 
 class Importing(Subsystem):
@@ -28,8 +29,8 @@ class Importing(Subsystem):
         )
         blobs.steps.add(self.imports, JobSteps(images, blobs.ledger, data.stores, rules))
 
-    def tasks(self) -> Tasks:
+    def workers(self) -> Workers:
         return {
-            "imports": self.runner.run,
-            **self._db.at_leader({"staged data": self.imports.discard_stale_staged_data}),
+            "imports": Worker(self.runner.run),
+            **self._db.at_leader({"staged data": Worker(self.imports.discard_stale_staged_data)}),
         }

@@ -1,15 +1,33 @@
 """Builds the components that use the zone's Barbican, and reports in the status whether signatures are verified."""
 
-from typing import Any
+import logging
+from typing import Annotated, TypedDict
 
+from raftreg.service.figures import Figure
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Worker, Workers
 from zonegw.blobs.ledger.trash import Trash
 from zonegw.database.subsystem import Database
 from zonegw.images.images import Images
 from zonegw.key_manager.barbican import Barbican
 from zonegw.key_manager.encryption_keys import EncryptionKeys
 from zonegw.key_manager.signatures import Certificates
-from zonegw.subsystem import Problems, Subsystem, Tasks
+from zonegw.subsystem import Subsystem
 from zonegw.sync.subsystem import Sync
+
+logger = logging.getLogger(__name__)
+
+
+class KeyManagerStatus(TypedDict):
+    """What the gateway does with the zone's key manager."""
+
+    verifies_signatures: Annotated[
+        bool,
+        Figure(
+            "Whether this gateway has a key manager, and so verifies the data of signed images when they are "
+            "uploaded or imported."
+        ),
+    ]
 
 
 class KeyManager(Subsystem):
@@ -24,14 +42,16 @@ class KeyManager(Subsystem):
         self.certificates = Certificates(barbican, images.certificate_ids)
         self.encryption_keys = EncryptionKeys(images, trash, sync, barbican)
 
-    def tasks(self) -> Tasks:
+    def workers(self) -> Workers:
         if self._barbican is None:
             return {}
-        at_leader = self._db.at_leader({"deletion of keys": self.encryption_keys.run})
-        return {"probe of Barbican": self._barbican.watch, **at_leader}
+        at_leader = self._db.at_leader({"deletion of keys": Worker(self.encryption_keys.run)})
+        return {"probe of Barbican": Worker(self._barbican.watch), **at_leader}
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> KeyManagerStatus:
         return {"verifies_signatures": self.certificates.is_enabled}
 
-    def problems(self) -> Problems:
-        return {"key manager": self._barbican.problem if self._barbican else None}
+    def problems(self) -> list[Problem]:
+        return [
+            Problem("key manager", logger, lambda: self._barbican.problem if self._barbican else None),
+        ]

@@ -4,9 +4,11 @@ import asyncio
 import logging
 from contextlib import suppress
 from itertools import count, islice
-from typing import Any
+from typing import Annotated, TypedDict
 
+from raftreg.model.api_schema import Count, NonNegative
 from raftreg.service.backoff import Backoff
+from raftreg.service.figures import Figure
 from zonegw.config.notifications import NotificationRules
 from zonegw.database.quarantine import is_fatal
 from zonegw.database.store import Store
@@ -20,7 +22,38 @@ BATCH_MAX = 100
 # A batch costs a commit, so one that is not full is followed by a pause.
 _PAUSE_S = 0.05
 _IDLE_S = 1.0
-SWITCHED_OFF = {"notifications_waiting": 0, "notifications_dropped": 0, "notifications_oldest_s": 0}
+
+
+class NotificationsStatus(TypedDict):
+    """The figures of the notifications."""
+
+    notifications_waiting: Annotated[
+        Count,
+        Figure(
+            "The number of notifications that the message broker has yet to confirm.", metric="notifications_waiting"
+        ),
+    ]
+    notifications_dropped: Annotated[
+        Count,
+        Figure(
+            "The number of notifications that this zone has dropped, for example for lack of space.",
+            metric="notifications_dropped_total",
+        ),
+    ]
+    notifications_oldest_s: Annotated[
+        NonNegative,
+        Figure(
+            "The age of the oldest notification that the message broker has yet to confirm, in seconds.",
+            metric="notifications_oldest_seconds",
+        ),
+    ]
+
+
+SWITCHED_OFF: NotificationsStatus = {
+    "notifications_waiting": 0,
+    "notifications_dropped": 0,
+    "notifications_oldest_s": 0,
+}
 
 
 class Publisher:
@@ -80,7 +113,7 @@ class Publisher:
         loss = f"{sums.dropped} notifications were dropped in all: compare what is billed with the list of images"
         return "; ".join(filter(None, [self._failure, loss if self._outbox.has_dropped_lately(sums) else ""])) or None
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> NotificationsStatus:
         """Return the status fields: the numbers of waiting and dropped notifications, and the oldest one's age."""
         read = self._store.committed()
         sums = totals(read)

@@ -18,6 +18,7 @@ class BeganEmpty(EarlierSession):
     """The record that this gateway lost an earlier database: that database's session, and when the loss was noticed."""
 
     at_us: int
+    """When the gateway learnt of the earlier session, in microseconds since 1970."""
 
 
 class FileIdentity(TypedDict):

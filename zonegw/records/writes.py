@@ -233,7 +233,9 @@ class Handshake(TypedDict):
 
 class EarlierSession(TypedDict):
     session: str
+    """The UUID of the gateway's earlier session."""
     last_sequence: int
+    """The sequence number of the earlier session's last write that reached the registry."""
 
 
 class HandshakeAnswer(TypedDict):
@@ -300,23 +302,32 @@ OperationResult = OperationTaken | Refused
 
 
 class SessionLoss(TypedDict):
+    """A session that the registry fenced or found diverged."""
+
     session: str
+    """The session's UUID."""
     ordinal: int
+    """The session's position among those of the gateway."""
     reason: str
+    """Why the session was lost."""
     at_us: int
+    """When it was lost, in microseconds since 1970."""
     parked: int
+    """The number of pending writes that were parked."""
     ids_given_up: int
+    """The number of unused image numbers that the gateway gave up."""
 
 
 class Reoffer(TypedDict):
-    """A summary of the writes that were requeued for a restored registry.
-
-    `writes` counts them. `missing` estimates the lost operations that could not be requeued, because they had expired
-    or were corrupt.
-    """
+    """A summary of the writes that were requeued for a restored registry."""
 
     epoch: int
+    """The epoch of the restored registry."""
     session: str
+    """The UUID of the session that had sent the writes."""
     writes: int
+    """The number of requeued writes."""
     missing: int
+    """An upper bound on the lost writes that could not be requeued, because they had expired or were corrupt."""
     at_us: int
+    """When the writes were requeued, in microseconds since 1970."""

@@ -15,11 +15,12 @@ from bisect import bisect_right
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from itertools import repeat
-from typing import Any
+from typing import Annotated, TypedDict
 from uuid import uuid4
 
 import msgspec
 
+from raftreg.service.figures import Figure
 from zonegw.database import listing, replicas, schema, usage
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn, pack, pages, u64, unpack, uuid_text
@@ -46,7 +47,18 @@ _TABLES: tuple[AnyStoredTable, ...] = (schema.LISTING, schema.NUMBERS, schema.CA
 _HEAD = struct.Struct(f">16sQ?{usage.SHARE_BYTES}s")
 
 
-def document(txn: Txn) -> dict[str, Any] | None:
+class BulkCopyStatus(TypedDict):
+    """The progress of a bulk copy."""
+
+    images: Annotated[int, Figure("The number of image records that the gateway expects to copy.")]
+    fetched: Annotated[int, Figure("The number of image records received from the registry so far.")]
+    percent: Annotated[
+        int,
+        Figure("The progress from 0 to 100. Fetching the records and writing them to the catalogue count half each."),
+    ]
+
+
+def document(txn: Txn) -> BulkCopyStatus | None:
     """Return the bulk copy's progress for the status, or None without a copy. Fetching and writing count 50 % each."""
     if (progress := txn.row(schema.BULK_COPY)) is None:
         return None

@@ -8,6 +8,7 @@ writes that it lacks (`rewind`), once the catalogue is in that epoch too.
 """
 
 import asyncio
+import logging
 import math
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext, suppress
@@ -17,6 +18,8 @@ from typing import NoReturn, Protocol, cast
 from raftreg.model import feature_levels, holds
 from raftreg.service.backoff import Backoff
 from raftreg.service.logs import log_request
+from raftreg.service.pacing import is_set_within
+from raftreg.service.problems import Problem
 from raftreg.wan.paths import Paths
 from zonegw import errors
 from zonegw.database import overlay, schema
@@ -55,6 +58,8 @@ from zonegw.sync.own_changes import SHARED_ROWS_FACTOR, OwnChanges
 from zonegw.sync.parking import PREDECESSOR_REFUSED, has_sent_dependent
 from zonegw.sync.pauses import Pauses
 from zonegw.sync.sessions import SESSION_LOST_CODES, SessionLost, Sessions, detect_session_loss
+
+logger = logging.getLogger(__name__)
 
 # A batch costs a request and three local commits, however few writes it has. So a continuously busy zone starts one
 # round of batches per ROUND_S, unless a client waits for the registry. As in a token bucket, a quiet zone saves up to
@@ -117,7 +122,7 @@ class Drainer:
         self._round_at = -math.inf  # when that round was due
         self._unreadable = 0, 0  # a write's position, and how many of its responses could not be parsed
         self.caught_up = False
-        self.last_error: str | None = None
+        self.problem = Problem("drain", logger, level=logging.INFO, of_leader=True)
         link.on_link_change(self._link_changed)
 
     # For the use cases.
@@ -197,7 +202,7 @@ class Drainer:
             try:
                 has_sent = await self._step()
                 # After every step: the queue of a busy zone may never be empty.
-                self.last_error = None
+                self.problem.clear()
                 await self._check_caught_up()
                 if has_sent:
                     backoff.reset()
@@ -208,7 +213,7 @@ class Drainer:
                 # Two gateways with one certificate fence each other again and again: slow them down.
                 await asyncio.sleep(backoff.next_s())
             except (RegistryAway, RegistryRefused) as error:
-                self.last_error = str(error)
+                self.problem.set(str(error))
                 self._sessions.reopen()
                 await asyncio.sleep(backoff.next_s())
             except Exception as error:
@@ -250,11 +255,7 @@ class Drainer:
         return oldest is None or oldest.position > self._catch_up_to
 
     async def _idle(self) -> None:
-        try:
-            async with asyncio.timeout(self._limits.retry_delay_max_s):
-                await self._wake.wait()
-        except TimeoutError:
-            pass
+        await is_set_within(self._wake, self._limits.retry_delay_max_s)
 
     async def _step(self) -> bool:
         """Open the session and send batches until none is in flight. Return whether there may be more to send.
@@ -284,7 +285,7 @@ class Drainer:
         """Do the work between two responses: prune old drained writes, finish parking writes, refill the ID pool, and
         send more batches.
         """
-        self.last_error = None
+        self.problem.clear()
         self._prune()
         await self._park()
         if await self._sessions.keep_open(session):
@@ -302,7 +303,7 @@ class Drainer:
     def _lose_session(self, reason: str) -> None:
         """Replace the lost session by a new one, and schedule all pending writes for parking."""
         self._sessions.replace_lost(reason)
-        self.last_error = reason
+        self.problem.set(reason)
 
     # Batches.
 

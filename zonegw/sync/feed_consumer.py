@@ -10,13 +10,15 @@ import math
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from functools import partial
 from itertools import count
 from typing import Protocol
 
 from raftreg.service.age_clock import age_now
 from raftreg.service.backoff import Backoff
+from raftreg.service.pacing import is_set_within
+from raftreg.service.problems import Problem
 from raftreg.wan.idle_timeout import IdleTimeout
 from zonegw.config.tenants import Tenants
 from zonegw.database import markers, metadefs
@@ -101,7 +103,7 @@ class FeedConsumer:
         self._resync = False  # a full bootstrap is due
         self._has_gap = False  # the changefeed can't continue at the catalogue's position
         self._has_lost = False  # quarantined images must be fetched again
-        self.last_error: str | None = None
+        self.problem = Problem("feed", logger, level=logging.INFO, of_leader=True)
         self.resyncs = 0
         self._moved = asyncio.Event()
         self._backoff = Backoff(self._limits.retry_delay_min_s, self._limits.retry_delay_max_s)
@@ -208,19 +210,18 @@ class FeedConsumer:
                 self._has_gap = True
                 self.resyncs += 1
             except (RegistryAway, RegistryRefused, StorageFull, TimeoutError) as error:
-                self.last_error = str(error) or "the changefeed timed out without a message from the registry"
+                self.problem.set(str(error) or "the changefeed timed out without a message from the registry")
                 self._last_contact.save(self._state.complete_to, every_s=0)
             finally:
                 self._state.is_current = False
             await asyncio.sleep(self._backoff.next_s())
 
     async def remove_copied_files(self) -> None:
-        """Delete the temporary files of the catalogue's initial load (`BulkCopy`) once the catalogue is complete, then
-        idle. Runs at every gateway of a group.
+        """Delete the temporary files of the catalogue's initial load (`BulkCopy`) once the catalogue is complete.
+        Runs at every gateway of a group.
         """
         await self.wait_for_position((0, 1))
         await self._copy.remove_files()
-        await asyncio.Event().wait()
 
     async def _make_complete(self) -> None:
         """Read from the registry the images that the catalogue lacks before it can follow the changefeed: all images,
@@ -255,13 +256,11 @@ class FeedConsumer:
         Raises RegistryAway if the registry that responds afterwards was rolled back or replaced.
         """
         # The uplink reports a partition, and stops doing so while a long copy still goes on.
-        self.last_error = str(error) if self._source.up else None
+        self.problem.set(str(error) if self._source.up else None)
         await asyncio.sleep(self._limits.retry_delay_min_s)
         self._heartbeat_arrived.clear()
         # A heartbeat shows that the link is back. But an observer may serve pages while no heartbeat succeeds.
-        with suppress(TimeoutError):
-            async with asyncio.timeout(self._limits.retry_delay_max_s):
-                await self._heartbeat_arrived.wait()
+        await is_set_within(self._heartbeat_arrived, self._limits.retry_delay_max_s)
         await self._history.verify()
 
     async def _fetch_lost(self) -> None:
@@ -396,7 +395,7 @@ class FeedConsumer:
         self._last_contact.save(self._state.complete_to)
         if message["type"] == "heartbeat":
             self._state.is_current = True
-            self.last_error = None
+            self.problem.clear()
             self._backoff.reset()
 
     def _apply(self, message: FeedMessage) -> None:
@@ -467,7 +466,7 @@ class FeedConsumer:
             if self._restriction.has_changed():
                 raise RegistryAway("this zone's list of projects has changed, so its images will be read again")
             self._intake.store_images(chunk["images"], start[1])
-            self.last_error = None
+            self.problem.clear()
             await self._store.durable()
         if start is None:
             raise RegistryAway("the registry's response to the bootstrap was empty, and had no feed position")
@@ -483,7 +482,7 @@ class FeedConsumer:
         if self._source.restricted or not self._copy.is_worthwhile(images):
             return False
         self._check_start(start)
-        self.last_error = None
+        self.problem.clear()
         await self._copy.begin(start, images)
         if await self._copy.complete(self._is_copy_wanted) is None:
             raise RegistryAway("the bulk copy of the catalogue was abandoned, and the images will be read again")

@@ -5,13 +5,15 @@ load.
 import logging
 from collections import deque
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Annotated, NamedTuple, TypedDict
 
+from raftreg.service.figures import Figure
 from raftreg.service.logs import STATE_CHANGE
+from raftreg.service.problems import Problem
 from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.database.subsystem import Database
 from zonegw.records import Position
-from zonegw.sync.uplink import LINK_FIGURES, Uplink
+from zonegw.sync.uplink import Uplink
 
 logger = logging.getLogger(__name__)
 
@@ -85,6 +87,45 @@ def describe_overload(samples: Sequence[Sample]) -> str | None:
     return None
 
 
+class LinkStatus(TypedDict):
+    """The figures of the zone's link. They are unknown during a partition."""
+
+    link_round_trip_s: Annotated[
+        float | None,
+        Figure(
+            "Seconds that the last heartbeat to the registry took; unknown during a partition.",
+            metric="link_round_trip_seconds",
+            of_leader=True,
+        ),
+    ]
+    link_sent_bytes_per_s: Annotated[
+        float | None,
+        Figure(
+            "Bytes per second of metadata and image data sent to the registry and other zones, averaged over the "
+            "last minute.",
+            metric="link_sent_bytes_per_second",
+            of_leader=True,
+        ),
+    ]
+    link_received_bytes_per_s: Annotated[
+        float | None,
+        Figure(
+            "Bytes per second of metadata and image data received from the registry and other zones, averaged over "
+            "the last minute.",
+            metric="link_received_bytes_per_second",
+            of_leader=True,
+        ),
+    ]
+    drain_estimate_s: Annotated[
+        float | None,
+        Figure(
+            "Estimated seconds until the write queue is empty; unknown while it does not shrink.",
+            metric="drain_estimate_seconds",
+            of_leader=True,
+        ),
+    ]
+
+
 class LinkMonitor:
     """The monitor of the registry link's throughput and backlog, which takes samples at heartbeats.
 
@@ -97,6 +138,9 @@ class LinkMonitor:
         self._interzone = interzone
         self._overloaded_at: float | None = None
         self._samples: deque[Sample] = deque()
+        self.problem = Problem(
+            "link", logger, lambda: describe_overload(self._samples), level=logging.DEBUG, of_leader=True
+        )
         uplink.on_position(self._sample)
         uplink.on_link_change(lambda _is_up: self._samples.clear())
 
@@ -124,7 +168,7 @@ class LinkMonitor:
 
     def _log_overload(self, now: float) -> None:
         """Log when an overload of the link begins, and when it has been over for WINDOW_S."""
-        if problem := self.problem():
+        if problem := self.problem.text:
             if self._overloaded_at is None:
                 logger.warning("the link to the registry is %s", problem, extra=STATE_CHANGE)
             self._overloaded_at = now
@@ -132,11 +176,15 @@ class LinkMonitor:
             logger.info("the link to the registry is no longer overloaded", extra=STATE_CHANGE)
             self._overloaded_at = None
 
-    def document(self) -> dict[str, float | None]:
-        """Return the link's figures for the status. Unknown values, as during a partition, are None."""
-        figures: dict[str, float | None] = dict.fromkeys(LINK_FIGURES)
+    def document(self) -> LinkStatus:
+        figures: LinkStatus = {
+            "link_round_trip_s": None,
+            "link_sent_bytes_per_s": None,
+            "link_received_bytes_per_s": None,
+            "drain_estimate_s": None,
+        }
         depth = self._db.queue.depth(self._db.store.committed())
-        if not depth or self.problem() is None:
+        if not depth or describe_overload(self._samples) is None:
             figures["drain_estimate_s"] = estimate_drain_s(self._samples, depth)
         if self._uplink.up and self._samples:
             figures["link_round_trip_s"] = self._uplink.round_trip_s
@@ -147,6 +195,3 @@ class LinkMonitor:
             figures["link_sent_bytes_per_s"] = (last.sent_bytes - first.sent_bytes) / span_s
             figures["link_received_bytes_per_s"] = (last.received_bytes - first.received_bytes) / span_s
         return figures
-
-    def problem(self) -> str | None:
-        return describe_overload(self._samples)

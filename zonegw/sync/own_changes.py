@@ -12,6 +12,7 @@ from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import contextmanager
 from itertools import takewhile
 
+from raftreg.service.pacing import is_set_within
 from raftreg.wan.paths import Paths
 from zonegw.config.limits import Limits
 from zonegw.database.catalogue import Catalogue
@@ -164,11 +165,8 @@ class OwnChanges:
         if session is None or session.acked_sequence == session.highest_sequence:
             return False
         self._response_arrived.clear()
-        try:
-            async with asyncio.timeout(max(ANSWER_WAIT_MAX_S, _RESPONSE_WAIT_STALLS * self._paths.stall_s)):
-                return await self._response_arrived.wait()
-        except TimeoutError:
-            return self._response_arrived.is_set()
+        wait_s = max(ANSWER_WAIT_MAX_S, _RESPONSE_WAIT_STALLS * self._paths.stall_s)
+        return await is_set_within(self._response_arrived, wait_s)
 
     def _drop_up_to(self, position: Position) -> None:
         while self._buffered and next(iter(self._buffered)) <= position:

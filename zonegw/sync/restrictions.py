@@ -12,6 +12,7 @@ import msgspec
 from raftreg.model.restrictions import NEVER_RESTRICTED, Restriction, merge
 from raftreg.service.human_values import first_names
 from raftreg.service.logs import STATE_CHANGE
+from raftreg.service.problems import Problem
 from zonegw.database import restrictions
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Store, Txn
@@ -34,10 +35,10 @@ class Restrictions:
         self._store = store
         self._registry = registry
         self._refused: dict[str, str] = {}
+        self.problem = Problem("restrictions", logger, self._describe_problem, of_leader=True)
 
-    @property
-    def problem(self) -> str | None:
-        """The status message about restrictions that the registry has lost, and refuses to accept again."""
+    def _describe_problem(self) -> str | None:
+        """Return the status message about restrictions that the registry has lost, and refuses to accept again."""
         if not self._refused:
             return None
         return (

@@ -5,17 +5,16 @@ catalogue and image data stay unchanged until an operator has exported them. The
 remove this zone from images: the uplink ends the changefeed before them, and the registry refuses all later requests.
 """
 
-import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from typing import Protocol
 
 from raftreg.service.logs import STATE_CHANGE
+from raftreg.service.workers import Worker
 from zonegw.config.limits import Limits
 from zonegw.database import zone_end
 from zonegw.database.store import Store
-from zonegw.subsystem import Run
 
 logger = logging.getLogger(__name__)
 
@@ -46,25 +45,14 @@ class Retirement:
         if (problem := zone_end.retired_problem(self._store.read())) is not None:
             logger.error("%s", problem, extra=STATE_CHANGE)
 
-    def _is_retired(self) -> bool:
+    def is_retired(self) -> bool:
         return zone_end.is_retired(self._store.committed())
 
-    def until_retired(self, tasks: Mapping[str, Run]) -> dict[str, Run]:
-        """Wrap each task so that its work is cancelled once the zone is retired. The wrapper then idles instead of
-        returning.
-        """
-        return {name: partial(self._run, run) for name, run in tasks.items()}
+    def worker(self, stop_workers: Callable[[], None]) -> Worker:
+        """Return the worker that calls `stop_workers` once the zone is retired."""
 
-    async def _run(self, run: Run) -> None:
-        if not self._is_retired():
-            work = asyncio.create_task(run())
-            try:
-                while not self._is_retired():
-                    done, _ = await asyncio.wait([work], timeout=self._poll_interval_s)
-                    if done:
-                        return work.result()
-            finally:
-                work.cancel()
-                await asyncio.gather(work, return_exceptions=True)
-        await asyncio.Event().wait()
-        return None
+        async def stop_if_retired() -> None:
+            if self.is_retired():
+                stop_workers()
+
+        return Worker(stop_if_retired, self._poll_interval_s)

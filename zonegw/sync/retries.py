@@ -17,6 +17,7 @@ from itertools import chain, islice
 from typing import TypedDict
 from uuid import UUID
 
+from raftreg.service.workers import Worker
 from zonegw.blobs.ledger import owners
 from zonegw.config.limits import Limits
 from zonegw.database import overlay, schema
@@ -170,19 +171,19 @@ class Retries:
         """Return the unfinished bulk retry job, or None."""
         return self.store.read().row(schema.RETRY_JOB)
 
-    async def run(self) -> None:
-        """Carry out bulk retry jobs, including a job that a restart interrupted. Runs until cancelled."""
-        while True:
-            self._wake.clear()
-            while self.current_job() is not None:
-                try:
-                    await self._step()
-                except Exception as error:
-                    if not is_caused_by_record(error) or not self.quarantine.quarantine_invalid_rows(
-                        schema.PARKED, self.check
-                    ):
-                        raise
-            await self._wake.wait()
+    def worker(self) -> Worker:
+        """Return the worker that carries out bulk retry jobs, including a job that a restart interrupted."""
+        return Worker(self._finish_jobs, wake=self._wake)
+
+    async def _finish_jobs(self) -> None:
+        while self.current_job() is not None:
+            try:
+                await self._step()
+            except Exception as error:
+                if not is_caused_by_record(error) or not self.quarantine.quarantine_invalid_rows(
+                    schema.PARKED, self.check
+                ):
+                    raise
 
     @staticmethod
     def check(row: ParkedRow) -> None:

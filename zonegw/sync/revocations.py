@@ -5,16 +5,21 @@ So a restart needs no registry, and a restored registry gets its lost revocation
 
 import asyncio
 import contextlib
+import logging
 
 import msgspec
 
 from raftreg.credentials.holder import CHECK_S, CertificateHolder
 from raftreg.credentials.revocations import Revocation
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Worker
 from zonegw.config.limits import Limits
 from zonegw.database import schema
 from zonegw.database.store import Store, Txn
 from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.sync.uplink import Uplink
+
+logger = logging.getLogger(__name__)
 
 LEADER_EVERY_PERIODS = 20
 """The interval, in multiples of `zones_refresh_s`, at which revocations are fetched from the registry's leader too.
@@ -35,43 +40,45 @@ class Revocations:
         self._uplink = uplink
         self._holder = holder
         self._limits = limits
-        self._changed = asyncio.Event()
+        self._wake = asyncio.Event()
+        self._has_changed = True
+        self._periods = 0  # since the leader was last asked
         self._lost: dict[Revocation, str] = {}
-        uplink.on_revocation(self._changed.set)
-        uplink.on_link_change(lambda _up: self._changed.set())
+        uplink.on_revocation(self._note_change)
+        uplink.on_link_change(lambda _up: self._note_change())
         holder.add_revocations(_stored(store.read()))
+        self.problem = Problem("revocations", logger, self._describe_problem)
 
-    @property
-    def problem(self) -> str | None:
-        """The status message about revocations that the registry has lost, as in a restore, and refuses to accept
-        again.
+    def _note_change(self) -> None:
+        self._has_changed = True
+        self._wake.set()
+
+    def _describe_problem(self) -> str | None:
+        """Return the status message about revocations that the registry has lost, as in a restore, and refuses to
+        accept again.
         """
         names = ", ".join(
             f"{revocation.role} {revocation.name} ({reason})" for revocation, reason in self._lost.items()
         )
         return f"the registry has lost the revocation of {names}: run `raftreg certificate revoke`" if names else None
 
-    async def follow(self) -> None:
-        """Periodically load the revocations that the group's leader has stored in the database. Runs until
-        cancelled.
-        """
-        while True:
-            self._holder.add_revocations(_stored(self._store.read()))
-            await asyncio.sleep(CHECK_S)
+    def worker(self) -> Worker:
+        """Return the worker that keeps the revocations current.
 
-    async def run(self) -> None:
-        """Fetch the registry's revocations after each change and every `zones_refresh_s`. Runs until cancelled.
-
-        This continues while the link is down, because a compromised peer may have caused the outage.
+        The leader fetches them from the registry after each change and every `zones_refresh_s`. That continues while
+        the link is down, because a compromised peer may have caused the outage. Other gateways load the stored ones.
         """
-        spared = 0
-        while True:
-            self._changed.clear()
-            await self._refresh(spare_leader=spared > 0 and self._uplink.up)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self._limits.zones_refresh_s):
-                    await self._changed.wait()
-            spared = 0 if self._changed.is_set() else (spared + 1) % LEADER_EVERY_PERIODS
+        if self._store.is_writable:
+            return Worker(self._fetch, self._limits.zones_refresh_s, self._wake)
+        return Worker(self._load_stored, CHECK_S)
+
+    async def _load_stored(self) -> None:
+        self._holder.add_revocations(_stored(self._store.read()))
+
+    async def _fetch(self) -> None:
+        self._periods = 0 if self._has_changed else (self._periods + 1) % LEADER_EVERY_PERIODS
+        self._has_changed = False
+        await self._refresh(spare_leader=self._periods > 0 and self._uplink.up)
 
     async def _refresh(self, *, spare_leader: bool = False) -> None:
         fetched = await self._uplink.revocations(spare_leader=spare_leader)

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, cast
 from uuid import UUID
 
+from raftreg.service.problems import Problem
 from zonegw.database import origin, schema, zone_end
 from zonegw.database.subsystem import Database
 from zonegw.database.write_queue import Session
@@ -61,7 +62,7 @@ class Sessions:
         self._grant_at = 0.0
         # How many operations may await their response; 0 if the registry accepts only one batch at a time.
         self.window = 0
-        self.grant_error: str | None = None
+        self.problem = Problem("ids", logger, level=logging.ERROR, of_leader=True)
         self.rewind = Rewind(db.store, db.queue, db.catalogue, db.config.limits)
         self.parking = Parking(db.store, db.queue, db.catalogue, db.config.limits)
 
@@ -197,11 +198,10 @@ class Sessions:
         while wanted is not None and self._clock() >= self._grant_at:
             try:
                 await self._request_block(session, wanted)
-                self.grant_error = None
+                self.problem.clear()
             except (RegistryRefused, RegistryFull, ValueError) as error:
-                self.grant_error = f"no image numbers are granted: {error}"
+                self.problem.set(f"no image numbers are granted: {error}")
                 self._grant_at = self._clock() + self._config.limits.retry_delay_max_s
-                logger.error("%s", self.grant_error)
             wanted = self._wanted_block_size()
 
     def _wanted_block_size(self) -> int | None:

@@ -2,23 +2,29 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Annotated
 from uuid import UUID
 
 from raftreg.credentials.holder import CertificateHolder
+from raftreg.model.api_schema import Count, NonNegative
+from raftreg.service.figures import Figure
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Worker, Workers
 from zonegw.blobs.subsystem import Blobs
 from zonegw.database import level, restrictions
 from zonegw.database.subsystem import Database
 from zonegw.metrics import GatewayMetrics
-from zonegw.subsystem import Problems, Subsystem, Tasks
+from zonegw.records import Reoffer
+from zonegw.subsystem import Subsystem
 from zonegw.sync import bulk_copy
+from zonegw.sync.bulk_copy import BulkCopyStatus
 from zonegw.sync.drainer import Drainer
 from zonegw.sync.feed_consumer import FeedConsumer
 from zonegw.sync.held_projects import HeldProjects
 from zonegw.sync.history import History
 from zonegw.sync.intake import DataLifecycle, Intake
 from zonegw.sync.learning import Learning
-from zonegw.sync.link_monitor import LinkMonitor
+from zonegw.sync.link_monitor import LinkMonitor, LinkStatus
 from zonegw.sync.own_changes import OwnChanges
 from zonegw.sync.pauses import Pauses
 from zonegw.sync.retirement import Retirement
@@ -26,8 +32,45 @@ from zonegw.sync.retries import Retries
 from zonegw.sync.revocations import Revocations
 from zonegw.sync.sessions import Sessions
 from zonegw.sync.tenant_set import TenantSet
-from zonegw.sync.uplink import LINK_FIGURES, Uplink, renew_certificate
+from zonegw.sync.uplink import Uplink, renew_certificate
 from zonegw.sync.zones import Zones
+
+
+class SyncStatus(LinkStatus):
+    """The figures of the changefeed and the registry link."""
+
+    staleness_s: Annotated[
+        NonNegative | None,
+        Figure(
+            "Seconds since the gateway's catalogue was last known to be current; unknown before the first time.",
+            metric="staleness_seconds",
+        ),
+    ]
+    restricted_to: Annotated[
+        list[str] | None,
+        Figure("The projects to which an operator has restricted the zone; null without a restriction."),
+    ]
+    feed_resyncs: Annotated[
+        Count,
+        Figure(
+            "How often the changefeed could not continue, so that the catalogue needed a resync. A restart resets "
+            "the count.",
+            of_leader=True,
+        ),
+    ]
+    bulk_copy: Annotated[
+        BulkCopyStatus | None,
+        Figure("The progress while an empty gateway copies the metadata of a large cloud's images; otherwise null."),
+    ]
+    heartbeat_unanswered_s: Annotated[
+        NonNegative,
+        Figure(
+            "Seconds that the zone has waited for a heartbeat to succeed; 0 between two heartbeats.", of_leader=True
+        ),
+    ]
+    reoffers: Annotated[
+        list[Reoffer], Figure("The latest occasions on which a restored registry lacked acknowledged writes.")
+    ]
 
 
 class Sync(Subsystem):
@@ -35,8 +78,6 @@ class Sync(Subsystem):
 
     `holder` has the gateway's certificate.
     """
-
-    OF_LEADER = ("feed_resyncs", "heartbeat_unanswered_s", *LINK_FIGURES)
 
     def __init__(
         self,
@@ -79,24 +120,23 @@ class Sync(Subsystem):
             db, uplink, self.drainer, data, self.zones, tenants, self.intake, history, own, pauses, learning
         )
 
-    def tasks(self) -> Tasks:
+    def workers(self) -> Workers:
         db = self._db
-        tasks = Tasks({"bulk copy": self.feed.remove_copied_files})
+        workers = {"bulk copy": Worker(self.feed.remove_copied_files)}
         holder = self._holder
         if self.revocations is not None and holder is not None:
-            tasks["renewal"] = partial(holder.run, partial(renew_certificate, db.config, holder))
-            update_revocations = self.revocations.run if db.store.is_writable else self.revocations.follow
-            tasks |= db.writers({"revocation list": update_revocations})
-        writers: Tasks = {
-            "feed": self.feed.run,
-            "feature level": self.level.run,
-            "drainer": self.drainer.run,
-            "zones": partial(self.zones.run, lambda: db.feed_state.is_current),
-            "retries": self.retries.run,
+            workers["renewal"] = holder.worker(partial(renew_certificate, db.config, holder))
+            workers |= db.writers({"revocation list": self.revocations.worker()})
+        writers = {
+            "feed": Worker(self.feed.run),
+            "feature level": self.level.worker(),
+            "drainer": Worker(self.drainer.run),
+            "zones": self.zones.worker(lambda: db.feed_state.is_current),
+            "retries": self.retries.worker(),
         }
-        return tasks | db.at_leader(writers)
+        return workers | db.at_leader(writers)
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> SyncStatus:
         read = self._db.store.committed()
         return {
             "staleness_s": self.feed.staleness_s(),
@@ -108,22 +148,6 @@ class Sync(Subsystem):
             **self._link_monitor.document(),
         }
 
-    def problems(self) -> Problems:
-        holder = self._holder
-        revocations = self.revocations
-        return {
-            "certificate": holder.problem() if holder else None,
-            "revocations": revocations.problem if revocations else None,
-        }
-
-    def zone_problems(self) -> Problems:
-        drain = self.drainer.last_error
-        feed = self.feed.last_error
-        return {
-            "uplink": self.uplink.last_error,
-            "drain": drain,
-            "feed": feed,
-            "ids": self.sessions.grant_error,
-            "restrictions": self.zones.restrictions.problem,
-            "link": self._link_monitor.problem(),
-        }
+    def problems(self) -> list[Problem]:
+        parts = (self.uplink, self.drainer, self.feed, self.sessions, self.zones.restrictions, self._link_monitor)
+        return [part.problem for part in (*parts, self._holder, self.revocations) if part is not None]

@@ -27,6 +27,7 @@ from raftreg.protocol import cloud_size, wire
 from raftreg.protocol.zone_report import BYTES_MAX, ERRORS_CHARS_MAX, FIGURE_MAX, STORES_CHARS_MAX, ZoneReport
 from raftreg.service.age_clock import age_now
 from raftreg.service.logs import STATE_CHANGE
+from raftreg.service.problems import Problem
 from raftreg.wan.idle_timeout import IdleTimeout
 from zonegw.config.gateway import Config
 from zonegw.errors import RegistryAway, RegistryRefused
@@ -52,7 +53,7 @@ _DOUBLINGS_MAX = 8
 _REASON_S = 0.5
 
 _REPORTED = ("staleness_s", "queue_depth", "queue_oldest_s", "parked", "runway_s", "ids_on_hand", "unregistered_images")
-LINK_FIGURES = ("link_round_trip_s", "link_sent_bytes_per_s", "link_received_bytes_per_s", "drain_estimate_s")
+_LINK_FIGURES = ("link_round_trip_s", "link_sent_bytes_per_s", "link_received_bytes_per_s", "drain_estimate_s")
 _REPORTED_OF_GROUP = ("voters", "voters_connected", "older_gateways")
 _REPORTED_BYTES = ("dedup_uploaded_bytes", "dedup_stored_bytes", "copied_image_bytes", "copied_link_bytes")
 
@@ -100,7 +101,7 @@ def _report(status: StatusSource, every_s: float, stores: list[str]) -> ZoneRepo
         document = status()
         figures = {
             name: round(min(max(value, 0), FIGURE_MAX), 3)
-            for name in (*_REPORTED, *LINK_FIGURES)
+            for name in (*_REPORTED, *_LINK_FIGURES)
             if (value := document.get(name)) is not None
         }
         figures |= {name: min(max(document.get(name, 0), 0), BYTES_MAX) for name in _REPORTED_BYTES}
@@ -158,7 +159,8 @@ class Uplink(RegistryCalls):
         # The cluster ID that came with the latest position.
         self.cluster_id: str | None = None
         self._unanswered_since: float | None = None
-        self.last_error: str | None = None if was_up else "the registry was not reached yet"
+        self.problem = Problem("uplink", logger, level=logging.DEBUG, of_leader=True)
+        self.problem.set(None if was_up else "the registry was not reached yet")
         self._on_link_change: list[Callable[[bool], None]] = []
         self._on_position: list[Callable[[tuple[int, int], float], None]] = []
         self._on_retired: list[Callable[[], None]] = []
@@ -341,7 +343,7 @@ class Uplink(RegistryCalls):
     def _record_heartbeat_result(self, error: str | None) -> None:
         was_up = self.up
         self._failures = 0 if error is None else self._failures + 1
-        self.last_error = error
+        self.problem.set(error)
         # Register again after every failure on a link that is down: the registry may have been restored meanwhile.
         self._registered = self._registered and self.up
         if was_up != self.up:

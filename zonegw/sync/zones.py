@@ -11,11 +11,13 @@ import contextlib
 import hashlib
 import logging
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Protocol
 
 import msgspec
 
 from raftreg.client.relays import Directory
+from raftreg.service.workers import Delays, Worker
 from zonegw.config.gateway import INTERZONE_URL
 from zonegw.config.limits import Limits
 from zonegw.database import schema, zone_end
@@ -73,6 +75,7 @@ class Zones:
         self._epoch = 0
         self._limits = limits
         self._refresh_requested = asyncio.Event()
+        self._periods_to_skip = 0
         # The list and the feed can overtake each other. These zones came from the feed since the list was last
         # requested:
         self._taken: dict[str, tuple[int, list[str]]] = {}  # version and endpoints
@@ -174,25 +177,29 @@ class Zones:
 
     def refresh_soon(self) -> None:
         """Schedule a fetch of the full zone list, for cases in which the changefeed doesn't suffice."""
+        self._periods_to_skip = 0
         self._refresh_requested.set()
 
-    async def run(self, feed_is_current: Callable[[], bool]) -> None:
-        """Refresh the zone list at start, after `refresh_soon`, and periodically. Runs until cancelled."""
-        while True:
-            self._refresh_requested.clear()
-            try:
-                await self.refresh()
-                for _ in range(FEED_TRUSTED_PERIODS):
-                    await self._wait(self._limits.zones_refresh_s)
-                    if self._refresh_requested.is_set() or not feed_is_current() or self.restrictions.problem:
-                        break
-            except (RegistryAway, RegistryRefused, StorageFull):
-                await asyncio.sleep(self._limits.retry_delay_max_s)
+    def worker(self, feed_is_current: Callable[[], bool]) -> Worker:
+        """Return the worker that refreshes the zone list at start, after `refresh_soon`, and periodically."""
+        return Worker(
+            partial(self._refresh_if_due, feed_is_current),
+            self._limits.zones_refresh_s,
+            self._refresh_requested,
+            retry_on=(RegistryAway, RegistryRefused, StorageFull),
+            retry=Delays(self._limits.retry_delay_max_s, self._limits.retry_delay_max_s),
+        )
 
-    async def _wait(self, seconds: float) -> None:
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._refresh_requested.wait()
+    async def _refresh_if_due(self, feed_is_current: Callable[[], bool]) -> None:
+        if self._periods_to_skip and feed_is_current() and not self.restrictions.problem.text:
+            self._periods_to_skip -= 1
+            return
+        self._periods_to_skip = FEED_TRUSTED_PERIODS - 1  # before the request, since `refresh_soon` may come meanwhile
+        try:
+            await self.refresh()
+        except Exception:
+            self._periods_to_skip = 0
+            raise
 
 
 def _version(zone: Any) -> int:

@@ -34,6 +34,7 @@ from raftreg.listeners import connections
 from raftreg.peer.host import Runtime
 from raftreg.raft import clock
 from raftreg.raft.node import RaftNode
+from raftreg.service.workers import Due, Worker, Workers
 from raftreg.storage.view import View
 from zonegw.background import Background
 from zonegw.blobs import ingest, leases
@@ -49,7 +50,6 @@ from zonegw.group import leader, offline, state
 from zonegw.group.directory import PeerDirectory, PeerRecord, replica_directory
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
-from zonegw.subsystem import Run
 from zonegw.sync import sessions, uplink
 from zonegw.sync.uplink import Uplink
 
@@ -219,7 +219,7 @@ class GroupPeer(Caller):
                 replica,
                 self._machine,
                 new_uplink=self._new_uplink,
-                tasks=_tasks_of,
+                workers=_workers_of,
                 fail=lambda error: self._fatal(repr(error)),
                 now_us=self.now_us,
                 clock=self.clock,
@@ -317,19 +317,21 @@ class GroupPeer(Caller):
         self.lacks_data = True
 
 
-def _tasks_of(role: Role) -> dict[str, Run]:
-    return {name: partial(_within_role, role, run) for name, run in role.tasks().items() if name in TASKS}
+def _workers_of(role: Role) -> Workers:
+    chosen = {name: worker for name, worker in role.workers().items() if name in TASKS}
+    return {name: replace(worker, step=partial(_within_role, role, worker)) for name, worker in chosen.items()}
 
 
-async def _within_role(role: Role, run: Run) -> None:
-    """Run a gateway's background task, and ignore the commit errors that the loss of leadership causes.
+async def _within_role(role: Role, worker: Worker) -> Due | None:
+    """Run a step of a gateway's worker, and ignore the commit errors that the loss of leadership causes.
 
-    A leader that steps down fails its pending commits just before it cancels its tasks. The product handles that
+    A leader that steps down fails its pending commits just before it cancels its workers. The product handles that
     exception, but the simulation would report it.
     """
     try:
-        await run()
+        return await worker.step()
     except (OutcomeUnknown, NotLeader):
         if role.store.is_writable:
             raise
         await asyncio.Event().wait()
+        return None

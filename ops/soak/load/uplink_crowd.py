@@ -248,7 +248,7 @@ class Crowd:
 
     def _report(self) -> None:
         states = Counter(
-            "online" if gateway.is_online else (gateway.uplink.last_error or "catching up")[:60]
+            "online" if gateway.is_online else (gateway.uplink.problem.text or "catching up")[:60]
             for gateway in self._gateways
         )
         print(

@@ -115,7 +115,7 @@ async def test_a_gateway_keeps_its_writes_while_revoked_and_others_stop_fetching
             await ams.gateway.machine.blobs.link.client._request("fra", "GET", endpoint)
 
         await fra.create(name="meanwhile")
-        await until(lambda: "was revoked" in str(fra.gateway.sync.drainer.last_error), "the refusal")
+        await until(lambda: "was revoked" in str(fra.gateway.sync.drainer.problem.text), "the refusal")
         assert fra.parked() == []
         init.add_certificates(cluster.directory, {"fra-1": "fra"}, [], replace=True)
         await fra.drained_but_parked()

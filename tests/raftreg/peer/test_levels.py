@@ -438,7 +438,7 @@ async def test_a_gateway_that_was_not_upgraded_keeps_its_writes_and_reports_why(
                     assert await client.raise_level() == LEVEL
             async with running(tmp_path / "zone", registry=cluster) as zone:
                 link = zone.gateway.uplink
-                await gateway_until(lambda: "gateway_too_old" in str(link.last_error), "a refusal")
+                await gateway_until(lambda: "gateway_too_old" in str(link.problem.text), "a refusal")
                 assert not link.up
                 await zone.create(name="meanwhile")
             with pytest.MonkeyPatch.context() as upgraded:

@@ -175,7 +175,7 @@ async def test_the_needed_throughput_is_known_before_any_pass_and_is_what_a_pass
             await reported(client, count)
     async with ams_with(f"{stores}\n[scrub]\nperiod_h = 1\nbytes_per_s = 10\n") as ams:
         await until(lambda: "scrub throughput" in errors(ams), "the error")
-        needed = ams.gateway.status.gauges()["data_scrub_needed_bytes_per_second"]
+        needed = ams.gateway.status.figures()["data_scrub_needed_bytes_per_s"]
         assert f"needs {needed} bytes/s" in errors(ams)["scrub throughput"]
     async with ams_with(stores) as ams:
         await scrubbed(ams.gateway)

@@ -135,7 +135,7 @@ async def test_data_are_removed_even_if_the_feed_never_showed_their_upload(
     compacted."""
     async with running(tmp_path / "fra", registry=cluster, **AT_ONCE) as fra:
         await fra.drained()
-        fra.gateway.background._tasks[1].cancel()  # the feed
+        fra.gateway.background.cancel("feed")
         image = await fra.create_active(b"bytes", name="n")
         await until(lambda: fra.gateway.db.queue.depth(fra.gateway.store.read()) == 0, "the upload to be acked")
     await client.delete_image(image["id"], force=True)

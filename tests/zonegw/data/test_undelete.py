@@ -75,7 +75,7 @@ async def test_a_late_tombstone_leaves_the_data_of_the_undeleted_image(
     async with running(tmp_path / "fra", registry=cluster, **limits) as fra:
         old = await fra.create_active(b"bytes", name="n")
         await fra.drained()
-        fra.gateway.background._tasks[1].cancel()  # the feed
+        fra.gateway.background.cancel("feed")
         assert await fra.status("DELETE", old["self"]) == 204
         await until(lambda: fra.gateway.store.committed().count("graves") == 1, "the delete to be accepted")
         made = await operator(fra, capsys, "data", "undelete", old["id"])

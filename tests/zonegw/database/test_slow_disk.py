@@ -258,7 +258,7 @@ async def test_a_gateway_whose_disk_hangs_is_not_healthy_and_takes_no_more_write
         assert [await zone.status("GET", path) for path in ("/healthcheck", "/readyz", "/v2/images")] == [503, 503, 200]
         assert await zone.status("POST", "/v2/images", json={}) == 503
         assert "has not finished a commit" in (await zone.get("/zonegw/v1/status"))["errors"]["disk"]
-        assert zone.gateway.status.gauges()["error"]["disk"] == 1
+        assert zone.gateway.status.figures()["errors"]["disk"]
     await creating
     assert await zone.status("GET", "/healthcheck") == 200
 

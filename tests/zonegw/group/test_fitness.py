@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from raftreg.raft.slowness import Blocking
+from raftreg.service.workers import Worker
 from tests.harness.gateway import NOWHERE, until
 from tests.harness.group import group
 from zonegw.group import fitness
@@ -80,7 +81,7 @@ async def test_a_starved_leader_hands_over_before_its_background_tasks_have_ende
 
     async with group(tmp_path, "ab", shutdown_grace_s=3600) as zone:
         leader = zone.gateway("a")
-        leader.roles.current.background.start({"slow to end": end_slowly}, print)
+        leader.roles.current.background.start({"slow to end": Worker(end_slowly)}, print)
         slowness = leader.replica.raft.slowness
         for total_s in (1000, 1001, 1002):
             slowness.sample(Blocking(observed_s=total_s, blocked_s=total_s))

@@ -86,7 +86,7 @@ async def test_owners_that_keystone_lacks_are_named_until_they_are_mapped(
         server.ask("PATCH", f"projects/{common}", {"project": {"enabled": True}})
         await until(lambda: "owners" not in ams.gateway.status.document()["errors"], "no error")
     async with ams_with("zonegw", "check_owners = false") as ams:
-        assert "check of owners" not in ams.gateway.tasks()
+        assert "check of owners" not in ams.gateway.workers()
 
 
 @pytest.mark.release

@@ -30,7 +30,7 @@ def due(zone):
 async def test_without_notifications_nothing_is_stored_or_run_for_them(zone):
     await zone.data(await zone.create_active(b"data"))
     assert not list(zone.gateway.store.read().scan("meta", b"outbox", b"outboy"))
-    assert "notifications" not in zone.gateway.tasks()
+    assert "notifications" not in zone.gateway.workers()
 
 
 async def test_an_adopted_snapshot_is_announced_like_an_upload(tmp_path, down):
@@ -68,7 +68,7 @@ async def test_only_the_acting_zone_tells_and_a_refused_write_is_kept_back_or_co
         await ams.seen(own)
         await fra.drained()
         await ams.drained()
-        next(task for task in fra.gateway.background._tasks if task.get_name() == "feed").cancel()
+        fra.gateway.background.cancel("feed")
         for image in (own, other):
             assert await ams.patch(image, {"op": "replace", "path": "/protected", "value": True}) == 200
         await ams.drained()

@@ -32,10 +32,10 @@ async def test_a_store_that_refuses_writes_is_reported_until_it_works(
         with monkeypatch.context() as broken:
             broken.setattr(os, call, fail)
             assert await zone.status("PUT", image["file"], data=b"data") == 503
-            await until(lambda: "store default" in status.gauges()["error"], "the error")
+            await until(lambda: "store default" in status.figures()["errors"], "the error")
             assert os.strerror(number) in status.document()["errors"]["store default"]
             assert await zone.status("GET", "/healthcheck") == 200
-        await until(lambda: "store default" not in status.gauges()["error"], "the error to clear without an upload")
+        await until(lambda: "store default" not in status.figures()["errors"], "the error to clear without an upload")
         await zone.create_active(b"after")
 
 

@@ -95,7 +95,7 @@ async def test_a_zone_whose_queue_is_never_empty_gets_online(cluster: Registry, 
         await zone.create(name="pending")
     async with running(tmp_path / "fra", registry=cluster) as zone:
         link = zone.gateway.sync.drainer._link = BusyLink(zone)
-        zone.gateway.sync.drainer.last_error = "an earlier attempt failed"
+        zone.gateway.sync.drainer.problem.set("an earlier attempt failed")
         await until(lambda: zone.gateway.status.state == "online", "the state online")
         assert "drain" not in zone.gateway.status.document()["errors"]
         await link.end()
@@ -196,7 +196,7 @@ async def test_a_response_without_results_is_reported_as_an_error(fra: Zone) -> 
     drainer = fra.gateway.sync.drainer
     drainer._link = MuteLink(fra.gateway.uplink, lambda operations: False)
     await fra.create(name="backup")
-    await until(lambda: "0 of 1 results" in (drainer.last_error or ""), "the drainer to complain")
+    await until(lambda: "0 of 1 results" in (drainer.problem.text or ""), "the drainer to complain")
     drainer._link = fra.gateway.uplink
     await fra.drained()
     assert fra.parked() == []

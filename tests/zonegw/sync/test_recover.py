@@ -67,8 +67,8 @@ async def test_a_registry_whose_disks_were_put_back_gets_no_writes_before_a_new_
     shutil.copytree(cluster.directory / "snapshot", store)
     await cluster.start("a")
     drainer = fra.gateway.sync.drainer
-    await until(lambda: "peers were rolled back" in (drainer.last_error or ""), "the gateway to notice")
-    await until(lambda: "lacks changes up to" in (drainer.last_error or ""), "the gateway to be sure")
+    await until(lambda: "peers were rolled back" in (drainer.problem.text or ""), "the gateway to notice")
+    await until(lambda: "lacks changes up to" in (drainer.problem.text or ""), "the gateway to be sure")
     seen = fra.gateway.db.catalogue.position(fra.gateway.store.committed())
     assert seen is not None
     async with cluster.client() as client:
@@ -108,7 +108,7 @@ async def test_a_zone_that_was_away_meanwhile_notices_it_as_well(tmp_path: Path,
             await client.create_image(attributes={"name": f"other {number}"})
     async with running(tmp_path / "fra", registry=cluster) as zone:
         await until(
-            lambda: "lacks changes up to" in (zone.gateway.sync.drainer.last_error or ""), "the gateway to notice"
+            lambda: "lacks changes up to" in (zone.gateway.sync.drainer.problem.text or ""), "the gateway to notice"
         )
         assert zone.gateway.status.document()["sessions_lost"] == []
         await until(lambda: not zone.gateway.db.feed_state.is_current, "the feed to stop")
@@ -136,7 +136,7 @@ async def test_an_open_session_takes_no_numbers_from_a_registry_that_was_put_bac
             lost = {(await client.create_image(attributes={}))["number"] for _ in range(20)}
         await until(lambda: gateway.db.catalogue.count(gateway.store.committed()) == 21, "the feed")
         await put_back(cluster, cluster.directory / "snapshot")
-        await until(lambda: "lacks changes up to" in (gateway.sync.drainer.last_error or ""), "the gateway to notice")
+        await until(lambda: "lacks changes up to" in (gateway.sync.drainer.problem.text or ""), "the gateway to notice")
         own = [(await zone.create(name=f"own {number}"))["os_glance_v1_id"] for number in range(40)]
         assert None in own, "the zone has used up its numbers"
         assert not lost & {*own}
@@ -172,7 +172,9 @@ async def test_a_peer_that_has_not_applied_the_beginning_of_the_epoch_gives_no_i
     await fra.wait_degraded()
     recovery.from_survivor(stored_peer.load_peers(cluster.directory / "a")[0], id_floor=None, now_us=1)
     await cluster.start("a")
-    await until(lambda: "this zone knows changes" in (fra.gateway.sync.feed.last_error or ""), "the peer to be refused")
+    await until(
+        lambda: "this zone knows changes" in (fra.gateway.sync.feed.problem.text or ""), "the peer to be refused"
+    )
     assert await fra.data(image) == BLOB
     has_caught_up.set()
     await in_epoch(fra, 3)

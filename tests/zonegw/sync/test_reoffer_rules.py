@@ -41,7 +41,7 @@ def reoffered(zone: Zone) -> list[int]:
 
 
 async def drain_error(zone: Zone, words: str) -> None:
-    await until(lambda: words in (zone.gateway.sync.drainer.last_error or ""), f"the drainer to say: {words}")
+    await until(lambda: words in (zone.gateway.sync.drainer.problem.text or ""), f"the drainer to say: {words}")
 
 
 # -- changes of other clients --------------------------------------------------------------------------------------
@@ -260,7 +260,7 @@ async def test_the_catalogue_enters_an_epoch_only_after_missing_writes_are_in_th
     zone.gateway.sync.drainer._sessions._link = SilentLink(zone.gateway.uplink, gate)
     await registry.restore(file, zone)
     await until(
-        lambda: "must wait for this gateway's session handshake" in (zone.gateway.sync.feed.last_error or ""),
+        lambda: "must wait for this gateway's session handshake" in (zone.gateway.sync.feed.problem.text or ""),
         "the feed to wait",
     )
     assert zone.gateway.db.catalogue.epoch(zone.gateway.store.committed()) == 1
@@ -437,6 +437,8 @@ async def test_writes_no_longer_retained_are_reported_and_the_others_return(
         (reoffer,) = zone.gateway.status.document()["reoffers"]
         assert (reoffer["writes"], reoffer["missing"]) == (2, 3)
         for _ in range(2):  # a second scrape counts nothing again
-            metrics = zone.gateway.machine.metrics.render(zone.gateway.status.gauges()).decode()
+            metrics = zone.gateway.machine.metrics.render(
+                zone.gateway.status.FIGURES, zone.gateway.status.figures()
+            ).decode()
             assert "zonegw_reoffered_total 2.0" in metrics
             assert "zonegw_reoffers_missing_total 3.0" in metrics

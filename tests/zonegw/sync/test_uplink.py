@@ -54,10 +54,10 @@ async def test_a_link_that_is_down_names_the_cause_that_the_client_found(tmp_pat
     config = settings(tmp_path)
     config = replace(config, limits=replace(config.limits, uplink_deadline_s=0.05))
     uplink = Uplink(config, WithoutQuorum(["http://registry:1"]))
-    before, probing = uplink.last_error, asyncio.create_task(uplink.run_heartbeats())
-    await until(lambda: uplink.last_error != before, "the first attempt")
+    before, probing = uplink.problem.text, asyncio.create_task(uplink.run_heartbeats())
+    await until(lambda: uplink.problem.text != before, "the first attempt")
     probing.cancel()
-    assert uplink.last_error == "no_quorum: c knows no leader"
+    assert uplink.problem.text == "no_quorum: c knows no leader"
 
 
 async def test_a_gateway_registers_again_at_a_registry_that_forgot_its_zone(tmp_path: Path) -> None:

@@ -5,8 +5,11 @@ import logging
 import time
 from collections.abc import Callable
 from contextlib import aclosing, suppress
+from typing import Annotated, TypedDict
 
+from raftreg.model.api_schema import Count
 from raftreg.service.backoff import Backoff
+from raftreg.service.figures import Figure
 from zonegw.blobs.checks import Findings
 from zonegw.blobs.dedup.full_pass import FullPass
 from zonegw.blobs.dedup.maintained_store import MaintainedStore
@@ -46,6 +49,33 @@ _DISCOVER_S = 600.0
 _SAMPLE_PERIOD_S = 3600.0
 
 
+class DedupStatus(TypedDict):
+    """The figures of the deduplicating stores."""
+
+    dedup_images: Annotated[
+        Count, Figure("The number of deduplicated copies of images in this zone.", metric="dedup_images")
+    ]
+    dedup_uploaded_bytes: Annotated[
+        Count, Figure("The original size of the zone's deduplicated images, in bytes.", metric="dedup_uploaded_bytes")
+    ]
+    dedup_stored_bytes: Annotated[
+        Count,
+        Figure(
+            "The bytes that the zone's deduplicated images take in storage, counted once even if several gateways "
+            "hold them.",
+            metric="dedup_stored_bytes",
+        ),
+    ]
+    dedup_sweeps_due: Annotated[
+        Count,
+        Figure(
+            "The number of deduplicating data stores in which this gateway has yet to collect garbage or examine "
+            "corruption.",
+            metric="dedup_sweeps_due",
+        ),
+    ]
+
+
 class Upkeep:
     """The background maintenance of deduplicating stores: corruption reports, repair and garbage collection.
 
@@ -81,7 +111,7 @@ class Upkeep:
         )
         return next(problems, None)
 
-    def document(self) -> dict[str, int]:
+    def document(self) -> DedupStatus:
         usage = manifests.usage(self._database.committed())
         due = [name for name in self._own.pack_stores if name in usage and self._done.get(name) != usage[name].chores]
         return {

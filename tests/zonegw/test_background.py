@@ -127,10 +127,20 @@ async def check_recovery(zone, failing, some_names):
     for name, worker in status["workers"].items():
         assert worker["failures"] >= 1
         assert status["errors"][name] == f"failed 1 times: ZeroDivisionError: {failing.MESSAGE}"
-    metrics = (await zone.ask("GET", "/metrics")).body.decode()
-    assert 'zonegw_worker_failures_total{worker="uplink"} 1.0' in metrics
+    async with zone.ask("GET", "/metrics") as response:
+        assert 'zonegw_worker_failures_total{worker="uplink"} 1.0' in await response.text()
     await zone.create_active(b"bytes", **FORMATS)
-    await zone.drained()
+
+
+async def test_the_metrics_of_a_witness_show_that_its_worker_has_failed(tmp_path, monkeypatch):
+    async with group(tmp_path, "abW", task_restart_min_s=0.01) as zone:
+        await zone.stop("W")
+        failing = FailingOnce(monkeypatch)
+        await zone.start("W")
+        await until(lambda: "group renewal" in failing.runs, "the restart")
+        metrics = (await zone.running["W"]._serve_metrics(None)).text
+    assert 'zonegw_error{part="group renewal"} 1.0' in metrics
+    assert 'zonegw_worker_failures_total{worker="group renewal"} 1.0' in metrics
 
 
 @pytest.mark.parametrize("error", [lmdb.CorruptedError("page"), ExceptionGroup("both", [KeyError(), MemoryError()])])

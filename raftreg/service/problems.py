@@ -65,6 +65,10 @@ class Problem:
         """The present messages in one string, or None if the problem is absent."""
         return "; ".join(self.messages()) or None
 
+    def __bool__(self) -> bool:
+        """Return whether the problem is present."""
+        return bool(self.messages())
+
     def _replace(self, messages: list[str]) -> None:
         if self._messages and not messages:
             self._write(min(self._level, logging.INFO), "the problem %r has ended", self.name)

@@ -191,7 +191,7 @@ class Zones:
         )
 
     async def _refresh_if_due(self, feed_is_current: Callable[[], bool]) -> None:
-        if self._periods_to_skip and feed_is_current() and not self.restrictions.problem.text:
+        if self._periods_to_skip and feed_is_current() and not self.restrictions.problem:
             self._periods_to_skip -= 1
             return
         self._periods_to_skip = FEED_TRUSTED_PERIODS - 1  # before the request, since `refresh_soon` may come meanwhile

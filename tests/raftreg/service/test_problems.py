@@ -20,9 +20,11 @@ def test_a_problem_that_is_set_again_and_again_is_logged_once_for_each_message(c
     problem.clear()
     for message in ("full", "full", "read-only", "read-only"):
         problem.set(message)
+        assert problem
         assert texts_by_name([problem]) == {"disk": message}
     problem.set(None)
     problem.clear()
+    assert not problem
     assert texts_by_name([problem]) == {}
     assert caplog.record_tuples == [
         ("component", logging.ERROR, "full"),

@@ -471,7 +471,7 @@ async def test_the_quota_counts_the_rows_of_a_slow_commit(tmp_path: Path) -> Non
         with store.transaction(grows=True) as txn:
             txn.put("queue", b"k", bytes(512 << 10))
         await disk.holds()
-        assert store.problem() is None
+        assert store.describe_problem() is None
     with pytest.raises(StorageFull), store.transaction(grows=True):
         pass
     store.close()

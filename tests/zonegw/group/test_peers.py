@@ -348,7 +348,7 @@ async def test_a_learner_whose_api_cannot_be_reached_gets_no_vote(tmp_path: Path
         await zone.command("b", "join", added["token"])
         (zone.directory / "b" / "tokens.json").write_text((zone.directory / "a" / "tokens.json").read_text() + " ")
         await zone.start("b")
-        await until(lambda: bool(leader.peers.problems({})), "a probe to fail")
+        await until(lambda: bool(leader.peers.describe_problems({})), "a probe to fail")
         await zone.gateway("b").replica.caught_up()
         assert leader.replica.raft.members.effect.learners == {"b"}
         await zone.command("a", "peer", "move", "b", "--raft", raft, "--api", api)

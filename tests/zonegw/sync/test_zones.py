@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from tests.harness.background import working
 from tests.harness.database.zone_list import ScriptedZoneList
 from tests.harness.gateway import running, until
 from tests.harness.registry import registry
@@ -84,17 +85,15 @@ async def test_only_the_leader_says_that_a_zone_is_retired(tmp_path: Path) -> No
     """A stolen observer could otherwise make this zone refuse the other, and forget the data that it has there."""
     with contextlib.closing(LocalStore(tmp_path, Limits())) as store:
         listed = ScriptedZoneList(store, refresh_s=3600)
-        refreshing = asyncio.create_task(listed.known.run(lambda: True))
-        await until(lambda: listed.asked == 1, "the first request")
-        await listed.feed(ams(9) | {"retired": {}})
-        listed.answers.put_nowait({"ams": ams(2)})
-        await until(lambda: listed.asked == 2, "the second request")
-        assert zone_end.retired_zones(store.committed()) == []
-        listed.answers.put_nowait({"ams": ams(3) | {"retired": {}}})
-        await until(lambda: zone_end.retired_zones(store.committed()) == ["ams"], "the retirement")
-        assert listed.known.endpoints("ams") == ["https://ams:3"]
-        refreshing.cancel()
-        await asyncio.wait([refreshing])
+        async with working(listed.known.worker(lambda: True)):
+            await until(lambda: listed.asked == 1, "the first request")
+            await listed.feed(ams(9) | {"retired": {}})
+            listed.answers.put_nowait({"ams": ams(2)})
+            await until(lambda: listed.asked == 2, "the second request")
+            assert zone_end.retired_zones(store.committed()) == []
+            listed.answers.put_nowait({"ams": ams(3) | {"retired": {}}})
+            await until(lambda: zone_end.retired_zones(store.committed()) == ["ams"], "the retirement")
+            assert listed.known.endpoints("ams") == ["https://ams:3"]
 
 
 @pytest.mark.parametrize("zone", [None, 7, {}, {"zone": 7}, {"zone": []}, {"zone": "bad", "gateways": ["x"]}])
@@ -120,11 +119,9 @@ async def test_the_list_is_read_seldom_while_the_feed_is_current(listed: Scripte
         return looks < current_for
 
     listed.answers.put_nowait({})
-    refreshing = asyncio.create_task(listed.known.run(is_current))
-    await until(lambda: listed.asked == 2, "the second request")
-    refreshing.cancel()
-    await asyncio.wait([refreshing])
-    assert looks == min(current_for, FEED_TRUSTED_PERIODS)
+    async with working(listed.known.worker(is_current)):
+        await until(lambda: listed.asked == 2, "the second request")
+    assert looks == min(current_for, FEED_TRUSTED_PERIODS - 1)  # the last period ends with a request in any case
 
 
 async def test_after_a_restart_the_list_is_read_only_if_the_stored_one_may_differ(listed: ScriptedZoneList) -> None:

@@ -11,6 +11,7 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from itertools import islice
 
+from raftreg.service.workers import Worker
 from zonegw.access.identity import Identity
 from zonegw.blobs import keys
 from zonegw.blobs.data import Data
@@ -56,7 +57,7 @@ class Conversion:
         self._reader = reader
         self._own = ingest.transfers.own
         self._store = images.store
-        self._wanted: asyncio.Queue[Progress] = asyncio.Queue()
+        self._wake = asyncio.Event()
         self.progress: Progress | None = None
 
     def begin(self, store: str) -> Progress:
@@ -75,7 +76,7 @@ class Conversion:
                     "a gateway of this group may have an earlier release: upgrade all gateways, and try again"
                 )
             self.progress = Progress(store, self._own.deduplicates(store))
-            self._wanted.put_nowait(self.progress)
+            self._wake.set()
         if self.progress.store != store:
             raise Conflict(f"store {self.progress.store} is being converted: wait until that has finished")
         return self.progress
@@ -84,14 +85,18 @@ class Conversion:
         if not self._images.is_connected:
             raise Degraded("a conversion needs the registry, which this zone can't reach now: try again later")
 
-    async def run(self) -> None:
-        """Carry out the requested conversions one after the other, until cancelled."""
-        while True:
-            progress = await self._wanted.get()
-            try:
-                await self._convert_all(progress)
-            finally:
-                progress.is_running = False
+    def worker(self) -> Worker:
+        """Return the worker that carries out the requested conversions, one after the other."""
+        return Worker(self._convert_if_requested, wake=self._wake)
+
+    async def _convert_if_requested(self) -> None:
+        progress = self.progress
+        if progress is None or not progress.is_running:
+            return
+        try:
+            await self._convert_all(progress)
+        finally:
+            progress.is_running = False
 
     async def _convert_all(self, progress: Progress) -> None:
         async for _, location in self._unconverted(progress):

@@ -15,6 +15,7 @@ from typing import cast
 
 from raftreg.model import public_images
 from raftreg.service.backoff import Backoff
+from raftreg.service.workers import Worker
 from zonegw.blobs.dedup import writer
 from zonegw.blobs.dedup.chunks import Entry
 from zonegw.blobs.dedup.parents import parents_of
@@ -210,14 +211,9 @@ class Copier:
             return not has_copy(self._image(uuid), self._own.zone, store)
         return False
 
-    async def delete_stale_journals(self) -> None:
-        """Periodically delete journals (saved partial downloads) that are unneeded, too old, or take too much space.
-
-        Runs until cancelled.
-        """
-        while True:
-            await asyncio.sleep(_JOURNAL_CLEANUP_S)
-            await self._copying.journals.sweep(self._is_wanted)
+    def worker(self) -> Worker:
+        """Return the worker that deletes journals (saved partial downloads) that are unneeded, too old or too large."""
+        return Worker(partial(self._copying.journals.sweep, self._is_wanted), _JOURNAL_CLEANUP_S, waits_first=True)
 
     async def _run(self, copy: _Copy) -> None:
         backoff = Backoff(_POLL_MAX_S / 20, _POLL_MAX_S)

@@ -11,6 +11,8 @@ import msgspec
 
 from raftreg.model.findings import FINDINGS_MAX
 from raftreg.model.recovery_points import LEVEL
+from raftreg.service.problems import Problem
+from raftreg.service.workers import AT_ONCE, Delays, Due, Worker
 from zonegw.database import restrictions, schema
 from zonegw.database.store import Txn, pages
 from zonegw.database.subsystem import Database
@@ -58,15 +60,17 @@ class Findings:
         self._link = link
         self._epoch = 0
         self._wake = asyncio.Event()
+        self._prune_at = db.clock()
+        self.problem = Problem("unlisted servers", logger, self._describe_problem, of_leader=True)
         link.on_position(self._on_position)
 
     def _on_position(self, position: Position, _age_s: float) -> None:
         self._epoch = position[0]
-        self._wake.set()
+        if self._store.committed().get(schema.FINDINGS_COUNT):
+            self._wake.set()
 
-    @property
-    def problem(self) -> str | None:
-        """The status message about servers that this zone's restriction keeps from backups and from the report."""
+    def _describe_problem(self) -> str | None:
+        """Return the status message about servers that this zone's restriction keeps from backups and the report."""
         if not _servers(self._store.committed(), schema.FINDINGS_UNLISTED):
             return None
         return (
@@ -114,23 +118,20 @@ class Findings:
             txn.after_commit(self._wake.set)
         await self._store.durable()
 
-    async def run(self) -> None:
-        """Send new backup results to the registry, and delete expired results daily. Runs until cancelled."""
-        prune_at = self._db.clock()
-        while True:
-            await self._wake.wait()
-            self._wake.clear()
-            read = self._store.committed()
-            if not (self._link.up and self._epoch and self._link.level >= LEVEL and read.get(schema.FINDINGS_COUNT)):
-                continue
-            if read.row(schema.FINDINGS_EPOCH) != self._epoch or self._db.clock() >= prune_at:
-                await self._review(self._epoch)
-                prune_at = self._db.clock() + _PRUNE_EVERY_S
-            try:
-                await self._send()
-            except (RegistryAway, RegistryRefused) as error:
-                logger.warning("can't send the results of the backup run to the registry, will retry: %s", error)
-                await asyncio.sleep(self._store.limits.retry_delay_max_s)
+    def worker(self) -> Worker:
+        """Return the worker that sends new backup results to the registry, and deletes expired results daily."""
+        delay_s = self._store.limits.retry_delay_max_s
+        retry = Delays(delay_s, delay_s)
+        return Worker(self._review_and_send, wake=self._wake, retry_on=(RegistryAway, RegistryRefused), retry=retry)
+
+    async def _review_and_send(self) -> Due | None:
+        read = self._store.committed()
+        if not (self._link.up and self._epoch and self._link.level >= LEVEL and read.get(schema.FINDINGS_COUNT)):
+            return None
+        if read.row(schema.FINDINGS_EPOCH) != self._epoch or self._db.clock() >= self._prune_at:
+            await self._review(self._epoch)
+            self._prune_at = self._db.clock() + _PRUNE_EVERY_S
+        return await self._send()
 
     async def _review(self, epoch: int) -> None:
         """Mark all backup results as unsent if the registry's epoch is new; otherwise delete the expired results.
@@ -156,7 +157,7 @@ class Findings:
     def _has_expired(self, row: FindingRow | None) -> bool:
         return row is None or (row.result in ("deleted", "unknown") and row.time < self._db.now_us() - _PRUNED_AFTER_US)
 
-    async def _send(self) -> None:
+    async def _send(self) -> Due | None:
         """Send one batch of unsent backup results to the registry. The last batch also carries the run's time."""
         read = self._store.committed()
         rows = {server: _row(read, server) for server in _servers(read, schema.FINDINGS_UNSENT)}
@@ -164,7 +165,7 @@ class Findings:
         if len(rows) == FINDINGS_MAX or run_us == read.row(schema.FINDINGS_SENT_RUN):
             run_us = None
         if not rows and run_us is None:
-            return
+            return None
         await self._link.report_servers([row.finding() for row in rows.values() if row], run_us)
         with self._store.transaction() as txn:
             for server, row in rows.items():
@@ -173,4 +174,4 @@ class Findings:
             if run_us is not None:
                 txn.set_row(schema.FINDINGS_SENT_RUN, run_us)
         await self._store.durable()
-        self._wake.set()
+        return AT_ONCE

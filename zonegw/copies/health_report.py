@@ -4,12 +4,12 @@ Without it, the registry's report on each server's backups would call those copi
 the times at which the scrub verified the data.
 """
 
-import asyncio
-import logging
 from collections.abc import Callable
 from typing import NamedTuple
 
+from raftreg.service.workers import Delays, Worker
 from zonegw.blobs import scrub_report
+from zonegw.copies.report_sender import ReportSender
 from zonegw.copies.spot_checks import SpotChecks
 from zonegw.database import level, replicas
 from zonegw.database.store import Store
@@ -17,8 +17,6 @@ from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.identity.copy_owners import CopyOwners
 from zonegw.records import Position
 from zonegw.sync.uplink import Uplink
-
-logger = logging.getLogger("zonegw.copies.doubts")  # the name by which operators filter these lines
 
 # The registry's limits for a health report.
 OWNERS_MAX = 1000
@@ -35,7 +33,7 @@ class _Report(NamedTuple):
 
 
 class HealthReporter:
-    """The leader's background task that reports to the registry why this zone's copies may be unusable.
+    """Reports to the registry, at the zone's leader, why this zone's copies may be unusable.
 
     It sends nothing until `SpotChecks` and `CopyOwners` have results, so the report of an earlier leader or process
     stays until then. `has_compared(epoch)` returns whether the zone has compared its copies with the registry of that
@@ -57,42 +55,29 @@ class HealthReporter:
         self._checks = checks
         self._owners = owners
         self._verified = verified
-        # After a change of either, the registry may have been restored.
+        self._sender = ReportSender[_Report](link, lambda report: link.report_copy_health(*report))
         self._epoch = 0
-        self._link_changes = 0
         link.on_position(self._on_position)
-        link.on_link_change(self._link_changed)
 
     def _on_position(self, position: Position, _age_s: float) -> None:
         self._epoch = position[0]
 
-    def _link_changed(self, _is_up: bool) -> None:
-        self._link_changes += 1
+    def worker(self) -> Worker:
+        """Return the worker that sends the health report whenever it changes or the registry may have been restored."""
+        delay_s = self._store.limits.retry_delay_max_s
+        retry = Delays(delay_s, delay_s)
+        return Worker(self._send, _POLL_S, waits_first=True, retry_on=(RegistryAway, RegistryRefused), retry=retry)
 
-    async def run(self) -> None:
-        """Send the health report whenever it changes or the registry may have been restored. Runs until cancelled."""
-        sent: tuple[_Report, int, int] | None = None
-        while True:
-            await asyncio.sleep(_POLL_S)
-            if not self._link.up or level.in_force(self._store.committed()) < replicas.SERVERS_LEVEL:
-                continue
-            report = self._report()
-            if report is None:
-                continue
-            due = (report, self._epoch, self._link_changes)
-            if due == sent:
-                continue
-            # A restored registry distrusts all copies of this zone, and a report without a problem would end that.
-            is_first = sent is None or sent[1:] != due[1:]
-            if is_first and self._epoch != 1 and not (report.problem or self._has_compared(self._epoch)):
-                continue
-            try:
-                sent = None  # a request that fails may have been applied
-                await self._link.report_copy_health(*report)
-                sent = due
-            except (RegistryAway, RegistryRefused) as error:
-                logger.warning("can't send this zone's health report to the registry, will retry: %s", error)
-                await asyncio.sleep(self._store.limits.retry_delay_max_s)
+    async def _send(self) -> None:
+        if not self._link.up or level.in_force(self._store.committed()) < replicas.SERVERS_LEVEL:
+            return
+        report = self._report()
+        if report is None:
+            return
+        epoch = self._epoch
+        # A restored registry distrusts all copies of this zone, and a report without a problem would end that.
+        if epoch == 1 or self._sender.is_delivered(epoch) or report.problem or self._has_compared(epoch):
+            await self._sender.send_if_needed(report, epoch)
 
     def _report(self) -> _Report | None:
         stores = self._checks.stores

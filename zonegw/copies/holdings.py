@@ -1,6 +1,5 @@
 """Reports which public images this zone can boot during a partition, in its status and to the registry."""
 
-import asyncio
 import logging
 from collections import Counter
 from typing import Annotated, Any, TypedDict
@@ -9,9 +8,12 @@ from raftreg.model import public_images
 from raftreg.model.api_schema import Count
 from raftreg.model.public_images import VERDICTS, WHY, Holdings
 from raftreg.service.figures import Figure
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Delays, Due, Worker
 from zonegw.blobs.predecessors import Predecessors, Rollout
 from zonegw.copies.builds import Build
 from zonegw.copies.prefetch import Prefetch
+from zonegw.copies.report_sender import ReportSender
 from zonegw.database import former_names, withdrawals
 from zonegw.database.subsystem import Database
 from zonegw.errors import RegistryAway, RegistryRefused
@@ -54,11 +56,8 @@ class HeldImages:
         self._link = link
         self._scan: object = None
         self._newest: list[Build] = []
-        self._link_changes = 0
-        link.on_link_change(self._link_changed)
-
-    def _link_changed(self, _is_up: bool) -> None:
-        self._link_changes += 1
+        self._sender = ReportSender[Holdings](link, link.report_holdings)
+        self.problem = Problem("public images", logger, self._describe_problem, of_leader=True)
 
     def _base_images(self) -> list[Build]:
         scan = self._prefetch.builds
@@ -101,8 +100,7 @@ class HeldImages:
             "public_images_lacking": sum(why != "superseded" for _, why, _ in self._lacking()),
         }
 
-    @property
-    def problem(self) -> str | None:
+    def _describe_problem(self) -> str | None:
         errors = [error for _, why, error in self._lacking() if why == "no_space" and error]
         if not errors:
             return None
@@ -172,27 +170,24 @@ class HeldImages:
                 holdings.setdefault("verdicts", {}).setdefault(verdicts[build.uuid], []).append(build.number)
         return holdings
 
-    async def run(self) -> None:
-        """Report to the registry which public images this zone holds, whenever that changes. Runs until cancelled."""
-        sent: object = None
+    def worker(self) -> Worker:
+        """Return the worker that reports to the registry which public images this zone holds, whenever that changes."""
+        delay_s = self._db.config.limits.retry_delay_max_s
+        return Worker(
+            self._send,
+            _POLL_S + self._link.slack_s,
+            waits_first=True,
+            retry_on=(RegistryAway, RegistryRefused),
+            retry=Delays(delay_s, delay_s),
+        )
+
+    async def _send(self) -> Due:
         db = self._db
         link = self._link
-        while True:
-            await asyncio.sleep(_POLL_S + link.slack_s)
-            if not (link.up and link.level >= public_images.LEVEL and db.feed_state.is_current):
-                continue
-            due = self._holdings(), db.catalogue.epoch(db.store.committed()), self._link_changes
-            if due == sent or (sent is None and not self._base_images()):
-                continue
-            try:
-                sent = ()  # a request that fails may have been applied
-                await link.report_holdings(due[0])
-                sent = due
-            except (RegistryAway, RegistryRefused) as error:
-                logger.warning(
-                    "can't report to the registry which public images this zone holds, will retry: %s", error
-                )
-                await asyncio.sleep(db.config.limits.retry_delay_max_s)
+        can_report = link.up and link.level >= public_images.LEVEL and db.feed_state.is_current
+        if can_report and (self._sender.has_tried or self._base_images()):
+            await self._sender.send_if_needed(self._holdings(), db.catalogue.epoch(db.store.committed()))
+        return Due(_POLL_S + link.slack_s)
 
 
 def _describe_rollout(rollout: Rollout) -> dict[str, Any]:

@@ -13,14 +13,19 @@ count as missing there, and only after a grace period.
 
 import asyncio
 import logging
+import math
 import time
 from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
 from functools import partial
 from heapq import merge
 from itertools import islice
 from typing import Literal, cast
 
 from raftreg.service.backoff import Backoff
+from raftreg.service.pacing import UNPACED, Pace
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Due, Worker, Workers
 from zonegw.access.identity import Identity
 from zonegw.blobs import scrub
 from zonegw.blobs.hashes import sha512_of
@@ -30,6 +35,7 @@ from zonegw.blobs.mounts import Mounts
 from zonegw.blobs.remote.expected import Copy as Source
 from zonegw.blobs.stores import OwnStores
 from zonegw.copies.copier import Copier
+from zonegw.copies.spot_checks import SpotChecks
 from zonegw.copies.steps import has_copy, totals
 from zonegw.database import replicas, schema
 from zonegw.database.feed_state import FeedState
@@ -52,17 +58,33 @@ Copy = tuple[str, Location]
 # The first images are checked at full speed, in a second or two. Millions would occupy the event loop for minutes, so
 # the others get only a fraction of its time.
 _UNPACED_IMAGES = 100_000
-_BUSY_PART = 0.1
+_PACE = Pace(busy_share=0.1)
+
+
+@dataclass(slots=True)
+class _Schedule:
+    """When the next check of one kind of stores is due: at the loop's time `due_at`, or as soon as `has_news()`."""
+
+    backoff: Backoff
+    due_at: float = -math.inf
+    has_news: Callable[[], bool] = lambda: False
 
 
 class LostData:
     """Compares the catalogue with this zone's data stores, reports missing data to the registry, and restores them.
 
-    It has two background tasks: `run` for file system stores, and `run_remote` for the other stores.
+    Its `problem` also shows what `spot_checks` can't read.
     """
 
     def __init__(
-        self, images: Images, own: OwnStores, mounts: Mounts, copier: Copier, zones: Zones, feed: FeedState
+        self,
+        images: Images,
+        own: OwnStores,
+        mounts: Mounts,
+        copier: Copier,
+        zones: Zones,
+        feed: FeedState,
+        spot_checks: SpotChecks,
     ) -> None:
         self._images = images
         self._own = own
@@ -70,6 +92,7 @@ class LostData:
         self._copier = copier
         self._zones = zones
         self._feed = feed
+        self._spot_checks = spot_checks
         self._limits = images.limits
         self._was_current = False
         self._checking = asyncio.Lock()  # two checks would repair the same file
@@ -80,6 +103,11 @@ class LostData:
         self._checked_at = {FILES: 0.0, REMOTE: 0.0}
         self._unresponsive: set[str] = set()  # stores whose file system hung or failed during the last check
         self._was_incomplete = False  # whether a remote store did not respond during the last check
+        self._schedules = {
+            FILES: _Schedule(Backoff(self._limits.lost_data_retry_s, self._limits.lost_data_check_s)),
+            REMOTE: _Schedule(Backoff(self._limits.lost_data_retry_s, self._limits.lost_remote_check_s)),
+        }
+        self.problem = Problem("data", logger, self._describe_problem, level=logging.DEBUG)
 
     @property
     def count(self) -> int:
@@ -89,9 +117,8 @@ class LostData:
         """
         return sum(self._lost.values())
 
-    @property
-    def problem(self) -> str | None:
-        """A status message if a data store hangs, is unmounted, is no longer configured or seems empty."""
+    def _describe_problem(self) -> str | None:
+        """Return a status message if a data store hangs, or is unmounted, unconfigured, empty or unreadable."""
         hangs = (store.disk.problem for store in self._own.files())
         removed = (
             f"data store {name} has data of images, but is not in zonegw.toml: configure it again"
@@ -99,27 +126,35 @@ class LostData:
             if not self._own.has(name)
         )
         empty = map(_seems_empty, self._in_doubt[REMOTE])
-        return next(filter(None, (*hangs, self._mounts.unmounted, *removed, *empty)), None)
+        return (
+            next(filter(None, (*hangs, self._mounts.unmounted, *removed, *empty)), None)
+            or self._spot_checks.describe_problem()
+        )
 
     # Background.
 
-    async def run(self) -> None:
-        """Check the file system stores for lost data at start and every `lost_data_check_s`, until cancelled.
+    def workers(self) -> Workers:
+        """Return the workers that check the data stores for lost data, at start and then periodically.
 
-        Checks are more frequent while data are missing.
+        File system stores are checked every `lost_data_check_s`, and the others every `lost_remote_check_s`. Checks are
+        more frequent while data are missing.
         """
-        limits = self._limits
-        backoff = Backoff(limits.lost_data_retry_s, limits.lost_data_check_s)
-        while True:
-            await self._wait_for_catalogue()
-            self._was_current = self._was_current or self._feed.is_current
-            has_news = partial(self._needs_early_check, self._own.rechecks, self._mounts.unmounted)
-            await self.check()
-            is_missing = self._lost[FILES] or self._in_doubt[FILES]
-            if not is_missing:
-                backoff.reset()
-            is_healthy = not (is_missing or self._unreported[FILES] or self._unresponsive)
-            await self._pause(FILES, limits.lost_data_check_s if is_healthy else backoff.next_s(), has_news)
+        return {"lost data": Worker(self._poll_files), "lost data in remote stores": Worker(self._poll_remote)}
+
+    async def _poll_files(self) -> Due:
+        schedule = self._schedules[FILES]
+        if self._mounts.unmounted is not None:
+            self._unresponsive |= await self._mounts.identify()
+        if wait := self._wait_before_check(schedule):
+            return wait
+        self._was_current = self._was_current or self._feed.is_current
+        schedule.has_news = partial(self._needs_early_check, self._own.rechecks, self._mounts.unmounted)
+        await self.check()
+        is_missing = self._lost[FILES] or self._in_doubt[FILES]
+        if not is_missing:
+            schedule.backoff.reset()
+        is_healthy = not (is_missing or self._unreported[FILES] or self._unresponsive)
+        return self._schedule_check(FILES, self._limits.lost_data_check_s if is_healthy else schedule.backoff.next_s())
 
     def _needs_early_check(self, rechecks: int, unmounted: str | None) -> bool:
         """Return whether the file system stores should be checked for lost data before the next periodic check.
@@ -130,50 +165,47 @@ class LostData:
         is_first_contact = self._feed.is_current and not self._was_current
         return is_first_contact or (rechecks, unmounted) != (self._own.rechecks, self._mounts.unmounted)
 
-    async def run_remote(self) -> None:
-        """Check the S3, Swift and Ceph stores for lost data at start and every `lost_remote_check_s`, until cancelled.
-
-        Checks are more frequent while data are missing.
-        """
-        limits = self._limits
-        store = self._images.store
-        backoff = Backoff(limits.lost_data_retry_s, limits.lost_remote_check_s)
-        while True:
-            await self._wait_for_catalogue()
-            has_news = partial(
-                self._needs_early_remote_check, self._own.remote_rechecks, totals(store.committed()).copies
-            )
-            await self.check_remote()
-            is_healthy = not (
-                self._lost[REMOTE] or self._unreported[REMOTE] or self._in_doubt[REMOTE] or self._was_incomplete
-            )
-            if is_healthy or self._unreported[REMOTE]:
-                backoff.reset()
-            await self._pause(REMOTE, limits.lost_remote_check_s if is_healthy else backoff.next_s(), has_news)
+    async def _poll_remote(self) -> Due:
+        schedule = self._schedules[REMOTE]
+        if wait := self._wait_before_check(schedule):
+            return wait
+        copies = totals(self._images.store.committed()).copies
+        schedule.has_news = partial(self._needs_early_remote_check, self._own.remote_rechecks, copies)
+        await self.check_remote()
+        is_healthy = not (
+            self._lost[REMOTE] or self._unreported[REMOTE] or self._in_doubt[REMOTE] or self._was_incomplete
+        )
+        if is_healthy or self._unreported[REMOTE]:
+            schedule.backoff.reset()
+        in_s = self._limits.lost_remote_check_s if is_healthy else schedule.backoff.next_s()
+        return self._schedule_check(REMOTE, in_s)
 
     def _needs_early_remote_check(self, rechecks: int, copies: int) -> bool:
         may_have_data = bool(self._in_doubt[REMOTE]) and totals(self._images.store.committed()).copies != copies
         return may_have_data or self._own.remote_rechecks != rechecks
 
-    async def _wait_for_catalogue(self) -> None:
-        while self._images.catalogue.position(self._images.store.read()) is None:  # noqa: ASYNC110
-            await asyncio.sleep(self._limits.retry_delay_max_s)
+    def _wait_before_check(self, schedule: _Schedule) -> Due | None:
+        """Return when to poll again, or None if the check for lost data can begin now."""
+        left_s = schedule.due_at - asyncio.get_running_loop().time()
+        if left_s > 0 and not schedule.has_news():
+            return self._next_poll(left_s)
+        schedule.due_at = -math.inf  # the check stays due until it has succeeded
+        has_catalogue = self._images.catalogue.position(self._images.store.read()) is not None
+        return None if has_catalogue else Due(self._limits.retry_delay_max_s)
 
-    async def _pause(self, kind: str, seconds: float, has_news: Callable[[], bool]) -> None:
-        """Wait up to `seconds` for the next check for lost data.
+    def _schedule_check(self, kind: str, in_s: float) -> Due:
+        """Schedule the next check for lost data in `in_s`, and return when to poll for a reason to check earlier.
 
-        Return early if `has_news()`, or when the grace period of an unmounted, unconfigured or seemingly empty store
-        ends.
+        The check is due earlier if the grace period of an unmounted, unconfigured or seemingly empty store ends.
         """
-        clock = asyncio.get_running_loop().time
+        now = asyncio.get_running_loop().time()
         ends = (since + self._grace_s for since in self._in_doubt[kind].values())
-        end = min([clock() + seconds, *(end for end in ends if end > self._checked_at[kind])])
-        while (left_s := end - clock()) > 0:
-            await asyncio.sleep(min(left_s, self._limits.lost_data_retry_s, scrub.POLL_S))
-            if kind == FILES and self._mounts.unmounted is not None:
-                self._unresponsive |= await self._mounts.identify()
-            if has_news():
-                return
+        due_at = min([now + in_s, *(end for end in ends if end > self._checked_at[kind])])
+        self._schedules[kind].due_at = due_at
+        return self._next_poll(max(0.0, due_at - now))
+
+    def _next_poll(self, left_s: float) -> Due:
+        return Due(min(left_s, self._limits.lost_data_retry_s, scrub.POLL_S))
 
     async def check(self) -> None:
         """Compare the catalogue with the file system stores, then report and repair missing or corrupt copies.
@@ -301,7 +333,7 @@ class LostData:
                         lost.append((uuid, location))
                     elif location["status"] == "pending":
                         found.append((uuid, location))
-            await asyncio.sleep(busy_s * (1 / _BUSY_PART - 1) if seen > _UNPACED_IMAGES else 0)
+            await (_PACE if seen > _UNPACED_IMAGES else UNPACED).rest(busy_s)
         if lost:  # an operator may have unmounted a file system meanwhile, because it hung
             self._unresponsive |= await self._mounts.identify()
         left_out = self._unresponsive | {name for name in absent if not own.is_absent(name)}  # or mounted one

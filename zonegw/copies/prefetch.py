@@ -8,13 +8,17 @@ gateway fills its own cache; only the leader fills stores.
 import asyncio
 import logging
 import time
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 
 from raftreg.model import public_images
 from raftreg.model.public_images import Why
 from raftreg.service.backoff import Backoff
+from raftreg.service.pacing import Pace
+from raftreg.service.workers import Due, Worker, Workers
 from zonegw.blobs.cache.cached_images import POLICY
 from zonegw.blobs.cache.incoming import Fetch
 from zonegw.blobs.steps import Handlers, Step
@@ -36,9 +40,10 @@ logger = logging.getLogger(__name__)
 
 SCOPES = {"public": listing.PUBLIC, "community": listing.COMMUNITY}
 _RETRY_MAX_S = 60.0
-# The largest fraction of the time that scans may take.
-_SCAN_SHARE = 0.05
-_PAUSE_MIN_S = 0.05
+# Scans are paced by their CPU time, so that a wait for a slow disk doesn't delay the next scan.
+_SCAN_PACE = Pace(busy_share=0.05, rest_min_s=0.05, rest_max_s=_RETRY_MAX_S)
+# How often a fetch that waits for its retry is looked at.
+_POLL_MAX_S = 0.5
 
 
 class Seeded(Step[None]):
@@ -80,6 +85,7 @@ class Prefetch:
         self._wake = asyncio.Event()
         self._attempts: dict[str, _Attempt] = {}
         self._running: set[str] = set()
+        self._fetches = asyncio.TaskGroup()
         self._seeded: set[str] = set()
         # The UUIDs of superseded builds in eviction order, and the size of each new build's predecessor by the new
         # UUID.
@@ -128,7 +134,7 @@ class Prefetch:
         self.scan()
 
     def scan(self) -> None:
-        """Wake the background task that scans the catalogue for images to prefetch."""
+        """Wake the worker that scans the catalogue for images to prefetch."""
         self._scan_due.set()
 
     def image_changed(self, image: Image) -> None:
@@ -207,36 +213,43 @@ class Prefetch:
     def _is_wanted(self, image: Image) -> bool:
         return self._pins.is_due(image) or self._due_target(image) is not None
 
+    # Background.
+
+    def workers(self, copier: Copier) -> Workers:
+        """Return the workers that scan the catalogue, fetch the wanted images and, at the leader, manage the copies."""
+        workers = {
+            "prefetch": Worker(partial(self._start_fetches, copier), wake=self._wake, scope=self._fetching),
+            "prefetch scan": Worker(self._scan_and_rest, self._limits.prefetch_scan_s, self._scan_due),
+        }
+        if self._store.is_writable:
+            workers["spare copies"] = self.spare.worker(self._wants_copy)
+        return workers
+
+    @asynccontextmanager
+    async def _fetching(self) -> AsyncIterator[None]:
+        """Hold the task group of the running fetches, which are cancelled when the block fails or is cancelled."""
+        self._running.clear()
+        async with asyncio.TaskGroup() as self._fetches:
+            yield
+
+    async def _start_fetches(self, copier: Copier) -> Due | None:
+        while self._seeded:
+            uuid = self._seeded.pop()
+            await copier.interrupt(uuid)
+            self._attempts.pop(uuid, None)
+            self.scan()
+        while due := self._next():
+            self._running.add(due)
+            self._fetches.create_task(self._store.writer(self._attempt_fetch, copier, due))
+        return Due(min(self._limits.prefetch_retry_min_s, _POLL_MAX_S)) if self._attempts else None
+
     # Scanning.
 
-    async def run(self, copier: Copier) -> None:
-        """Scan the catalogue and fetch the wanted images, until cancelled."""
-        self._running.clear()
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._store.writer(self._scan_periodically))
-            if self._store.is_writable:
-                group.create_task(self._store.writer(self.spare.run, self._wants_copy))
-            while True:
-                self._wake.clear()
-                while self._seeded:
-                    uuid = self._seeded.pop()
-                    await copier.interrupt(uuid)
-                    self._attempts.pop(uuid, None)
-                    self.scan()
-                while due := self._next():
-                    self._running.add(due)
-                    group.create_task(self._store.writer(self._attempt_fetch, copier, due))
-                await _wait(self._wake, min(self._limits.prefetch_retry_min_s, 0.5) if self._attempts else None)
-
-    async def _scan_periodically(self) -> None:
-        while True:
-            self._scan_due.clear()
-            began = time.thread_time()
-            await self._scan_once()
-            self._wake.set()
-            pause_s = (time.thread_time() - began) / _SCAN_SHARE
-            await asyncio.sleep(min(max(_PAUSE_MIN_S, pause_s), _RETRY_MAX_S))
-            await _wait(self._scan_due, self._limits.prefetch_scan_s)
+    async def _scan_and_rest(self) -> None:
+        began = time.thread_time()
+        await self._scan_once()
+        self._wake.set()
+        await _SCAN_PACE.rest(time.thread_time() - began)
 
     async def _scan_once(self) -> None:
         self._cache.drop_useless_parts()
@@ -427,9 +440,3 @@ class Prefetch:
                     raise StorageFull(error.message) from None
                 return False
         return True
-
-
-async def _wait(event: asyncio.Event, seconds: float | None) -> None:
-    with suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
-            await event.wait()

@@ -9,15 +9,14 @@ registry. So their total size is bounded for each zone. Otherwise one gateway's 
 disks of all others.
 """
 
-import asyncio
 import logging
 import time
 from collections import Counter, OrderedDict
 from collections.abc import AsyncIterator
-from contextlib import suppress
 from typing import ClassVar
 from uuid import UUID
 
+from raftreg.service.workers import Worker
 from zonegw.blobs import retention
 from zonegw.blobs.ingest import Allowance, Grant
 from zonegw.blobs.ledger import owners, received_uploads
@@ -195,12 +194,10 @@ class RemoteUploads:
         )
         return StorageFull(_FULL)
 
-    async def run(self) -> None:
-        """Periodically query the registry for the images that own other zones' uploads. Runs until cancelled."""
-        while True:
-            await asyncio.sleep(self._limits.fates_ask_s)
-            with suppress(RegistryAway, RegistryRefused):
-                await self.query_owners()
+    def worker(self) -> Worker:
+        """Return the worker that periodically queries the registry for the images that own other zones' uploads."""
+        period_s = self._limits.fates_ask_s
+        return Worker(self.query_owners, period_s, waits_first=True, retry_on=(RegistryAway, RegistryRefused))
 
     async def query_owners(self) -> None:
         """Query the registry for the image that owns each upload from another zone, and record the results.

@@ -7,13 +7,17 @@ failing image doesn't block other images.
 """
 
 import asyncio
+import logging
 import time
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 
 from raftreg.service.backoff import Backoff
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Due, Worker
 from zonegw.copies.copier import Copier
 from zonegw.copies.retention_limits import RetentionLimits
 from zonegw.database import replicas, schema, usage
@@ -24,6 +28,8 @@ from zonegw.database.store import Store, Txn, pages, uuid_text
 from zonegw.errors import GatewayError, RegistryAway, RegistryRefused, ZoneDown
 from zonegw.records import Image
 from zonegw.sync.uplink import Uplink
+
+logger = logging.getLogger(__name__)
 
 # The total matches the copier's limit. A source that stops responding holds its slots for minutes, so it gets only
 # half.
@@ -95,10 +101,11 @@ class Replicator:
         self._sources: dict[bytes, _Source] = {}
         self._wake = asyncio.Event()
         self._failure: tuple[bytes, str] | None = None
+        self._tasks = asyncio.TaskGroup()
+        self.problem = Problem("replication", logger, self._describe_problem, of_leader=True)
 
-    @property
-    def problem(self) -> str | None:
-        """The message of the last failed copy, as long as that copy is still in the backlog."""
+    def _describe_problem(self) -> str | None:
+        """Return the message of the last failed copy, as long as that copy is still in the backlog."""
         if self._failure is None or self._store.committed().get(schema.BACKLOG, self._failure[0]) is None:
             return None
         return self._failure[1]
@@ -122,21 +129,25 @@ class Replicator:
             source.round_at = 0.0
         self._wake.set()
 
-    async def run(self, copier: Copier, bounds: RetentionLimits) -> None:
-        """Make the copies in the backlog while the registry is reachable. Runs until cancelled."""
+    def worker(self, copier: Copier, bounds: RetentionLimits) -> Worker:
+        """Return the worker that makes the copies in the backlog while the registry is reachable."""
+        return Worker(partial(self._start_copies, copier, bounds), wake=self._wake, scope=self._copying)
+
+    @asynccontextmanager
+    async def _copying(self) -> AsyncIterator[None]:
+        """Load the sources from the backlog, and hold the task group of the running copies during the block."""
         self._sources = {}
         key = None
         while key := replicas.first(self._store.committed(), b"", key and key[:SOURCE_BYTES]):
             self._note(key)
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._store.writer(self._search_once))
-            while True:
-                self._wake.clear()
-                while self._link.up and (found := self._next()):
-                    tasks.create_task(self._store.writer(self._copy_series, copier, bounds, *found))
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(_POLL_S if self._sources else None):
-                        await self._wake.wait()
+        async with asyncio.TaskGroup() as self._tasks:
+            self._tasks.create_task(self._store.writer(self._search_once))
+            yield
+
+    async def _start_copies(self, copier: Copier, bounds: RetentionLimits) -> Due | None:
+        while self._link.up and (found := self._next()):
+            self._tasks.create_task(self._store.writer(self._copy_series, copier, bounds, *found))
+        return Due(_POLL_S) if self._sources else None
 
     def _next(self) -> tuple[_Source, bytes] | None:
         sources = self._sources

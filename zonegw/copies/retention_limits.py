@@ -4,10 +4,12 @@ Their retention period must never be shortened, so nothing is evicted. Instead, 
 replicated copies until retained copies are removed.
 """
 
+import logging
 import time
 from collections import Counter
 
 from raftreg.model import recovery_points
+from raftreg.service.problems import Problem
 from zonegw.blobs.ledger.trash import RetainedUsage, retained_usage
 from zonegw.blobs.subsystem import Blobs
 from zonegw.database import replicas
@@ -16,6 +18,8 @@ from zonegw.images.quotas import Quotas
 from zonegw.records import Image
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.sync.uplink import Uplink
+
+logger = logging.getLogger(__name__)
 
 # The limit for one project's retained copies, unless `kept_max_bytes` is set or its quota gives a lower limit.
 BYTES_MAX = 100 << 40
@@ -42,9 +46,9 @@ class RetentionLimits:
         self._registry_quotas: dict[str, int | None] = {}
         self._quotas_cleared_at = 0.0
         self._refused: dict[str | None, tuple[float, str]] = {}
+        self.problem = Problem("kept", logger, self._describe_problem, of_leader=True)
 
-    @property
-    def problem(self) -> str | None:
+    def _describe_problem(self) -> str | None:
         self._refused = {name: (until, why) for name, (until, why) in self._refused.items() if until > time.monotonic()}
         named = [f"project {name} ({why})" for name, (_, why) in self._refused.items()]
         if not named:

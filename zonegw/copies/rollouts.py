@@ -4,10 +4,10 @@ The zone's leader decides whether tenants keep getting the predecessor until the
 the predecessor at the end. Timers run only while the changefeed is current, so none expires during a partition.
 """
 
-import asyncio
 import time
 
 from raftreg.model.public_images import UPLOAD_MAX_S
+from raftreg.service.workers import Worker
 from zonegw.blobs.predecessors import Rollout
 from zonegw.blobs.stand_in import Former
 from zonegw.blobs.subsystem import Blobs
@@ -27,7 +27,7 @@ _PROBED_MAX = 3
 
 
 class Rollouts:
-    """The leader's background task that decides how long an earlier build of a public image stands in for a new one."""
+    """Decides, at the zone's leader, how long an earlier build of a public image stands in for a new one."""
 
     def __init__(self, db: Database, blobs: Blobs, prefetch: Prefetch, link: Uplink) -> None:
         self._store = db.store
@@ -41,25 +41,26 @@ class Rollouts:
         self._since: dict[object, float] = {}
         self._probes: dict[str, tuple[bool, float]] = {}
 
-    async def run(self) -> None:
-        """Track the names that pass from earlier builds of public images to new builds. Runs until cancelled.
+    def worker(self) -> Worker:
+        """Return the worker that tracks the names that pass from earlier builds of public images to new builds.
 
         The record of such a name is removed when the new build has the name and its data are here, or when it expires.
         """
-        while True:
-            await asyncio.sleep(POLL_S)
-            missing = [rollout.decision.successor for rollout in self._rollouts() if rollout.decision.replaces]
-            awaited = {image["uuid"]: await self._is_awaited(image) for image in missing if image}
-            since = self._since if self._link.up and self._feed.is_current else {}
-            self._since = {}
-            for rollout in self._rollouts():
-                successor = rollout.decision.successor
-                is_awaited = awaited.get(successor["uuid"]) if successor else None
-                for former in rollout.formers:
-                    row = former.row
-                    phase = row["uuid"], row["name"], row["revision"], rollout.decision.verdict, former.is_allowed
-                    self._since[phase] = began = since.get(phase, time.monotonic())
-                    self._follow(rollout, former, time.monotonic() - began, is_awaited)
+        return Worker(self._follow_all, POLL_S, waits_first=True)
+
+    async def _follow_all(self) -> None:
+        missing = [rollout.decision.successor for rollout in self._rollouts() if rollout.decision.replaces]
+        awaited = {image["uuid"]: await self._is_awaited(image) for image in missing if image}
+        since = self._since if self._link.up and self._feed.is_current else {}
+        self._since = {}
+        for rollout in self._rollouts():
+            successor = rollout.decision.successor
+            is_awaited = awaited.get(successor["uuid"]) if successor else None
+            for former in rollout.formers:
+                row = former.row
+                phase = row["uuid"], row["name"], row["revision"], rollout.decision.verdict, former.is_allowed
+                self._since[phase] = began = since.get(phase, time.monotonic())
+                self._follow(rollout, former, time.monotonic() - began, is_awaited)
 
     def _rollouts(self) -> list[Rollout]:
         return self._predecessors.rollouts(self._store.read())

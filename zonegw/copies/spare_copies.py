@@ -10,9 +10,11 @@ import logging
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import NamedTuple
 
 from raftreg.model import public_images
+from raftreg.service.workers import Delays, Worker
 from zonegw.blobs import retention
 from zonegw.blobs.cache.cached_images import OPERATOR
 from zonegw.blobs.ledger import arrivals, prefetched_copies, trash, unregistered
@@ -80,7 +82,7 @@ class SpareCopies:
         link.on_link_change(lambda _is_up: self._wake.set())
 
     def note_scan(self, order: list[str], superseded: list[str], predecessors: Collection[str]) -> None:
-        """Record the result of a prefetch scan, and wake the background task.
+        """Record the result of a prefetch scan, and wake the worker.
 
         `order` has the UUIDs of all builds, and `superseded` those of the outdated builds. Both start with the first to
         evict.
@@ -234,20 +236,22 @@ class SpareCopies:
 
     # Background.
 
-    async def run(self, is_wanted: Callable[[Image], bool]) -> None:
-        """Register prefetched copies and evict surplus ones after each scan or link change, until cancelled.
+    def worker(self, is_wanted: Callable[[Image], bool]) -> Worker:
+        """Return the worker that registers prefetched copies and evicts surplus ones after each scan or link change.
 
         `is_wanted(image)` returns whether the settings still want a prefetched copy of the image.
         """
-        while True:
-            await self._wake.wait()
-            self._wake.clear()
-            try:
-                await self._register_all()
-            except RegistryAway:
-                await asyncio.sleep(self._limits.retry_delay_max_s)
-                self._wake.set()
-            await self._trim(is_wanted)
+        delay_s = self._limits.retry_delay_max_s
+        step = partial(self._register_and_trim, is_wanted)
+        return Worker(step, wake=self._wake, waits_first=True, retry_on=(RegistryAway,), retry=Delays(delay_s, delay_s))
+
+    async def _register_and_trim(self, is_wanted: Callable[[Image], bool]) -> None:
+        try:
+            await self._register_all()
+        except RegistryAway:
+            await self._trim(is_wanted)  # eviction doesn't need the registry
+            raise
+        await self._trim(is_wanted)
 
     async def _trim(self, is_wanted: Callable[[Image], bool]) -> None:
         copies = self._copies()

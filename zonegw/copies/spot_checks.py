@@ -6,10 +6,10 @@ the registry knows of its loss. If it is a copy of another zone's image, its sto
 
 import asyncio
 from collections import defaultdict, deque
-from collections.abc import AsyncIterator, Awaitable, Callable
 from itertools import chain, islice
 from typing import TypeVar
 
+from raftreg.service.workers import Due, Worker, Workers
 from zonegw.blobs.evidence import MISSING, find_read_error
 from zonegw.blobs.keys import is_valid
 from zonegw.blobs.ledger import owners
@@ -56,11 +56,15 @@ class SpotChecks:
         # Why each last copy is unreadable, or None, by image number. The least recently probed copy comes first.
         self._last: dict[int, str | None] = {}
         self._rechecks = 0
+        self._has_collected = False
+        # What the previous check of each kind found; None before the first check.
+        self._stores_before: dict[str, str] | None = None
+        self._kept_before: dict[int, str] | None = None
         self.stores: dict[str, str] | None = None
         self.kept: dict[int, str] | None = None
 
-    @property
-    def problem(self) -> str | None:
+    def describe_problem(self) -> str | None:
+        """Return the status message about an unreadable data store or last copy, if there is one."""
         stores = (f"data store {name} can't be read: {why}" for name, why in (self.stores or {}).items())
         kept = self.kept or {}
         last = (f"{len(kept)} last copies can't be read, such as image {number}: {why}" for number, why in kept.items())
@@ -87,29 +91,31 @@ class SpotChecks:
             if is_valid(location["key"]) and owners.owns(self._store.committed(), image, location)
         ]
 
-    async def run_stores(self) -> None:
-        """Probe sample copies in each data store periodically until cancelled, and record failures in `stores`."""
-        while self._catalogue.position(self._store.committed()) is None:  # noqa: ASYNC110
-            await asyncio.sleep(self._store.limits.retry_delay_max_s)
-        await self._collect_all()
-        async for found in self._repeated_failures(self._check_stores):
-            self.stores = found
+    def workers(self) -> Workers:
+        """Return the workers that probe sample copies in each data store, and the last copies in the trash."""
+        period_s = max(_INTERVAL_MIN_S, self._store.limits.lost_data_retry_s / _CHECKS_PER_RETRY)
+        return {
+            "spot checks": Worker(self._update_stores, period_s),
+            "spot checks of last copies": Worker(self._update_kept, period_s),
+        }
+
+    async def _update_stores(self) -> Due | None:
+        if not self._has_collected:
+            if self._catalogue.position(self._store.committed()) is None:
+                return Due(self._store.limits.retry_delay_max_s)
+            await self._collect_all()
+            self._has_collected = True
+        failures = await self._check_stores()
+        self.stores = _repeated(failures, self._stores_before)
+        self._stores_before = failures
+        if self.stores is not None:
             self._collect()
+        return None
 
-    async def run_last_copies(self) -> None:
-        """Probe the last copies in the trash periodically until cancelled, and record failures in `kept`."""
-        async for found in self._repeated_failures(self._check_last_copies):
-            self.kept = found
-
-    async def _repeated_failures(self, check: Callable[[], Awaitable[dict[Key, str]]]) -> AsyncIterator[dict[Key, str]]:
-        """Call `check` periodically, and yield the failures that it has reported twice in a row."""
-        before = None
-        while True:
-            failures = await check()
-            if before is not None or not failures:
-                yield {key: why for key, why in failures.items() if key in (before or ())}
-            before = failures
-            await asyncio.sleep(max(_INTERVAL_MIN_S, self._store.limits.lost_data_retry_s / _CHECKS_PER_RETRY))
+    async def _update_kept(self) -> None:
+        failures = await self._check_last_copies()
+        self.kept = _repeated(failures, self._kept_before)
+        self._kept_before = failures
 
     async def _collect_all(self) -> None:
         """Scan the whole ledger for sample copies, so that even a store with very few copies gets probed."""
@@ -202,3 +208,10 @@ class SpotChecks:
 
     async def _probe(self, location: Location, unresponsive: dict[str, str]) -> str | None:
         return await find_read_error(self._own, self._store.committed(), location, unresponsive)
+
+
+def _repeated(failures: dict[Key, str], before: dict[Key, str] | None) -> dict[Key, str] | None:
+    """Return the failures that the previous check found too. Return None if a first check has found failures."""
+    if before is None:
+        return None if failures else {}
+    return {key: why for key, why in failures.items() if key in before}

@@ -1,13 +1,11 @@
 """Builds the copier and the components that use it, such as prefetch, replication and repair."""
 
-import logging
-from functools import partial
 from typing import Annotated
 
 from raftreg.model.api_schema import Count
 from raftreg.service.figures import Figure
 from raftreg.service.problems import Problem
-from raftreg.service.workers import Worker, Workers
+from raftreg.service.workers import Workers
 from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.cache_management import CacheManagement
 from zonegw.copies.conversion import Conversion
@@ -30,8 +28,6 @@ from zonegw.identity.copy_owners import CopyOwners
 from zonegw.images.images import Images
 from zonegw.subsystem import Subsystem
 from zonegw.sync.subsystem import Sync
-
-logger = logging.getLogger(__name__)
 
 
 class CopiesStatus(HoldingsStatus):
@@ -87,10 +83,10 @@ class Copies(Subsystem):
         self.remote_reads = RemoteReads(db, blobs, sync.uplink)
         self.orders = Orders(self.copier, self.remote_uploads)
         self.conversion = Conversion(images, blobs.ingest, blobs.ledger.arrivals, blobs.reader)
-        self.lost_data = LostData(
-            images, blobs.own_stores, blobs.machine.mounts, self.copier, sync.zones, db.feed_state
-        )
         self.spot_checks = SpotChecks(db, blobs.own_stores, blobs.ledger.trash)
+        self.lost_data = LostData(
+            images, blobs.own_stores, blobs.machine.mounts, self.copier, sync.zones, db.feed_state, self.spot_checks
+        )
         self.doubts = HealthReporter(
             db.store, sync.uplink, self.spot_checks, owners, blobs.verified, blobs.last_copies.has_compared
         )
@@ -106,21 +102,19 @@ class Copies(Subsystem):
         )
 
     def workers(self) -> Workers:
-        prefetch = self._db.writers({"prefetch": Worker(partial(self.prefetch.run, self.copier))})
-        writers: Workers = {
-            "replicator": Worker(partial(self.replicator.run, self.copier, self.kept_bounds)),
-            "remote uploads": Worker(self.remote_uploads.run),
-            "conversion": Worker(self.conversion.run),
-            "lost data": Worker(self.lost_data.run),
-            "lost data in remote stores": Worker(self.lost_data.run_remote),
-            "spot checks": Worker(self.spot_checks.run_stores),
-            "spot checks of last copies": Worker(self.spot_checks.run_last_copies),
-            "doubts": Worker(self.doubts.run),
-            "findings": Worker(self.findings.run),
-            "rollouts": Worker(self.rollouts.run),
-            "holdings": Worker(self.held.run),
+        prefetch = self._db.writers(self.prefetch.workers(self.copier))
+        writers = {
+            "replicator": self.replicator.worker(self.copier, self.kept_bounds),
+            "remote uploads": self.remote_uploads.worker(),
+            "conversion": self.conversion.worker(),
+            **self.lost_data.workers(),
+            **self.spot_checks.workers(),
+            "doubts": self.doubts.worker(),
+            "findings": self.findings.worker(),
+            "rollouts": self.rollouts.worker(),
+            "holdings": self.held.worker(),
         }
-        return {"journals": Worker(self.copier.delete_stale_journals), **prefetch, **self._db.at_leader(writers)}
+        return {"journals": self.copier.worker(), **prefetch, **self._db.at_leader(writers)}
 
     def document(self) -> CopiesStatus:
         copied = totals(self._db.store.committed())
@@ -133,10 +127,4 @@ class Copies(Subsystem):
         }
 
     def problems(self) -> list[Problem]:
-        return [
-            Problem("data", logger, lambda: self.lost_data.problem or self.spot_checks.problem),
-            Problem("replication", logger, lambda: self.replicator.problem, of_leader=True),
-            Problem("unlisted servers", logger, lambda: self.findings.problem, of_leader=True),
-            Problem("kept", logger, lambda: self.kept_bounds.problem, of_leader=True),
-            Problem("public images", logger, lambda: self.held.problem, of_leader=True),
-        ]
+        return [part.problem for part in (self.lost_data, self.replicator, self.findings, self.kept_bounds, self.held)]

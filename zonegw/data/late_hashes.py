@@ -8,9 +8,12 @@ image are marked corrupt.
 import asyncio
 import logging
 from contextlib import aclosing
+from dataclasses import dataclass, field
+from functools import partial
 
 from raftreg.model import feature_levels
 from raftreg.service.backoff import Backoff
+from raftreg.service.workers import AT_ONCE, Due, Worker, Workers
 from zonegw.blobs import hashes, keys
 from zonegw.blobs.checks import Findings
 from zonegw.blobs.ledger import owners
@@ -36,8 +39,28 @@ _SEARCH_ROWS = 256
 _FRESH_US = 86_400_000_000
 
 
+@dataclass(slots=True)
+class _Queue:
+    """The keys of the data that one worker has yet to hash. Those in `failed` wait until the loop's time `retry_at`."""
+
+    waiting: set[str] = field(default_factory=set)
+    failed: set[str] = field(default_factory=set)
+    retry_at: float = 0.0
+    backoff: Backoff = field(default_factory=lambda: Backoff(_RETRY_MIN_S, _RETRY_MAX_S))
+    wake: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def add(self, added: set[str]) -> None:
+        self.waiting |= added
+        self.wake.set()
+
+    def retry_later(self, key: str) -> None:
+        if not self.failed:
+            self.retry_at = asyncio.get_running_loop().time() + self.backoff.next_s()
+        self.failed.add(key)
+
+
 class LateHashes:
-    """The leader's background task that hashes data which were adopted in place, and adds the hashes to their images.
+    """Hashes data that were adopted in place, and adds the hashes to their images. It runs at the zone's leader.
 
     Other components add the keys of newly adopted data to the shared set `adopted`.
     """
@@ -49,63 +72,62 @@ class LateHashes:
         self._findings = findings
         self._adopted = adopted
         # Nova's snapshots don't wait for the terabytes of a takeover, which are read at the scrub's rate.
-        self._fresh: set[str] = set()
-        self._backlog: set[str] = set()
+        self._fresh = _Queue()
+        self._backlog = _Queue()
+        self._has_warned = False
 
-    async def run(self) -> None:
-        """Compute the missing hashes of objects that became image data without an upload. Runs until cancelled."""
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._search())
-            group.create_task(self._admit())
-            for waiting in (self._fresh, self._backlog):
-                group.create_task(self._store.writer(self._work, waiting))
+    def workers(self) -> Workers:
+        """Return the workers that find adopted data and compute their missing hashes.
+
+        The steps that write already run in `Store.writer`.
+        """
+        writer = self._store.writer
+        return {
+            "late hashes": Worker(partial(writer, self._hash_next, self._fresh), wake=self._fresh.wake),
+            "late hashes of old data": Worker(partial(writer, self._hash_next, self._backlog), wake=self._backlog.wake),
+            "search for late hashes": Worker(self._search, _SEARCH_S),
+            "admission of late hashes": Worker(self._admit, _POLL_S, waits_first=True),
+        }
 
     async def _search(self) -> None:
-        while True:
-            after = ""
-            rows = 0
-            while (key := owners.next_key(self._store.committed(), after)) is not None:
-                if keys.is_adopted(key):
-                    self._adopted.add(key)
-                after = key
-                rows += 1
-                if rows % _SEARCH_ROWS == 0:
-                    await asyncio.sleep(0)
-            await asyncio.sleep(_SEARCH_S)
+        after = ""
+        rows = 0
+        while (key := owners.next_key(self._store.committed(), after)) is not None:
+            if keys.is_adopted(key):
+                self._adopted.add(key)
+            after = key
+            rows += 1
+            if rows % _SEARCH_ROWS == 0:
+                await asyncio.sleep(0)
 
     async def _admit(self) -> None:
-        has_warned = False
-        while True:
-            await asyncio.sleep(_POLL_S)
-            level = in_force(self._store.committed()) if self._adopted else 0
-            if level >= LEVEL:
-                self._fresh |= self._adopted
-                self._adopted.clear()
-            elif level and not has_warned:
-                has_warned = True
-                logger.warning(
-                    "hashing image data that were adopted in place needs feature level %d: run `raftreg level raise`",
-                    LEVEL,
-                )
+        level = in_force(self._store.committed()) if self._adopted else 0
+        if level >= LEVEL:
+            self._fresh.add(self._adopted)
+            self._adopted.clear()
+        elif level and not self._has_warned:
+            self._has_warned = True
+            logger.warning(
+                "hashing image data that were adopted in place needs feature level %d: run `raftreg level raise`", LEVEL
+            )
 
-    async def _work(self, waiting: set[str]) -> None:
-        clock = asyncio.get_running_loop().time
-        backoff = Backoff(_RETRY_MIN_S, _RETRY_MAX_S)
-        failed: set[str] = set()
-        retry_at = 0.0
-        while True:
-            await asyncio.sleep(0 if waiting else _POLL_S)
-            if waiting:
-                key = waiting.pop()
-                if not await self._attempt(key, is_backlog=waiting is self._backlog):
-                    if not failed:
-                        retry_at = clock() + backoff.next_s()
-                    failed.add(key)
-            elif not failed:
-                backoff.reset()
-            elif clock() >= retry_at:
-                waiting |= failed
-                failed.clear()
+    async def _hash_next(self, queue: _Queue) -> Due | None:
+        if not queue.waiting:
+            if not queue.failed:
+                queue.backoff.reset()
+                return None
+            if (left_s := queue.retry_at - asyncio.get_running_loop().time()) > 0:
+                return Due(left_s)
+            queue.waiting |= queue.failed
+            queue.failed.clear()
+        key = queue.waiting.pop()
+        is_done = False
+        try:
+            is_done = await self._attempt(key, is_backlog=queue is self._backlog)
+        finally:
+            if not is_done:
+                queue.retry_later(key)
+        return AT_ONCE
 
     async def _attempt(self, key: str, *, is_backlog: bool) -> bool:
         """Compute and record the missing hashes of the data with this key. Return False if a retry is needed.
@@ -118,7 +140,7 @@ class LateHashes:
                     return True
                 age_us = self._images.catalogue.now_us() - lacking[0]["updated_at"]
                 if not is_backlog and (keys.is_borrowed(key) or age_us > _FRESH_US):
-                    self._backlog.add(key)
+                    self._backlog.add({key})
                 elif found := await self._compute_hashes(*lacking, is_paced=is_backlog):
                     self._add(key, found)
                     await self._store.durable()

@@ -1,6 +1,6 @@
 """The use cases on image data: upload, download, adoption and undelete."""
 
-from raftreg.service.workers import Worker, Workers
+from raftreg.service.workers import Workers
 from zonegw.blobs.subsystem import Blobs
 from zonegw.data.backups import Backups
 from zonegw.data.holds import Holds
@@ -47,4 +47,4 @@ class DataUseCases(Subsystem):
         blobs.steps.add(self.image_data, uploads)
 
     def workers(self) -> Workers:
-        return self._db.at_leader({"late hashes": Worker(self.late_hashes.run)})
+        return self.late_hashes.workers() if self._db.store.is_writable else {}

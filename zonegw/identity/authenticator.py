@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 from urllib.parse import unquote
 
+from raftreg.service.problems import Problem
 from zonegw.access.identity import Identity, Scope, Service
 from zonegw.config.gateway import Auth
 from zonegw.config.keystone import KeystoneAuth
@@ -65,14 +66,8 @@ class Authenticator:
         self._everyone: Client | None = None
         if "none" in auth.methods:
             self._everyone = Client(static_identity("anonymous", auth.none_project, ["admin"]))
-
-    @property
-    def problem(self) -> str | None:
-        """The reason why Keystone can't validate tokens now, or None."""
-        return None if self._keystone is None else self._keystone.keystone.problem
-
-    def tokens_file_problem(self) -> str | None:
-        return None if self._tokens is None else self._tokens.problem()
+        sources = (keystone.keystone if keystone else None, self._tokens)
+        self.problems: list[Problem] = [source.problem for source in sources if source is not None]
 
     def known(self, token: str | None) -> Client | None:
         """Return the client for a static or recently validated token. If None, the caller must use `identify`.

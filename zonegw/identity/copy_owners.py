@@ -9,10 +9,11 @@ import logging
 import time
 from collections import Counter
 from collections.abc import Iterable
-from contextlib import suppress
 from itertools import islice
 
 from raftreg.model import recovery_points
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Worker
 from zonegw.blobs.ledger import trash
 from zonegw.database import replicas, schema
 from zonegw.database.catalogue import key_of
@@ -60,7 +61,8 @@ class CopyOwners:
         self._results: dict[str, tuple[bool, float]] = {}
         self._refusal = ""
         self._retry_at = 0.0
-        self.problem: str | None = None
+        self._count_at = 0.0
+        self.problem = Problem("owners", logger, of_leader=True)
         self.doubted: set[str] | None = None if self.is_on else set()
 
     def note(self, image: Image) -> None:
@@ -75,26 +77,21 @@ class CopyOwners:
             if project not in self._copies:
                 self._wake.set()
 
-    async def run(self) -> None:
-        """Periodically count the copies by project, and look those projects up in Keystone. Runs until cancelled."""
-        count_at = 0.0
-        while True:
-            self._wake.clear()
-            if time.monotonic() >= count_at:
-                self._noted.clear()
-                self._copies = await self._count()
-                count_at = time.monotonic() + _PAUSE_PER_ROW_S * self._store.committed().count(schema.OWNERS)
-            self._copies.update(dict.fromkeys(self._noted, 0))
-            if self.doubted is not None:  # Keystone may take long
-                self.doubted = set().union(*self._unconfirmed())
-            await self._look_up_projects(self._copies)
+    def worker(self) -> Worker:
+        """Return the worker that periodically counts the copies by project, and looks those projects up in Keystone."""
+        return Worker(self._check, POLL_S, self._wake)
+
+    async def _check(self) -> None:
+        if time.monotonic() >= self._count_at:
+            self._noted.clear()
+            self._copies = await self._count()
+            self._count_at = time.monotonic() + _PAUSE_PER_ROW_S * self._store.committed().count(schema.OWNERS)
+        self._copies.update(dict.fromkeys(self._noted, 0))
+        if self.doubted is not None:  # Keystone may take long
             self.doubted = set().union(*self._unconfirmed())
-            if (problem := self._describe_problem()) not in (None, self.problem):
-                logger.warning("%s", problem)
-            self.problem = problem
-            with suppress(TimeoutError):
-                async with asyncio.timeout(POLL_S):
-                    await self._wake.wait()
+        await self._look_up_projects(self._copies)
+        self.doubted = set().union(*self._unconfirmed())
+        self.problem.set(self._describe_problem())
 
     def _projects_of(self, image: Image) -> set[str]:
         """Return the projects that must be able to log in here to use this zone's copy of the image.

@@ -16,6 +16,8 @@ import msgspec
 
 from raftreg.service.backoff import Backoff
 from raftreg.service.causes import cause_of
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Due, Worker
 from raftreg.wan.connector import address_of
 from raftreg.wan.outgoing import HttpConnector
 from raftreg.wan.resolver import shared_resolver
@@ -118,8 +120,8 @@ class Keystone:
         self._session: aiohttp.ClientSession | None = None
         self._own_token: str | None = None
         self._logging_in = asyncio.Lock()
-        self._retry_at = 0.0
-        self.problem: str | None = None
+        self._retry_at = 0.0  # 0 unless the latest request has failed
+        self.problem = Problem("keystone", logger, level=logging.ERROR)
 
     async def validate_token(self, token: str, *, sender: str, allow_expired: bool) -> SeenToken | None:
         """Validate a token with Keystone, and return its details, or None if it is invalid.
@@ -134,21 +136,24 @@ class Keystone:
             return await self._track_outcome(self._validate_with_login(token, allow_expired))
 
     def _check_pause(self) -> None:
-        if self.problem is not None and self._clock() < self._retry_at:
-            raise KeystoneAway(self.problem)
+        if self._retry_at and self._clock() < self._retry_at:
+            raise KeystoneAway(self.problem.text)
 
-    async def keep_logged_in(self) -> None:
-        """Log in to Keystone whenever the gateway has no token of its own. Runs until cancelled.
+    def worker(self) -> Worker:
+        """Return the worker that logs in to Keystone whenever the gateway has no token of its own.
 
         So an operator learns of a wrong account at the start, and not when the first client is refused.
         """
         backoff = Backoff(self._config.retry_s, _LOGIN_RETRY_MAX_S)
-        while True:
+
+        async def log_in_if_needed() -> Due:
             if self._own_token is None:
-                with contextlib.suppress(KeystoneAway):
+                with contextlib.suppress(KeystoneAway):  # `problem` reports it
                     await self._track_outcome(self._ensure_token())
                     backoff.reset()
-            await asyncio.sleep(backoff.next_s())
+            return Due(backoff.next_s())
+
+        return Worker(log_in_if_needed)
 
     async def _track_outcome(self, request: Awaitable[T]) -> T:
         """Await a request to Keystone with a timeout, and record its failure or success in `problem`.
@@ -161,14 +166,12 @@ class Keystone:
         except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable, msgspec.DecodeError) as error:
             reason = refused_certificate(error) if isinstance(error, aiohttp.ClientConnectorCertificateError) else ""
             reason = reason or shared_resolver().explain(address_of(self._config.url)[0], error)
-            if self.problem != reason:
-                logger.error("Keystone at %s can't validate tokens: %s", self._config.url, reason)
-            self.problem = reason
+            self.problem.set(reason)
             self._retry_at = self._clock() + self._config.retry_s
             raise KeystoneAway(reason) from error
-        if self.problem is not None:
-            logger.warning("Keystone responds again")
-            self.problem = None
+        if self._retry_at:
+            self._retry_at = 0.0
+            self.problem.clear()
         return found
 
     async def _validate_with_login(self, token: str, allow_expired: bool) -> SeenToken | None:

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 from raftreg.service import handwritten_files, mistakes
 from raftreg.service.causes import cause_of
 from raftreg.service.mistakes import warn
+from raftreg.service.problems import Problem
 from zonegw.access.identity import Identity, Scope
 from zonegw.errors import ConfigError
 
@@ -64,8 +65,9 @@ class TokenFile:
         self._grants: dict[str, Grant] = {}
         self._is_usable = True
         self._reload(first=True)
+        self.problem = Problem("tokens file", logger, self._describe_problem, level=logging.DEBUG)
 
-    def problem(self) -> str | None:
+    def _describe_problem(self) -> str | None:
         """Return a status message if the token file is unusable. It quotes no content, because the status is public."""
         self._reload()
         if self._is_usable:

@@ -1,16 +1,12 @@
 """Runs the gateway's background requests to Keystone, and reports problems with authentication in the status."""
 
-import logging
-
 from raftreg.service.problems import Problem
-from raftreg.service.workers import Worker, Workers
+from raftreg.service.workers import Workers
 from zonegw.database.subsystem import Database
 from zonegw.identity.authenticator import Authenticator, KeystoneTokens
 from zonegw.identity.copy_owners import CopyOwners
 from zonegw.identity.unified_limits import UnifiedLimits
 from zonegw.subsystem import Subsystem
-
-logger = logging.getLogger(__name__)
 
 
 class Identities(Subsystem):
@@ -26,17 +22,12 @@ class Identities(Subsystem):
 
     def workers(self) -> Workers:
         db = self._db
-        tasks: Workers = {"keystone": Worker(self._keystone.keep_logged_in)} if self._keystone else {}
+        workers = {"login to Keystone": self._keystone.worker()} if self._keystone else {}
         if self.copy_owners.is_on and db.store.is_writable:
-            tasks["check of owners"] = Worker(self.copy_owners.run)
-        return tasks | db.at_leader(
-            {"unified limits": Worker(self.unified_limits.run)} if db.config.quotas.keystone else {}
-        )
+            workers["check of owners"] = self.copy_owners.worker()
+        if db.config.quotas.keystone:
+            workers |= db.at_leader({"refresh of unified limits": self.unified_limits.worker()})
+        return workers
 
     def problems(self) -> list[Problem]:
-        return [
-            Problem("keystone", logger, lambda: self._authenticator.problem),
-            Problem("tokens file", logger, lambda: self._authenticator.tokens_file_problem()),
-            Problem("unified limits", logger, lambda: self.unified_limits.problem, of_leader=True),
-            Problem("owners", logger, lambda: self.copy_owners.problem, of_leader=True),
-        ]
+        return [*self._authenticator.problems, self.unified_limits.problem, self.copy_owners.problem]

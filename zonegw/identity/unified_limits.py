@@ -3,13 +3,14 @@
 All limits are fetched periodically. They are stored in the database, for use while Keystone is unreachable.
 """
 
-import asyncio
 import logging
 from urllib.parse import urlencode
 
 import msgspec
 
 from raftreg.service.mistakes import advice
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Due, Worker
 from zonegw.access.project_map import UNMAPPED, ProjectMap
 from zonegw.config.quotas import NAMES, UNBOUNDED, QuotaRules
 from zonegw.database import schema
@@ -74,7 +75,7 @@ class UnifiedLimits:
         self._store = store
         self._known: Limits = (store.read().row(schema.UNIFIED_LIMITS) or {}) if rules.keystone else {}
         self._has_failed = False
-        self.problem: str | None = None
+        self.problem = Problem("unified limits", logger, of_leader=True)
 
     def bound(self, project: str, name: str) -> int:
         """Return the project's limit for the quota `name`, or UNBOUNDED if there is none."""
@@ -84,29 +85,27 @@ class UnifiedLimits:
                 return limits[name]
         return self._rules.bound(project, name)
 
-    async def run(self) -> None:
-        """Fetch the limits every `keystone_refresh_s`, or ten times as often after a failure, until cancelled."""
-        while True:
+    def worker(self) -> Worker:
+        """Return the worker that fetches the limits every `keystone_refresh_s`, and more often after a failure."""
+
+        async def step() -> Due:
             await self.refresh()
-            await asyncio.sleep(self._rules.keystone_refresh_s / (10 if self._has_failed else 1))
+            return Due(self._rules.keystone_refresh_s / (10 if self._has_failed else 1))
+
+        return Worker(step)
 
     async def refresh(self) -> None:
         """Fetch the limits from Keystone and store them. If that fails, the previous limits stay in force."""
         try:
             limits, is_truncated = await self._fetch()
         except (KeystoneAway, msgspec.DecodeError) as error:
-            if self.problem != str(error):
-                logger.warning("can't fetch the limits from Keystone, so the last known limits apply: %s", error)
-            self.problem = str(error)
+            self.problem.set(str(error))
             self._has_failed = True
             return
         found = _of_region(limits, self._rules.keystone_region)
         if is_truncated:
             found = {project: self._known.get(project, {}) | found.get(project, {}) for project in self._known | found}
-        problem = _TRUNCATED if is_truncated else self._warning(limits)
-        if problem not in (None, self.problem):
-            logger.warning("%s", problem)
-        self.problem = problem
+        self.problem.set(_TRUNCATED if is_truncated else self._warning(limits))
         self._has_failed = False
         if found != self._known:
             with self._store.transaction(reserved=True) as txn:

@@ -5,12 +5,13 @@ the catalogue's ID into the images, as owner and as member. Images of other zone
 don't lose them if an operator swaps the two IDs of an entry by mistake.
 """
 
-import asyncio
 import logging
 from collections.abc import AsyncIterator, Mapping
 from typing import cast
 
 from raftreg.service.human_values import keystone_form
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Due, Worker
 from zonegw.access.identity import Identity
 from zonegw.access.visibility import MEMBER_STATUSES
 from zonegw.database import listing
@@ -31,7 +32,7 @@ _REQUEST = Request(Identity("zonegw", "", frozenset()))
 
 
 class Remapping:
-    """The background task that replaces local project IDs in images by the catalogue's IDs.
+    """Replaces local project IDs in images by the catalogue's IDs.
 
     `projects` maps each local ID to the catalogue's ID. `problem` reports images that still have a local ID.
     """
@@ -39,23 +40,24 @@ class Remapping:
     def __init__(self, images: Images, projects: Mapping[str, str]) -> None:
         self._images = images
         self._projects = {local: shared for local, shared in projects.items() if local != shared}
-        self.problem: str | None = None
+        self.problem = Problem("project map", logger, of_leader=True)
 
-    async def run(self) -> None:
-        """Remap the images of all mapped projects periodically, until cancelled. Run this through `Store.writer`."""
-        while True:
-            left = 0
-            problem = None
-            for local, shared in self._projects.items():
-                async for uuid, reason in self._remap(local, shared):
-                    left += 1
-                    problem = problem or f"image {uuid} keeps the project ID {local}, because {reason}"
-            if problem:
-                problem = f"images with a local ID of [auth.projects] are hidden from its users ({left}): {problem}"
-                if problem != self.problem:
-                    logger.warning("%s", problem)
-            self.problem = problem
-            await asyncio.sleep(_RETRY_S if 0 < left <= _RETRIED_MAX else POLL_S)
+    def worker(self) -> Worker:
+        """Return the worker that periodically remaps the images of all mapped projects. It must run as a writer."""
+        return Worker(self._remap_all, POLL_S)
+
+    async def _remap_all(self) -> Due | None:
+        left = 0
+        first = None
+        for local, shared in self._projects.items():
+            async for uuid, reason in self._remap(local, shared):
+                left += 1
+                first = first or f"image {uuid} keeps the project ID {local}, because {reason}"
+        if left:
+            self.problem.set(f"images with a local ID of [auth.projects] are hidden from its users ({left}): {first}")
+        else:
+            self.problem.clear()
+        return Due(_RETRY_S) if 0 < left <= _RETRIED_MAX else None
 
     async def _remap(self, local: str, shared: str) -> AsyncIterator[tuple[str, str]]:
         """Replace project ID `local` by `shared` in images. Yield (UUID, reason) for each image that keeps it."""

@@ -1,9 +1,7 @@
 """The use cases on metadata: images, quotas and metadata definitions."""
 
-import logging
-
 from raftreg.service.problems import Problem
-from raftreg.service.workers import Worker, Workers
+from raftreg.service.workers import Workers
 from zonegw.blobs.predecessors import Predecessors
 from zonegw.database.subsystem import Database
 from zonegw.images import images, metadefs
@@ -14,8 +12,6 @@ from zonegw.images.remapping import Remapping
 from zonegw.images.writes import DataLifecycle
 from zonegw.subsystem import Subsystem
 from zonegw.sync.subsystem import Sync
-
-logger = logging.getLogger(__name__)
 
 
 class Metadata(Subsystem):
@@ -38,9 +34,7 @@ class Metadata(Subsystem):
         self.metadefs = metadefs.Metadefs(db, sync.uplink, sync.feed.wait_for_position, self.images.turns, events)
 
     def workers(self) -> Workers:
-        return self._db.at_leader({"remapping": Worker(self.remapping.run)} if self._db.config.auth.projects else {})
+        return self._db.at_leader({"remapping": self.remapping.worker()} if self._db.config.auth.projects else {})
 
     def problems(self) -> list[Problem]:
-        return [
-            Problem("project map", logger, lambda: self.remapping.problem, of_leader=True),
-        ]
+        return [self.remapping.problem]

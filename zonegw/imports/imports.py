@@ -7,14 +7,13 @@ A job starts at the gateway that handles the request (`runner`). If that gateway
 restart, or at another gateway of the group.
 """
 
-import asyncio
-import logging
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import ClassVar, cast
 from uuid import uuid4
 
 from raftreg.listeners.shares import has_share
+from raftreg.service.workers import Worker
 from zonegw.access.identity import Identity
 from zonegw.blobs.ingest import Ingest
 from zonegw.blobs.steps import Handlers, Step
@@ -40,8 +39,6 @@ from zonegw.imports.runner import is_web
 from zonegw.imports.web_download import WebDownload
 from zonegw.key_manager.barbican import ClientTokens
 from zonegw.records import Attributes, Image, Signature, SignatureCheck, signature_in
-
-logger = logging.getLogger(__name__)
 
 # The interval of the search for staged data that can no longer be imported.
 SWEEP_S = 600
@@ -315,16 +312,11 @@ class Imports:
             signature_check=step.check,
         )
 
-    async def discard_stale_staged_data(self) -> None:
-        """Periodically discard staged data that can no longer be imported. Runs at the leader until cancelled."""
-        while True:
-            try:
-                self._discard_useless()
-            except StorageFull as error:
-                logger.error("expired or obsolete staged data can't be discarded now, will retry: %s", error)
-            await asyncio.sleep(SWEEP_S)
+    def worker(self) -> Worker:
+        """Return the leader's worker that periodically discards staged data that can no longer be imported."""
+        return Worker(self._discard_useless, SWEEP_S, retry_on=(StorageFull,))
 
-    def _discard_useless(self) -> None:
+    async def _discard_useless(self) -> None:
         """Discard staged data that were not imported in time, or whose image got other data in another zone."""
         expired = self._staged.expired(self._images.catalogue.now_us())
         for uuid in [uuid for uuid in self._staged.sizes() if not self._jobs.is_busy(uuid)]:

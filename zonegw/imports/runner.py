@@ -16,6 +16,8 @@ from typing import cast
 from raftreg.listeners.request_log import CURRENT_ID
 from raftreg.service.backoff import Backoff
 from raftreg.service.logs import Outcome, log_request
+from raftreg.service.pacing import is_set_within
+from raftreg.service.workers import Worker
 from zonegw.blobs.data import Data
 from zonegw.blobs.ingest import Ingest
 from zonegw.blobs.reader import Reader
@@ -71,18 +73,16 @@ class Runner:
     copier: Copier
     environment: ImportEnvironment
 
-    async def run(self) -> None:
-        """Start each job that is assigned to this process, until cancelled. The jobs outlive this task."""
+    def worker(self) -> Worker:
+        """Return the worker that starts each job that is assigned to this process. The jobs outlive the worker."""
+        return Worker(self._start_jobs, self.limits.retry_delay_max_s, self.jobs.changed)
+
+    async def _start_jobs(self) -> None:
         transfers = self.ingest.transfers
-        while True:
-            self.jobs.changed.clear()
-            for job in self.jobs.committed():
-                is_ours = job.holder == transfers.name and not job.done
-                if is_ours and job.id not in transfers.imports and not transfers.is_stopping:
-                    transfers.imports[job.id] = asyncio.create_task(self.store.writer(self._run, job))
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self.limits.retry_delay_max_s):
-                    await self.jobs.changed.wait()
+        for job in self.jobs.committed():
+            is_ours = job.holder == transfers.name and not job.done
+            if is_ours and job.id not in transfers.imports and not transfers.is_stopping:
+                transfers.imports[job.id] = asyncio.create_task(self.store.writer(self._run, job))
 
     async def _run(self, job: Job) -> None:
         try:
@@ -143,7 +143,8 @@ class Import:
     async def _attempt(self) -> str:
         """Carry out the job, and return the failure message for its client, or an empty string after success."""
         message = reason = ""
-        showing = asyncio.create_task(self._show_progress())
+        ended = asyncio.Event()
+        showing = asyncio.create_task(self._show_progress(ended))
         try:
             await self._report(steps.ImportBegins(self._next_step_id()))
             self._has_begun = True
@@ -158,16 +159,16 @@ class Import:
             message = "the gateway failed to import; its log has the reason"
             reason = f"{type(error).__name__}: {error}"
         finally:
-            showing.cancel()
+            ended.set()
+            showing.cancel()  # a report of progress may be waiting for a leader
             if self._preparation is not None:
                 self._preparation.close()
         _log(self.job, "failed" if message else "changed", reason=reason or None)
         return message
 
-    async def _show_progress(self) -> None:
+    async def _show_progress(self, ended: asyncio.Event) -> None:
         shown = ""
-        while True:
-            await asyncio.sleep(PROGRESS_S)
+        while not await is_set_within(ended, PROGRESS_S):
             if (progress := str(self._meter)) != shown:
                 with suppress(GatewayError):
                     await self._ingest.ask(steps.ImportAdvances(self.job.id, self._ingest.transfers.name, progress))

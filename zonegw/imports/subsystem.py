@@ -1,6 +1,6 @@
 """Builds the components for image imports: the use cases, the leader's step handlers, and the job runner."""
 
-from raftreg.service.workers import Worker, Workers
+from raftreg.service.workers import Workers
 from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.copier import Copier
 from zonegw.data.subsystem import DataUseCases
@@ -30,7 +30,4 @@ class Importing(Subsystem):
         blobs.steps.add(self.imports, JobSteps(images, blobs.ledger, data.stores, rules))
 
     def workers(self) -> Workers:
-        return {
-            "imports": Worker(self.runner.run),
-            **self._db.at_leader({"staged data": Worker(self.imports.discard_stale_staged_data)}),
-        }
+        return {"imports": self.runner.worker(), **self._db.at_leader({"staged data": self.imports.worker()})}

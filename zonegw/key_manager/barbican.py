@@ -13,6 +13,8 @@ import aiohttp
 import msgspec
 
 from raftreg.service.causes import cause_of
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Worker
 from raftreg.wan.outgoing import HttpConnector
 from zonegw.config.key_manager import KeyManagerConfig
 from zonegw.errors import Unavailable
@@ -67,7 +69,7 @@ class _Page(msgspec.Struct):
 
 
 class Barbican:
-    """A client of one Barbican. `problem` is the reason why the last health probe failed, if it did."""
+    """A client of one Barbican. `problem` has the reason why the last health probe failed, if it did."""
 
     def __init__(self, config: KeyManagerConfig, keystone: Keystone) -> None:
         self._config = config
@@ -75,7 +77,7 @@ class Barbican:
         self._url = config.url
         self._places = FairQueue(_REQUESTS_MAX, "requests to the key manager")
         self._session: aiohttp.ClientSession | None = None
-        self.problem: str | None = None
+        self.problem = Problem("key manager", logger, level=logging.ERROR)
 
     async def read_certificate(self, secret_id: str, tokens: ClientTokens) -> bytes:
         """Return the payload of a secret of the type `certificate`. Raises SecretRefused, Unavailable."""
@@ -134,19 +136,18 @@ class Barbican:
                 raise ConnectionError(f"Barbican responded with status {response.status}")
             return await whole_body(response)
 
-    async def watch(self) -> None:
-        """Probe Barbican, so that the status shows a wrong setting before an upload fails. Runs until cancelled."""
-        while True:
-            try:
-                await self._probe()
-                self.problem = None
-            except Unavailable as error:
-                problem = f"signed images get 503, because Barbican is unavailable: {error.cause}"
-                if problem != self.problem:
-                    logger.error("%s", problem)
-                self.problem = problem
-                self._url = self._config.url  # the endpoint in the service catalogue may have changed
-            await asyncio.sleep(PROBE_INTERVAL_S)
+    def worker(self) -> Worker:
+        """Return the worker that probes Barbican, so that the status shows a wrong setting before an upload fails."""
+        return Worker(self._check_health, PROBE_INTERVAL_S)
+
+    async def _check_health(self) -> None:
+        try:
+            await self._probe()
+        except Unavailable as error:
+            self.problem.set(f"signed images get 503, because Barbican is unavailable: {error.cause}")
+            self._url = self._config.url  # the endpoint in the service catalogue may have changed
+        else:
+            self.problem.clear()
 
     async def _probe(self) -> None:
         """Request Barbican's list of versions, which needs no token. Raises Unavailable."""

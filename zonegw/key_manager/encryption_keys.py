@@ -7,13 +7,15 @@ the client's token, which is never stored. So the work is kept in memory, and a 
 
 import asyncio
 import logging
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 
 from raftreg.listeners.shares import has_share
 from raftreg.service.backoff import Backoff
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.service.printing import printable
+from raftreg.service.workers import Due, Worker
 from zonegw.blobs.keys import is_borrowed
 from zonegw.blobs.ledger.trash import Trash
 from zonegw.database import key_users, listing, replicas
@@ -112,20 +114,26 @@ class EncryptionKeys:
             self._pending.append(_Deletion(key, image, tokens, asyncio.get_running_loop().time() + WAIT_MAX_S))
             self._wake.set()
 
-    async def run(self) -> None:
-        """Delete the encryption keys of deleted images once no copy needs them. Runs until cancelled."""
-        clock = asyncio.get_running_loop().time
+    def worker(self) -> Worker:
+        """Return the worker that deletes the encryption keys of deleted images once no copy needs them."""
+        return Worker(self._attempt_due, wake=self._wake, scope=self._giving_up_at_end)
+
+    @asynccontextmanager
+    async def _giving_up_at_end(self) -> AsyncIterator[None]:
+        """Give up all pending deletions when the block ends, and log that their keys stay."""
         try:
-            while True:
-                self._wake.clear()
-                for deletion in [deletion for deletion in self._pending if deletion.due <= clock()]:
-                    await self._attempt(deletion)
-                with suppress(TimeoutError):
-                    async with asyncio.timeout_at(min((deletion.due for deletion in self._pending), default=None)):
-                        await self._wake.wait()
+            yield
         finally:
             for deletion in list(self._pending):
                 self._finish(deletion, "stays: this gateway has stopped, or is no longer the leader")
+
+    async def _attempt_due(self) -> Due | None:
+        clock = asyncio.get_running_loop().time
+        for deletion in [deletion for deletion in self._pending if deletion.due <= clock()]:
+            await self._attempt(deletion)
+        if not self._pending:
+            return None
+        return Due(max(0.0, min(deletion.due for deletion in self._pending) - clock()))
 
     async def _attempt(self, deletion: _Deletion) -> None:
         """Try to delete an encryption key. If that is not possible yet, schedule a retry or log why the key stays."""

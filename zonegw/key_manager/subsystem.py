@@ -1,11 +1,10 @@
 """Builds the components that use the zone's Barbican, and reports in the status whether signatures are verified."""
 
-import logging
 from typing import Annotated, TypedDict
 
 from raftreg.service.figures import Figure
 from raftreg.service.problems import Problem
-from raftreg.service.workers import Worker, Workers
+from raftreg.service.workers import Workers
 from zonegw.blobs.ledger.trash import Trash
 from zonegw.database.subsystem import Database
 from zonegw.images.images import Images
@@ -14,8 +13,6 @@ from zonegw.key_manager.encryption_keys import EncryptionKeys
 from zonegw.key_manager.signatures import Certificates
 from zonegw.subsystem import Subsystem
 from zonegw.sync.subsystem import Sync
-
-logger = logging.getLogger(__name__)
 
 
 class KeyManagerStatus(TypedDict):
@@ -45,13 +42,11 @@ class KeyManager(Subsystem):
     def workers(self) -> Workers:
         if self._barbican is None:
             return {}
-        at_leader = self._db.at_leader({"deletion of keys": Worker(self.encryption_keys.run)})
-        return {"probe of Barbican": Worker(self._barbican.watch), **at_leader}
+        at_leader = self._db.at_leader({"deletion of keys": self.encryption_keys.worker()})
+        return {"probe of Barbican": self._barbican.worker(), **at_leader}
 
     def document(self) -> KeyManagerStatus:
         return {"verifies_signatures": self.certificates.is_enabled}
 
     def problems(self) -> list[Problem]:
-        return [
-            Problem("key manager", logger, lambda: self._barbican.problem if self._barbican else None),
-        ]
+        return [self._barbican.problem] if self._barbican else []

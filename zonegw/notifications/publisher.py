@@ -2,13 +2,14 @@
 
 import asyncio
 import logging
-from contextlib import suppress
-from itertools import count, islice
+from contextlib import AsyncExitStack
+from itertools import islice
 from typing import Annotated, TypedDict
 
 from raftreg.model.api_schema import Count, NonNegative
-from raftreg.service.backoff import Backoff
 from raftreg.service.figures import Figure
+from raftreg.service.problems import Problem
+from raftreg.service.workers import AT_ONCE, Delays, Due, Worker
 from zonegw.config.notifications import NotificationRules
 from zonegw.database.quarantine import is_fatal
 from zonegw.database.store import Store
@@ -56,39 +57,70 @@ SWITCHED_OFF: NotificationsStatus = {
 }
 
 
+class BrokerAway(Exception):
+    """The message broker is unreachable, or refuses notifications. The message gives operators the reason."""
+
+
 class Publisher:
+    """Sends the events in the outbox to the broker over one connection, and removes those that it has confirmed."""
+
     def __init__(self, store: Store, outbox: Outbox, rules: NotificationRules) -> None:
         self._store = store
         self._outbox = outbox
         self._rules = rules
-        self._backoff = Backoff(store.limits.retry_delay_min_s, store.limits.retry_delay_max_s)
+        self._connection = AsyncExitStack()
+        self._link: broker.Broker | None = None
+        self._place = "the broker"
+        self._failures = 0
         self._failure: str | None = None
+        self.problem = Problem("notifications", logger, self._describe_problem, of_leader=True)
 
-    async def run(self) -> None:
-        """Publish the outbox, and switch to the next broker after each failure. Runs until cancelled."""
-        task = asyncio.current_task()
-        for attempt in count():
-            place = "the broker"
+    def worker(self) -> Worker:
+        """Return the worker that publishes the outbox, and switches to the next broker after each failure."""
+        limits = self._store.limits
+        return Worker(
+            self._publish,
+            _IDLE_S,
+            self._outbox.filled,
+            retry_on=(BrokerAway,),
+            retry=Delays(limits.retry_delay_min_s, limits.retry_delay_max_s),
+            scope=lambda: self._connection,
+        )
+
+    async def _publish(self) -> Due | None:
+        """Send one batch, and connect first if necessary. Raises BrokerAway."""
+        try:
             try:
-                urls = broker.addresses(self._rules)
-                url = urls[attempt % len(urls)]
-                place += f" {url.host}:{url.port}"
-                async with broker.connected(url, self._rules) as link:
-                    while True:
-                        await self._send_batch(link)
-            except (Exception, asyncio.CancelledError) as error:  # aiormq cancels calls on a connection that ends
-                if (task and task.cancelling()) or (isinstance(error, Exception) and is_fatal(error)):
-                    raise
-                self._note(f"{place} accepts no notifications, so they stay queued: {_reason(error)}")
-            await asyncio.sleep(self._backoff.next_s())
+                return await self._send_batch(self._link or await self._connect())
+            except BaseException:
+                await self._connection.aclose()
+                raise
+        except (Exception, asyncio.CancelledError) as error:  # aiormq cancels calls on a connection that ends
+            task = asyncio.current_task()
+            if (task and task.cancelling()) or (isinstance(error, Exception) and is_fatal(error)):
+                raise
+            self._failures += 1
+            self._failure = f"{self._place} accepts no notifications, so they stay queued: {_reason(error)}"
+            raise BrokerAway(self._failure) from None
 
-    async def _send_batch(self, link: broker.Broker) -> None:
-        self._outbox.filled.clear()
+    async def _connect(self) -> broker.Broker:
+        """Connect to the broker whose turn it is. The link lasts until `_connection` is closed."""
+        self._place = "the broker"
+        urls = broker.addresses(self._rules)
+        url = urls[self._failures % len(urls)]
+        self._place += f" {url.host}:{url.port}"
+        link = self._link = await self._connection.enter_async_context(broker.connected(url, self._rules))
+        self._connection.callback(self._forget_link)
+        return link
+
+    def _forget_link(self) -> None:
+        self._link = None
+
+    async def _send_batch(self, link: broker.Broker) -> Due | None:
         batch = dict(islice(self._outbox.due(self._store.committed()), BATCH_MAX))
         events = [event for event in batch.values() if event]
         await link.send(events)
-        self._note(None)
-        self._backoff.reset()
+        self._failure = None
         if batch:
             with self._store.transaction() as txn:
                 self._outbox.remove(txn, list(batch))
@@ -97,21 +129,12 @@ class Publisher:
             await self._store.durable()
         if len(batch) < BATCH_MAX:
             await asyncio.sleep(_PAUSE_S)
-        if not totals(self._store.committed()).waiting:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_IDLE_S):
-                    await self._outbox.filled.wait()
+        return AT_ONCE if totals(self._store.committed()).waiting else None
 
-    def _note(self, failure: str | None) -> None:
-        if (failure is None) != (self._failure is None):
-            logger.warning("%s", failure or "the broker accepts notifications again")
-        self._failure = failure
-
-    @property
-    def problem(self) -> str | None:
+    def _describe_problem(self) -> list[str | None]:
         sums = totals(self._store.committed())
         loss = f"{sums.dropped} notifications were dropped in all: compare what is billed with the list of images"
-        return "; ".join(filter(None, [self._failure, loss if self._outbox.has_dropped_lately(sums) else ""])) or None
+        return [self._failure, loss if self._outbox.has_dropped_lately(sums) else None]
 
     def document(self) -> NotificationsStatus:
         """Return the status fields: the numbers of waiting and dropped notifications, and the oldest one's age."""

@@ -3,10 +3,13 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from itertools import accumulate
 
 import msgspec
 
+from raftreg.service.pacing import Pace
+from raftreg.service.workers import Delays, Worker
 from zonegw.access.identity import Identity
 from zonegw.access.project_map import ProjectMap
 from zonegw.blobs.steps import SendStep, Step
@@ -75,13 +78,15 @@ class Reports:
             self._dropped += 1
         self._added.set()
 
-    async def run(self, ask: SendStep) -> None:
-        """Forward buffered events to the leader as they arrive. Runs until cancelled."""
-        while True:
-            await self._added.wait()
-            with suppress(GatewayError):
-                await self._forward(ask)
-            await asyncio.sleep(_PAUSE_S)
+    def worker(self, ask: SendStep) -> Worker:
+        """Return the worker that forwards buffered events to the leader as they arrive."""
+        return Worker(
+            partial(self._forward, ask),
+            wake=self._added,
+            pace=Pace(rest_min_s=_PAUSE_S),
+            retry_on=(GatewayError,),
+            retry=Delays(_PAUSE_S, _PAUSE_S),
+        )
 
     async def finish(self, ask: SendStep) -> None:
         """Make a last, time-limited attempt to forward the buffered events to the leader before the gateway stops."""
@@ -98,4 +103,4 @@ class Reports:
                 await ask(step)
                 del self._waiting[:count]
                 self._dropped -= step.dropped
-            self._added.clear()
+            self._added.clear()  # the events that arrived meanwhile are forwarded too

@@ -1,10 +1,7 @@
-"""Builds the notifier and runs its background tasks, if the configuration has a `[notifications]` section."""
-
-import logging
-from functools import partial
+"""Builds the notifier and provides its workers, if the configuration has a `[notifications]` section."""
 
 from raftreg.service.problems import Problem
-from raftreg.service.workers import Worker, Workers
+from raftreg.service.workers import Workers
 from zonegw.blobs.subsystem import Blobs
 from zonegw.database.subsystem import Database
 from zonegw.images.activity import Activity
@@ -12,8 +9,6 @@ from zonegw.notifications.notifier import Notifier
 from zonegw.notifications.publisher import SWITCHED_OFF, NotificationsStatus
 from zonegw.notifications.reports import Reports
 from zonegw.subsystem import Subsystem
-
-logger = logging.getLogger(__name__)
 
 
 class Notifications(Subsystem):
@@ -27,20 +22,11 @@ class Notifications(Subsystem):
     def workers(self) -> Workers:
         if self.notifier is None:
             return {}
-        report = partial(self.notifier.reports.run, self._ask)
-        return {"reports of events": Worker(report)} | self._db.at_leader(
-            {"notifications": Worker(self.notifier.publisher.run)}
-        )
+        at_leader = self._db.at_leader({"publisher": self.notifier.publisher.worker()})
+        return {"reports of events": self.notifier.reports.worker(self._ask), **at_leader}
 
     def document(self) -> NotificationsStatus:
         return self.notifier.publisher.document() if self.notifier else SWITCHED_OFF
 
     def problems(self) -> list[Problem]:
-        return [
-            Problem(
-                "notifications",
-                logger,
-                lambda: self.notifier.publisher.problem if self.notifier else None,
-                of_leader=True,
-            ),
-        ]
+        return [self.notifier.publisher.problem] if self.notifier else []

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from raftreg.client.client import Client
+from raftreg.service.pacing import Pace
 from tests.harness import registry
 from tests.harness.gateway import FORMATS, Zone, running, until
 from tests.harness.registry import Registry
@@ -115,7 +116,7 @@ async def test_a_file_system_that_is_not_mounted_loses_no_image(
         assert await lost(client) == []
         shutil.rmtree(directory)
         (tmp_path / "unmounted").rename(directory)
-        await until(lambda: fra.gateway.copies.lost_data.problem is None, "the mount to be noticed")
+        await until(lambda: fra.gateway.copies.lost_data.problem.text is None, "the mount to be noticed")
         assert await fra.data(image) == BLOB
         # One file of many.
         (location,) = fra.known(image)["locations"]
@@ -132,7 +133,7 @@ async def test_the_check_of_a_large_catalogue_rests_although_no_image_has_data_h
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lost_data, "_UNPACED_IMAGES", 8)
-    monkeypatch.setattr(lost_data, "_BUSY_PART", 1e-9)  # a rest lasts for hours
+    monkeypatch.setattr(lost_data, "_PACE", Pace(busy_share=1e-9))  # a rest lasts for hours
     async with running(tmp_path, list_chunk_rows=5) as fra:
         await asyncio.gather(*(fra.create(name="n") for _ in range(5)))
         await fra.gateway.copies.lost_data.check()

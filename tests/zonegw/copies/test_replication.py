@@ -111,7 +111,7 @@ async def test_a_lost_copy_is_made_again_and_a_failing_one_holds_up_no_other(clu
     image = await backup(fra, 1, tags=["t"])
     await reported(client, 1)
     await reported(client, 2, missing=1, rule="wrong")
-    assert "nowhere" in ams.gateway.copies.replicator.problem
+    assert "nowhere" in ams.gateway.copies.replicator.problem.text
 
     await ams.drained()
     (lost,) = files(ams)

@@ -108,7 +108,7 @@ async def test_known_tokens_stay_good_while_keystone_has_such_an_answer_for_all(
         assert await status(zone, "known") == 200
         keystone.tokens = dict.fromkeys(("own", "known", "new"), answer)
         assert [await status(zone, token) for token in ("known", "new")] == [200, 503]
-        assert zone.gateway.machine.authenticator.problem
+        assert zone.gateway.machine.keystone_tokens.keystone.problem.text
 
 
 async def test_a_service_token_that_can_not_be_checked_keeps_no_known_user_out(tmp_path: Path) -> None:
@@ -160,7 +160,7 @@ async def test_known_tokens_stay_good_while_logins_get_an_unreadable_answer(tmp_
         assert await status(zone, "known") == 200
         keystone.is_broken, keystone.tokens = True, dict.fromkeys(("known", "new"), (401, ""))
         assert [await status(zone, token) for token in ("new", "known")] == [503, 200]
-        assert "login" in (zone.gateway.machine.authenticator.problem or "")
+        assert "login" in (zone.gateway.machine.keystone_tokens.keystone.problem.text or "")
 
 
 @pytest.mark.parametrize("moved", ["POST", "GET"])

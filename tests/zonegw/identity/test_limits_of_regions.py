@@ -45,4 +45,4 @@ async def test_limits_hold_or_the_status_says_why_not(tmp_path, by_region, chose
         limits = UnifiedLimits(rules, Keystone(by_region), "image", zone.gateway.store)
         await limits.refresh()
         assert limits.bound("p", COUNT) == bound
-        assert limits.problem is None if said is None else said in limits.problem
+        assert limits.problem.text is None if said is None else said in limits.problem.text

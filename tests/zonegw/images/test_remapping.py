@@ -42,7 +42,7 @@ async def of_ams(registry: Client, name: str, owner: str, **members: Any) -> dic
 
 async def problem(zone: Zone, text: str) -> str:
     await until(lambda: text in zone.gateway.status.document()["errors"].get("project map", ""), text)
-    return str(zone.gateway.metadata.remapping.problem)
+    return str(zone.gateway.metadata.remapping.problem.text)
 
 
 @pytest.mark.parametrize("learns", [False, True])

@@ -30,7 +30,7 @@ def due(zone):
 async def test_without_notifications_nothing_is_stored_or_run_for_them(zone):
     await zone.data(await zone.create_active(b"data"))
     assert not list(zone.gateway.store.read().scan("meta", b"outbox", b"outboy"))
-    assert "notifications" not in zone.gateway.workers()
+    assert "publisher" not in zone.gateway.workers()
 
 
 async def test_an_adopted_snapshot_is_announced_like_an_upload(tmp_path, down):
@@ -47,7 +47,9 @@ async def test_events_outlast_a_restart_and_a_full_outbox_keeps_room_for_deletes
             await zone.data(image)
     async with running(tmp_path, more=down) as zone:
         assert await zone.status("DELETE", image["self"]) == 204
-        await until(lambda: "accepts no" in zone.gateway.notifications.notifier.publisher.problem, "a failed attempt")
+        await until(
+            lambda: "accepts no" in zone.gateway.notifications.notifier.publisher.problem.text, "a failed attempt"
+        )
         status = zone.gateway.status.document()
         sends = ["image.send"] * (12 - status["notifications_dropped"])
         assert due(zone) == ["image.create", "image.upload", "image.activate", *sends, "image.delete"]

@@ -136,7 +136,8 @@ async def test_quorum_queues_of_several_topics_get_events_over_tls_also_after_th
                     await link._channel.queue_delete(queue)
     async with running(tmp_path, more=table(tmp_path, rabbit.url(rabbit.tls_port), "tls = true")) as zone:
         await until(
-            lambda: "certificate" in str(zone.gateway.notifications.notifier.publisher.problem), "an unknown authority"
+            lambda: "certificate" in str(zone.gateway.notifications.notifier.publisher.problem.text),
+            "an unknown authority",
         )
 
 

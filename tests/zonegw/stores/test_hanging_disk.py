@@ -50,7 +50,7 @@ async def test_a_store_that_hangs_fails_only_its_own_requests_and_loses_nothing(
             with pytest.raises(DataUnavailable):
                 await gateway.blobs.orphans.find()
             assert len(stuck) <= LIMITS["file_threads_max"] + 1  # and the one that measures the free space
-        await until(lambda: gateway.copies.lost_data.problem is None, "the store to be back")
+        await until(lambda: gateway.copies.lost_data.problem.text is None, "the store to be back")
         await until(lambda: len(data_files(directory)) == 1, "the data of the deleted image to go")
         assert await put_in_store(zone, new, BLOB, "fra") == 204
         assert [await zone.data(image), await zone.data(new)] == [BLOB, BLOB]
@@ -85,7 +85,7 @@ async def test_a_download_that_hangs_at_any_step_ends_and_leaves_no_open_file(tm
                     await zone.data(image)
             else:
                 assert await zone.status("GET", f"{image['self']}/file") == 503
-        await until(lambda: not zone.gateway.copies.lost_data.problem and not is_open(), "the file to be closed")
+        await until(lambda: not zone.gateway.copies.lost_data.problem.text and not is_open(), "the file to be closed")
         assert await zone.data(image) == BLOB
 
 

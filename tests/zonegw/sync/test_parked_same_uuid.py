@@ -208,7 +208,7 @@ async def test_staged_data_follow_an_image_that_is_created_again(
         await until(
             lambda: zone.gateway.db.catalogue.has_uuid_collision(zone.gateway.store.read(), uuid), "the other image"
         )
-        zone.gateway.importing.imports._discard_useless()
+        await zone.gateway.importing.imports._discard_useless()
         again = (await retry(zone, parked_positions(zone)[0][0], new_uuid=True))["uuid"]
         self = f"/v2/images/{again}"
         assert await zone.status("POST", f"{self}/import", json={"method": {"name": "glance-direct"}}) == 202

@@ -37,10 +37,13 @@ class Problem:
         self._level = level
         self._messages: list[str] = []
 
-    def set(self, message: str | None) -> None:
-        """Record the present message, and log it if it is new. None clears the problem."""
+    def set(self, message: str | None, *, log_prefix: str = "") -> None:
+        """Record the present message, and log it if it is new. None clears the problem.
+
+        `log_prefix` completes a message that needs the problem's name to be understood.
+        """
         if message and [message] != self._messages:
-            self._write(self._level, "%s", message)
+            self._write(self._level, "%s", log_prefix + message)
         self._replace([message] if message else [])
 
     def clear(self) -> None:
@@ -71,7 +74,7 @@ class Problem:
 
     def _replace(self, messages: list[str]) -> None:
         if self._messages and not messages:
-            self._write(min(self._level, logging.INFO), "the problem %r has ended", self.name)
+            self._write(min(self._level, logging.WARNING), "the problem %r has ended", self.name)
         self._messages = messages
 
     def _write(self, level: int, template: str, argument: str) -> None:

@@ -126,7 +126,7 @@ async def check_recovery(zone, failing, some_names):
     assert status["tasks_failed"] == len(status["workers"])
     for name, worker in status["workers"].items():
         assert worker["failures"] >= 1
-        assert status["errors"][name] == f"failed 1 times: ZeroDivisionError: {failing.MESSAGE}"
+        assert status["errors"][name].startswith(f"failed 1 times: ZeroDivisionError: {failing.MESSAGE}")
     async with zone.ask("GET", "/metrics") as response:
         assert 'zonegw_worker_failures_total{worker="uplink"} 1.0' in await response.text()
     await zone.create_active(b"bytes", **FORMATS)

@@ -193,7 +193,9 @@ class Status:
     def document(self) -> dict[str, Any]:
         """Return the gateway's `StatusDocument`. Each heartbeat needs it, so it lacks the workers."""
         failures = self._background.failures()
-        errors = texts_by_name(self._problems) | failures
+        errors = texts_by_name(self._problems)
+        for name, failure in failures.items():
+            errors[name] = f"{failure}; {errors[name]}" if name in errors else failure
         own: OwnStatus = {
             "zone": self.config.zone,
             "gateway": self.config.gateway,

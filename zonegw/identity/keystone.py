@@ -166,7 +166,7 @@ class Keystone:
         except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable, msgspec.DecodeError) as error:
             reason = refused_certificate(error) if isinstance(error, aiohttp.ClientConnectorCertificateError) else ""
             reason = reason or shared_resolver().explain(address_of(self._config.url)[0], error)
-            self.problem.set(reason)
+            self.problem.set(reason, log_prefix=f"Keystone at {self._config.url} can't validate tokens: ")
             self._retry_at = self._clock() + self._config.retry_s
             raise KeystoneAway(reason) from error
         if self._retry_at:

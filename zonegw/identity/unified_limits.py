@@ -99,7 +99,8 @@ class UnifiedLimits:
         try:
             limits, is_truncated = await self._fetch()
         except (KeystoneAway, msgspec.DecodeError) as error:
-            self.problem.set(str(error))
+            prefix = "can't fetch the limits from Keystone, so the last known limits apply: "
+            self.problem.set(str(error), log_prefix=prefix)
             self._has_failed = True
             return
         found = _of_region(limits, self._rules.keystone_region)

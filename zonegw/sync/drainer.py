@@ -213,7 +213,7 @@ class Drainer:
                 # Two gateways with one certificate fence each other again and again: slow them down.
                 await asyncio.sleep(backoff.next_s())
             except (RegistryAway, RegistryRefused) as error:
-                self.problem.set(str(error))
+                self.problem.set(str(error), log_prefix="the pending writes wait: ")
                 self._sessions.reopen()
                 await asyncio.sleep(backoff.next_s())
             except Exception as error:

@@ -44,6 +44,8 @@ from zonegw.sync.zones import Zones
 
 logger = logging.getLogger(__name__)
 
+_INTERRUPTED = "the changefeed is interrupted: "
+
 
 class Session(Protocol):
     """The part of the drainer that the feed consumer uses, so that the session enters a new epoch before the
@@ -210,7 +212,8 @@ class FeedConsumer:
                 self._has_gap = True
                 self.resyncs += 1
             except (RegistryAway, RegistryRefused, StorageFull, TimeoutError) as error:
-                self.problem.set(str(error) or "the changefeed timed out without a message from the registry")
+                reason = str(error) or "the changefeed timed out without a message from the registry"
+                self.problem.set(reason, log_prefix=_INTERRUPTED)
                 self._last_contact.save(self._state.complete_to, every_s=0)
             finally:
                 self._state.is_current = False
@@ -256,7 +259,7 @@ class FeedConsumer:
         Raises RegistryAway if the registry that responds afterwards was rolled back or replaced.
         """
         # The uplink reports a partition, and stops doing so while a long copy still goes on.
-        self.problem.set(str(error) if self._source.up else None)
+        self.problem.set(str(error) if self._source.up else None, log_prefix=_INTERRUPTED)
         await asyncio.sleep(self._limits.retry_delay_min_s)
         self._heartbeat_arrived.clear()
         # A heartbeat shows that the link is back. But an observer may serve pages while no heartbeat succeeds.

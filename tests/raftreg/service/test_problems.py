@@ -29,7 +29,7 @@ def test_a_problem_that_is_set_again_and_again_is_logged_once_for_each_message(c
     assert caplog.record_tuples == [
         ("component", logging.ERROR, "full"),
         ("component", logging.ERROR, "read-only"),
-        ("component", logging.INFO, "the problem 'disk' has ended"),
+        ("component", logging.WARNING, "the problem 'disk' has ended"),
     ]
 
 

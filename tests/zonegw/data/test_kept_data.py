@@ -267,7 +267,7 @@ async def test_the_trash_is_emptied_although_a_full_disk_stops_the_feed(
         monkeypatch.setattr(fra.gateway.blobs.deletions, "_feed", FeedState())
         assert await fra.status("DELETE", image["self"]) == 204
         await fra.drained()
-        monkeypatch.setattr(fra.gateway.store, "problem", lambda: "the disk is nearly full")
+        monkeypatch.setattr(fra.gateway.store, "describe_problem", lambda: "the disk is nearly full")
         await until(lambda: not files(fra), "the data to be removed")
 
 

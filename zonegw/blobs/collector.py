@@ -17,6 +17,8 @@ from dataclasses import dataclass
 from uuid import UUID
 
 from raftreg.service.logs import STATE_CHANGE
+from raftreg.service.problems import Problem
+from raftreg.service.workers import WHEN_WOKEN, Due, Worker, Workers
 from zonegw.blobs import retention
 from zonegw.blobs.deletions import DeletionLink, Deletions
 from zonegw.blobs.keys import is_adopted, is_borrowed, is_valid
@@ -48,11 +50,11 @@ class _Refused:
 
     count: int
     retry_at: float
-    problem: str
+    reason: str
 
 
 class Collector:
-    """The garbage collector for image data. Its task `remove` deletes data in this zone, `withdraw` in other zones."""
+    """The garbage collector for image data, in this zone's stores and in other zones."""
 
     def __init__(
         self,
@@ -77,46 +79,45 @@ class Collector:
         self._users = users
         self._catalogue = db.catalogue
         self._refused: dict[GarbageTable, dict[str, _Refused]] = {schema.GARBAGE: {}, schema.FAR_GARBAGE: {}}
+        self.problem = Problem("removal", logger, self._describe_problem, level=logging.DEBUG, of_leader=True)
 
     @property
     def refused(self) -> int:
         """The number of data keys in this zone whose deletion has failed or was postponed, and will be retried."""
         return len(self._refused[schema.GARBAGE])
 
-    @property
-    def problem(self) -> str | None:
+    def _describe_problem(self) -> str | None:
         first = next(iter(self._refused[schema.GARBAGE].values()), None)
-        return None if first is None else f"{self.refused} data keys can't be deleted, such as {first.problem}"
+        return None if first is None else f"{self.refused} data keys can't be deleted, such as {first.reason}"
 
-    async def remove(self) -> None:
-        """Delete the data that the ledger lists as garbage from this zone's stores. Runs until cancelled."""
-        while True:
-            self._garbage.listed.clear()
-            unreachable: Counter[str] = Counter()
-            async for key in self._removable(schema.GARBAGE, unreachable):
-                with self._quarantine.guard_row(schema.GARBAGE, key):
-                    await self._remove(key.decode(), unreachable)
-            await self._wait(self._garbage.listed, unreachable, schema.GARBAGE)
+    def workers(self) -> Workers:
+        """Return the leader's workers, which delete data whenever the ledger lists new garbage."""
+        return {
+            "garbage": Worker(self._remove_all, wake=self._garbage.listed),
+            "far garbage": Worker(self._withdraw_all, wake=self._garbage.far_listed),
+        }
 
-    async def withdraw(self) -> None:
-        """Request that other zones delete the garbage that this zone has uploaded to them. Runs until cancelled."""
-        while True:
-            self._garbage.far_listed.clear()
-            unreachable: Counter[str] = Counter()
-            async for key in self._removable(schema.FAR_GARBAGE, unreachable):
-                with self._quarantine.guard_row(schema.FAR_GARBAGE, key):
-                    await self._withdraw(key.decode(), unreachable)
-            await self._wait(self._garbage.far_listed, unreachable, schema.FAR_GARBAGE)
+    async def _remove_all(self) -> Due:
+        """Delete the data that the ledger lists as garbage from this zone's stores."""
+        unreachable: Counter[str] = Counter()
+        async for key in self._removable(schema.GARBAGE, unreachable):
+            with self._quarantine.guard_row(schema.GARBAGE, key):
+                await self._remove(key.decode(), unreachable)
+        return self._next_pass(schema.GARBAGE, unreachable)
 
-    async def _wait(self, listed: asyncio.Event, unreachable: Counter[str], table: GarbageTable) -> None:
-        retry_s = (
-            self._limits.retry_delay_max_s if set(unreachable) == {_REGISTRY} else self._limits.far_garbage_retry_s
-        )
-        try:
-            async with asyncio.timeout(retry_s if unreachable or self._refused[table] else None):
-                await listed.wait()
-        except TimeoutError:
-            return
+    async def _withdraw_all(self) -> Due:
+        """Request that other zones delete the garbage that this zone has uploaded to them."""
+        unreachable: Counter[str] = Counter()
+        async for key in self._removable(schema.FAR_GARBAGE, unreachable):
+            with self._quarantine.guard_row(schema.FAR_GARBAGE, key):
+                await self._withdraw(key.decode(), unreachable)
+        return self._next_pass(schema.FAR_GARBAGE, unreachable)
+
+    def _next_pass(self, table: GarbageTable, unreachable: Counter[str]) -> Due:
+        """Return when to retry the deletions that a pass over the garbage `table` has left."""
+        if set(unreachable) == {_REGISTRY}:
+            return Due(self._limits.retry_delay_max_s)
+        return Due(self._limits.far_garbage_retry_s) if unreachable or self._refused[table] else WHEN_WOKEN
 
     async def _removable(self, table: GarbageTable, unreachable: Counter[str]) -> AsyncIterator[bytes]:
         """Yield the keys in the garbage `table` whose data may be deleted now, because nothing uses or retains them."""
@@ -303,7 +304,7 @@ class Collector:
         is_ours = image["zone"] == self._own.zone and image["placed_by"] in (None, row.get("placed_by"))
         return is_ours or row.get("is_orphan", False)
 
-    def _postpone(self, table: GarbageTable, key: str, problem: str) -> None:
+    def _postpone(self, table: GarbageTable, key: str, reason: str) -> None:
         """Record a failed deletion, and schedule its retry: in the next pass at first, then with a growing delay.
 
         The key moves to the end of the retry order.
@@ -311,7 +312,7 @@ class Collector:
         last = self._refused[table].pop(key, None)
         count = last.count if last else 0
         delay_s = min(_RETRY_MAX_S, self._limits.far_garbage_retry_s * count**2)
-        self._refused[table][key] = _Refused(count + 1, asyncio.get_running_loop().time() + delay_s, problem)
+        self._refused[table][key] = _Refused(count + 1, asyncio.get_running_loop().time() + delay_s, reason)
 
     async def _remove(self, key: str, unreachable: Counter[str]) -> None:
         row = self._store.read().required_row(schema.GARBAGE, key.encode())
@@ -330,7 +331,7 @@ class Collector:
             self._postpone(schema.GARBAGE, key, f"{key} in store {name}: {error}")
             was_slow = asyncio.get_running_loop().time() > slow_at
             is_unreachable = was_slow or not await self._own.reaches(name)
-            unreachable[name] += 1 if is_unreachable else 0  # an entry of 0 also selects the retry delay in `_wait`
+            unreachable[name] += 1 if is_unreachable else 0  # `_next_pass` counts an entry of 0 too
             return
         with self._store.transaction() as txn:
             row = txn.row(schema.GARBAGE, key.encode()) or row

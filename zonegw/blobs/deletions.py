@@ -13,6 +13,7 @@ from functools import partial
 from itertools import islice
 from typing import Protocol
 
+from raftreg.service.workers import Delays, Worker
 from zonegw.blobs import evidence, retention
 from zonegw.blobs.keys import is_valid
 from zonegw.blobs.ledger import Ledger, deletion_status, manifests, owners, trash
@@ -173,22 +174,23 @@ class Deletions:
     # Background.
 
     def wake(self) -> None:
-        """Wake the background task, so that it checks the trash and the pending confirmations now."""
+        """Wake the worker, so that it checks the trash and the pending confirmations now."""
         self._wake.set()
 
-    async def run(self) -> None:
-        """Purge expired images from the trash, and confirm removals to the registry. Runs until cancelled."""
-        while True:
-            self._wake.clear()
-            try:
-                await self._purge_expired()
-                await self._confirm_all()
-            except (RegistryAway, RegistryRefused):
-                await asyncio.sleep(self._limits.retry_delay_max_s)
-                continue
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._limits.deletions_look_s):
-                    await self._wake.wait()
+    def worker(self) -> Worker:
+        """Return the worker that purges expired images from the trash, and confirms removals to the registry."""
+        limits = self._limits
+        return Worker(
+            self._purge_and_confirm,
+            limits.deletions_look_s,
+            self._wake,
+            retry_on=(RegistryAway, RegistryRefused),
+            retry=Delays(limits.retry_delay_max_s, limits.retry_delay_max_s),
+        )
+
+    async def _purge_and_confirm(self) -> None:
+        await self._purge_expired()
+        await self._confirm_all()
 
     def _is_confirmed(self) -> bool:
         """Return whether deletes can be trusted enough to purge the trash: the registry is up, and the catalogue

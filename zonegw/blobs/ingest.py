@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 
+from raftreg.service.workers import Worker
 from zonegw.blobs import leases
 from zonegw.blobs.dedup import writer
 from zonegw.blobs.dedup.known import Relatives
@@ -231,21 +232,18 @@ class Ingest:
         finally:
             del transfers.arrivals[key]
 
-    async def run(self) -> None:
-        """Periodically renew this process's lease at the leader, while this gateway has transfers. Runs until
-        cancelled.
+    def worker(self) -> Worker:
+        """Return the worker that renews this process's lease at the leader."""
+        return Worker(self._renew_if_needed, leases.RENEW_S, waits_first=True)
+
+    async def _renew_if_needed(self) -> None:
+        """Renew the lease if this gateway has transfers.
 
         Transfers from before a restart count too: the new process's renewal lets the leader end them early.
         """
         transfers = self.transfers
-        while True:
-            await asyncio.sleep(leases.RENEW_S)
-            if (
-                transfers.arrivals
-                or transfers.abandoned
-                or gateway_of(transfers.name) in map(gateway_of, self._holders())
-            ):
-                await self.renew()
+        if transfers.arrivals or transfers.abandoned or gateway_of(transfers.name) in map(gateway_of, self._holders()):
+            await self.renew()
 
     async def renew(self) -> None:
         """Renew the lease once, and reconcile this process's transfers with the leader's list. Failures are ignored."""

@@ -10,11 +10,12 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple, Protocol
 
 from raftreg.model import recovery_points
+from raftreg.service.pacing import Pace
+from raftreg.service.workers import Due, Worker, Workers
 from zonegw.blobs.deletions import DeletionLink as DeletionsRegistry
 from zonegw.blobs.deletions import Deletions, process_rows
 from zonegw.blobs.ledger import owners, trash
@@ -47,8 +48,7 @@ class RetainedCopiesLink(DeletionsRegistry, Protocol):
 
 
 class LastCopies:
-    """Asks the registry whether the last copies in the trash are still needed (`run`), and probes their home zones
-    (`watch_homes`).
+    """Asks the registry whether the last copies in the trash are still needed, and probes their home zones.
 
     `copies` lists the last copies by project and server. `unregistered` counts the last copies that the registry has
     lost, by home zone.
@@ -78,7 +78,7 @@ class LastCopies:
         kept.on_last_copy(self._wake.set)
 
     def wake(self) -> None:
-        """Wake the background task, so that it asks the registry whether the last copies are still needed."""
+        """Wake the worker, so that it asks the registry whether the last copies are still needed."""
         self._wake.set()
 
     def is_complete(self) -> bool:
@@ -103,29 +103,25 @@ class LastCopies:
         self._is_resynced = True
         self._wake.set()
 
-    async def run(self) -> None:
-        """Ask the registry whether the last copies are still needed, periodically and when woken. First compare the
-        trash with the registry's records, if either may lack copies.
+    def workers(self) -> Workers:
+        """Return the leader's workers, which review the last copies and probe their home zones."""
+        limits = self._limits
+        pace = Pace(_REVIEW_SHARE, _PAUSE_MIN_S, limits.deletions_look_s)
+        return {
+            "last copies": Worker(self._reconcile_and_review, limits.deletions_look_s, self._wake, pace=pace),
+            "lost zones": Worker(self._probe_homes, limits.store_probe_keep_s),
+        }
 
-        Runs until cancelled.
+    async def _reconcile_and_review(self) -> Due | None:
+        """Ask the registry whether the last copies are still needed. First compare the trash with the registry's
+        records, if either may lack copies.
         """
-        clock = asyncio.get_running_loop().time
-        while True:
-            self._wake.clear()
-            began = clock()
-            poll_s = self._limits.deletions_look_s
-            try:
-                is_reconciled = await self._reconcile()
-                await self._review_all()
-            except (RegistryAway, RegistryRefused):
-                is_reconciled = False
-            if not is_reconciled:
-                poll_s = min(poll_s, self._limits.retry_delay_max_s)
-            pause_s = max(_PAUSE_MIN_S, (clock() - began) / _REVIEW_SHARE)
-            await asyncio.sleep(min(pause_s, self._limits.deletions_look_s))
-            with suppress(TimeoutError):
-                async with asyncio.timeout(poll_s):
-                    await self._wake.wait()
+        try:
+            is_reconciled = await self._reconcile()
+            await self._review_all()
+        except (RegistryAway, RegistryRefused):  # not `retry_on`: this retry is paced, and a wake-up shortens it
+            is_reconciled = False
+        return None if is_reconciled else Due(min(self._limits.deletions_look_s, self._limits.retry_delay_max_s))
 
     async def _review_all(self) -> None:
         after = ""
@@ -160,21 +156,18 @@ class LastCopies:
 
         await process_rows(keys, review, lambda _key: skip_bad_record("a copy in the trash"))
 
-    async def watch_homes(self) -> None:
-        """Periodically record which home zones of last copies are unreachable. Clients may read the last copies from
-        those zones, although the images are deleted.
-
-        Runs until cancelled.
+    async def _probe_homes(self) -> None:
+        """Record which home zones of last copies are unreachable. Clients may read the last copies from those zones,
+        although the images are deleted.
         """
-        while True:
-            if self._homes is not None:
-                homes = sorted(self._homes)
-                reachable = await asyncio.gather(*map(self._reaches, homes))
-                lost = [home for home, is_reachable in zip(homes, reachable, strict=True) if not is_reachable]
-                if lost != trash.lost_zones(self._store.read()):
-                    with self._store.transaction() as txn:
-                        trash.set_lost_zones(txn, lost)
-            await asyncio.sleep(self._limits.store_probe_keep_s)
+        if self._homes is None:
+            return
+        homes = sorted(self._homes)
+        reachable = await asyncio.gather(*map(self._reaches, homes))
+        lost = [home for home, is_reachable in zip(homes, reachable, strict=True) if not is_reachable]
+        if lost != trash.lost_zones(self._store.read()):
+            with self._store.transaction() as txn:
+                trash.set_lost_zones(txn, lost)
 
     def _history(self, read: Txn) -> list[int]:
         """Return a marker that changes whenever the trash must be compared with the registry again.

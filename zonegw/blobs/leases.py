@@ -10,6 +10,7 @@ import logging
 from collections import Counter
 from typing import ClassVar, Protocol
 
+from raftreg.service.workers import Worker, Workers
 from zonegw.blobs.ledger.arrivals import Arrivals, Ticket, gateway_of
 from zonegw.blobs.steps import FINISH_TIMEOUT_S, Handlers, Step
 from zonegw.database.store import Store, Txn
@@ -66,6 +67,8 @@ class Leases:
         self._missed: dict[str, int] = {}
         self._latest: dict[str, str] = {}
         self._renewals: Counter[str] = Counter()
+        # The receipts that existed at the last step of their worker.
+        self._old_receipts: list[bytes] = []
 
     def handlers(self) -> Handlers:
         return {Renew: self._renew}
@@ -120,19 +123,25 @@ class Leases:
             polls += 1
         return False
 
-    async def run(self) -> None:
-        """End the transfers, and take over the imports, of gateway processes that no longer renew their lease. Runs
-        until cancelled.
+    def workers(self) -> Workers:
+        """Return the leader's workers, which end expired leases and delete old receipts."""
+        return {
+            "leases": Worker(self._end_expired, RENEW_S, waits_first=True),
+            "receipts": Worker(self._drop_old_receipts, _RECEIPTS_KEEP_S),
+        }
+
+    async def _end_expired(self) -> None:
+        """End the transfers, and take over the imports, of gateway processes that no longer renew their lease.
+
+        Each call counts as one renewal interval.
         """
-        while True:
-            await asyncio.sleep(RENEW_S)
-            others = sorted(self.holders(self._store.read()) - {self._holder})
-            self._missed = {holder: self._missed.get(holder, -1) + 1 for holder in others}
-            for holder, missed in self._missed.items():
-                has_restarted = self._latest.get(gateway_of(holder), holder) != holder
-                if not holder or missed >= (CONTESTED_RENEWALS if has_restarted else LEASE_RENEWALS):
-                    with self._store.transaction() as txn:
-                        self._end(txn, holder)
+        others = sorted(self.holders(self._store.read()) - {self._holder})
+        self._missed = {holder: self._missed.get(holder, -1) + 1 for holder in others}
+        for holder, missed in self._missed.items():
+            has_restarted = self._latest.get(gateway_of(holder), holder) != holder
+            if not holder or missed >= (CONTESTED_RENEWALS if has_restarted else LEASE_RENEWALS):
+                with self._store.transaction() as txn:
+                    self._end(txn, holder)
 
     def _end(self, txn: Txn, holder: str) -> None:
         keys = [ticket.key for ticket in self._arrivals.holders(txn) if ticket.holder == holder]
@@ -146,15 +155,12 @@ class Leases:
                 gateway_of(holder),
             )
 
-    async def drop_receipts(self) -> None:
-        """Periodically delete the records of finished transfers that are too old for a retry to need them.
-
-        Runs until cancelled.
-        """
-        while True:
-            old = self._arrivals.receipts(self._store.read())
-            await asyncio.sleep(_RECEIPTS_KEEP_S)
-            for start in range(0, len(old), _RECEIPTS_AT_ONCE):
-                with self._store.transaction() as txn:
-                    self._arrivals.drop_receipts(txn, old[start : start + _RECEIPTS_AT_ONCE])
-                await self._store.pause()
+    async def _drop_old_receipts(self) -> None:
+        """Delete the records of finished transfers that existed at the previous call. No retry needs them any more."""
+        old = self._old_receipts
+        self._old_receipts = []
+        for start in range(0, len(old), _RECEIPTS_AT_ONCE):
+            with self._store.transaction() as txn:
+                self._arrivals.drop_receipts(txn, old[start : start + _RECEIPTS_AT_ONCE])
+            await self._store.pause()
+        self._old_receipts = self._arrivals.receipts(self._store.read())

@@ -4,13 +4,14 @@ An unmounted file system looks like an empty one. Each data directory therefore 
 ID differs from the one that this gateway has recorded, the store refuses writes and deletes.
 """
 
-import asyncio
 import logging
 import os
 from functools import partial
 from pathlib import Path
 from uuid import uuid4
 
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Worker
 from zonegw.config.limits import Limits
 from zonegw.database import schema
 from zonegw.database.store import Store, Txn
@@ -27,17 +28,22 @@ _ABSENT_EVERY_S = 2.0
 class Mounts:
     """Checks that each file store's directory is mounted, by its ID file, and sets the store's `is_absent`.
 
-    `unmounted` is the status message about an unmounted store, if any. `store` is this machine's own database.
+    `store` is this machine's own database.
     """
 
     def __init__(self, store: Store, files: list[FilesystemStore], limits: Limits) -> None:
         self._store = store
         self._files = files
         self._limits = limits
-        self.unmounted: str | None = None
+        self._problem = Problem("unmounted store", logger, level=logging.ERROR)
         for file_store in files:
             file_store.is_absent = not self._is_known(file_store, identity_in(file_store.directory))
         self._note_unmounted()
+
+    @property
+    def unmounted(self) -> str | None:
+        """The message about an unmounted store, if any. The status shows it as a part of the problem `data`."""
+        return self._problem.text
 
     async def identify(self) -> set[str]:
         """Check each directory's ID file again. Return the names of the stores whose file system hangs or fails."""
@@ -52,32 +58,31 @@ class Mounts:
         self._note_unmounted()
         return failing
 
-    async def watch(self) -> None:
-        """Check every `lost_data_retry_s` whether the directories are mounted. Runs until cancelled."""
-        while True:
-            await asyncio.sleep(self._limits.lost_data_retry_s)
+    def worker(self) -> Worker:
+        """Return the worker that checks every `lost_data_retry_s` whether the directories are mounted."""
+
+        async def step() -> None:
             await self.identify()
 
-    async def await_returns(self) -> None:
-        """Poll frequently for the return of an unmounted directory, because uploads wait for it. Runs until
-        cancelled.
-        """
-        while True:
-            await asyncio.sleep(_ABSENT_EVERY_S)
-            if self.unmounted is not None:
-                await self._store.writer(self.identify)
+        return Worker(step, self._limits.lost_data_retry_s, waits_first=True)
+
+    def absence_worker(self) -> Worker:
+        """Return the worker that polls frequently for the return of an unmounted directory, because uploads wait."""
+        return Worker(self._identify_if_unmounted, _ABSENT_EVERY_S, waits_first=True)
+
+    async def _identify_if_unmounted(self) -> None:
+        if self._problem.messages():
+            await self._store.writer(self.identify)
 
     def _note_unmounted(self) -> None:
-        before = self.unmounted
-        self.unmounted = None
+        message = None
         for store in self._files:
             if store.is_absent:
-                self.unmounted = (
+                message = (
                     f"{store.directory} is not the directory that data store {store.name} has used before: mount its "
                     f"file system; if its disk is new, write {self._recorded(store)} to {IDENTITY_FILE} there"
                 )
-        if self.unmounted not in (None, before):
-            logger.error("%s", self.unmounted)
+        self._problem.set(message)
 
     def _recorded(self, store: FilesystemStore) -> str | None:
         return recorded(self._store.read(), store.name)

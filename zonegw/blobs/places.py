@@ -14,6 +14,8 @@ from typing import Protocol
 from uuid import uuid4
 
 from raftreg.model import feature_levels, recovery_points
+from raftreg.service.problems import Problem
+from raftreg.service.workers import WHEN_WOKEN, Due, Worker
 from zonegw.blobs.mounts import IDENTITY_FILE
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.gateway import Config
@@ -58,7 +60,7 @@ def shared(txn: Txn) -> dict[str, dict[str, Place]]:
 class Places:
     """Identifies the physical storage behind this zone's data stores, to detect stores that zones have in common.
 
-    `run` reports the IDs to the registry, and keeps the IDs of other zones up to date.
+    Its worker reports the IDs to the registry, and keeps the IDs of other zones up to date.
     """
 
     def __init__(self, config: Config, store: Store, own: OwnStores, registry: PlacesLink) -> None:
@@ -71,8 +73,17 @@ class Places:
         self._ids: dict[str, list[str] | None] = dict.fromkeys(own.offered)
         self._zones: dict[str, dict[str, Place]] = {}
         self._turn = asyncio.Lock()
-        self._heartbeat = asyncio.Event()
-        registry.on_position(lambda _position, _age_s: self._heartbeat.set())
+        self._wake = asyncio.Event()
+        # Whether a heartbeat has succeeded since the worker's last step, and whether its next step waits for one.
+        self._has_heartbeat = False
+        self._awaits_heartbeat = False
+        self.problem = Problem("shared stores", logger, self._describe_problem, of_leader=True)
+        registry.on_position(self._note_heartbeat)
+
+    def _note_heartbeat(self, _position: Position, _age_s: float) -> None:
+        self._has_heartbeat = True
+        if self._awaits_heartbeat:
+            self._wake.set()
 
     def is_same(self, store: str, zone: str, other: str) -> bool | None:
         """Return whether this zone's `store` and the store `other` of `zone` are the same storage; None if unknown."""
@@ -96,8 +107,7 @@ class Places:
         used = ((zone, name) for zone, places in others for name, place in places.items() if place["is_used"])
         return next((other_store for other_store in used if self.is_same(store, *other_store)), None)
 
-    @property
-    def problem(self) -> str | None:
+    def _describe_problem(self) -> str | None:
         rivals = {store: other_store for store in self._own.offered if (other_store := self.shared_with(store))}
         if not rivals:
             return None
@@ -111,15 +121,19 @@ class Places:
             f"of the other, add a line to its {IDENTITY_FILE} (docs/guide/regions.md)"
         )
 
-    async def run(self) -> None:
-        """Periodically identify this zone's stores, and exchange the IDs with the registry. Runs until cancelled."""
-        while True:
-            await self._heartbeat.wait()
-            self._heartbeat.clear()
-            if self._registry.level >= LEVEL:
-                with suppress(RegistryAway, RegistryRefused):
-                    await self.report(anew=True)
-                await asyncio.sleep(self._limits.zones_refresh_s * (1 + self._registry.slack_s))
+    def worker(self) -> Worker:
+        """Return the worker that identifies this zone's stores, and exchanges the IDs with the registry."""
+        return Worker(self._report_after_heartbeat, wake=self._wake)
+
+    async def _report_after_heartbeat(self) -> Due:
+        """Report all IDs if a heartbeat has shown since the last call that the registry is up and accepts them."""
+        self._awaits_heartbeat = not (self._has_heartbeat and self._registry.level >= LEVEL)
+        self._has_heartbeat = False
+        if self._awaits_heartbeat:
+            return WHEN_WOKEN
+        with suppress(RegistryAway, RegistryRefused):  # not `retry_on`: the delay depends on the cloud's size
+            await self.report(anew=True)
+        return Due(self._limits.zones_refresh_s * (1 + self._registry.slack_s))
 
     async def report(self, *, anew: bool = False) -> None:
         """Determine the missing IDs of the physical storage behind this zone's stores, or all with `anew`, and send

@@ -10,14 +10,16 @@ zone, and `zonegw.copies.lost_data` fetches them from another store or zone.
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import aclosing, contextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import aclosing, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import Annotated, TypedDict
 
 from raftreg.model.api_schema import Count, NonNegative
 from raftreg.service.backoff import Backoff
 from raftreg.service.figures import Figure
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Worker, Workers
 from zonegw.blobs import keys
 from zonegw.blobs.checks import CACHE, Checks, Copy
 from zonegw.blobs.data import Data
@@ -76,6 +78,16 @@ class _Pass:
         self._row = row
         self.stores = stores
         self.is_wanted = False
+        self._worker_started_at = 0.0
+
+    @asynccontextmanager
+    async def settling(self) -> AsyncIterator[None]:
+        """Note the start of the pass's worker, from which `worker_age_s` counts."""
+        self._worker_started_at = asyncio.get_running_loop().time()
+        yield
+
+    def worker_age_s(self) -> float:
+        return asyncio.get_running_loop().time() - self._worker_started_at
 
     def position(self) -> ScrubPosition:
         position = self._database.committed().row(self._row)
@@ -143,6 +155,8 @@ class Scrub:
         self._shared = _Pass(
             store, schema.SCRUB_SHARED, [backend.name for backend in own.files() if backend.is_shared] + objects
         )
+        self._replace_at = 0.0
+        self.problem = Problem("damage", logger, self._describe_problem, level=logging.DEBUG)
 
     def handlers(self) -> Handlers:
         return {Recheck: self._recheck}
@@ -180,8 +194,7 @@ class Scrub:
         aside = [key for files in self._own.files() for key in sorted(files.damaged)]
         return aside + owners.damaged(self._store.committed())
 
-    @property
-    def problem(self) -> str | None:
+    def _describe_problem(self) -> str | None:
         if not (damaged := self.damaged()):
             return None
         image = owners.owner(self._store.committed(), damaged[0])
@@ -235,32 +248,36 @@ class Scrub:
                 is_known |= age_us > _MEASURED_PART * self._period_us
         return read_bytes, rate if is_known else math.inf
 
-    # Tasks.
+    # Workers.
 
-    async def run(self) -> None:
-        """Run the scrub passes, the queued checks of downloaded files, and the repair of corrupt files, until
-        cancelled.
+    def workers(self) -> Workers:
+        """Return the workers for the scrub passes, the queued checks of downloaded files, and the repair of corrupt
+        files.
         """
-        async with asyncio.TaskGroup() as group:
-            for scan in self._own_passes():
-                group.create_task(self._run_passes(scan))
-            group.create_task(self._check_used())
-            group.create_task(self._replace_damaged())
+        workers = {
+            "scrub" if scan is self._disks else "scrub of shared stores": Worker(
+                partial(self._run_pass_if_due, scan), POLL_S, waits_first=True, scope=scan.settling
+            )
+            for scan in self._own_passes()
+        }
+        return workers | {
+            "checks of downloaded files": Worker(self._check_used, POLL_S, waits_first=True),
+            "repair of corrupt files": Worker(
+                self._replace_damaged, POLL_S, waits_first=True, retry_on=(GatewayError,)
+            ),
+        }
 
-    async def _run_passes(self, scan: _Pass) -> None:
-        clock = asyncio.get_running_loop().time
-        began = clock()
-        while True:
-            await asyncio.sleep(POLL_S)
-            position = scan.position()
-            is_due = not 0 <= self._now_us() - position["began_us"] < self._period_us
-            if position["after"] is not None:
-                await self._continue_pass(scan, position)
-            elif scan.is_wanted or (is_due and clock() - began >= min(_SETTLE_S, self._period_us / 1e6)):
-                scan.is_wanted = False
-                position = self._start_position(scan, position)
-                await scan.save(position)
-                await self._continue_pass(scan, position)
+    async def _run_pass_if_due(self, scan: _Pass) -> None:
+        """Finish an interrupted pass, or run a new pass if one is requested or due."""
+        position = scan.position()
+        is_due = not 0 <= self._now_us() - position["began_us"] < self._period_us
+        if position["after"] is not None:
+            await self._continue_pass(scan, position)
+        elif scan.is_wanted or (is_due and scan.worker_age_s() >= min(_SETTLE_S, self._period_us / 1e6)):
+            scan.is_wanted = False
+            position = self._start_position(scan, position)
+            await scan.save(position)
+            await self._continue_pass(scan, position)
 
     def _start_position(self, scan: _Pass, last: ScrubPosition) -> ScrubPosition:
         now_us = self._now_us()
@@ -424,32 +441,30 @@ class Scrub:
 
     async def _check_used(self) -> None:
         queued = self._checks.findings.queued
-        while True:
-            await asyncio.sleep(POLL_S)
-            while queued:
-                copy = next(iter(queued))
-                await self._check(copy)
-                del queued[copy]
+        while queued:
+            copy = next(iter(queued))
+            await self._check(copy)
+            del queued[copy]
 
     async def _replace_damaged(self) -> None:
+        """Replace the corrupt files, and report missing copies to the leader. Raises GatewayError.
+
+        Without new findings, this does nothing until `lost_data_retry_s` after the last attempt.
+        """
         own = self._own
         clock = asyncio.get_running_loop().time
-        retry_at = 0.0
-        while True:
-            await asyncio.sleep(POLL_S)
-            shortfalls = own.shortfalls
-            misses = own.misses
-            if not (shortfalls or misses) and clock() < retry_at:
-                continue
-            for files in own.files():
-                for key in sorted(files.damaged):
-                    await self._replace(files, key)
-            retry_at = clock() + self._store.limits.lost_data_retry_s
-            if shortfalls or misses:
-                with suppress(GatewayError):
-                    await self._ask(Recheck(remote=misses > 0))
-                    own.shortfalls -= shortfalls
-                    own.misses -= misses
+        shortfalls = own.shortfalls
+        misses = own.misses
+        if not (shortfalls or misses) and clock() < self._replace_at:
+            return
+        for files in own.files():
+            for key in sorted(files.damaged):
+                await self._replace(files, key)
+        self._replace_at = clock() + self._store.limits.lost_data_retry_s
+        if shortfalls or misses:
+            await self._ask(Recheck(remote=misses > 0))
+            own.shortfalls -= shortfalls
+            own.misses -= misses
 
     async def _replace(self, files: FilesystemStore, key: str) -> None:
         with _attempt(f"the repair of data key {key}"):

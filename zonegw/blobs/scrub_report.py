@@ -1,15 +1,17 @@
 """Reports when the scrub last verified each of the zone's stores, and whether it is fast enough for its period."""
 
 import asyncio
+import logging
 import math
-import time
 from collections import Counter
-from contextlib import suppress
 from typing import Annotated, TypedDict
 
 from raftreg.model import feature_levels
 from raftreg.model.api_schema import Count
 from raftreg.service.figures import Figure
+from raftreg.service.pacing import Pace
+from raftreg.service.problems import Problem
+from raftreg.service.workers import WHEN_WOKEN, Due, Worker
 from zonegw.blobs import scrub
 from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.blobs.ledger import manifests, owners
@@ -20,10 +22,11 @@ from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.subsystem import Database
 from zonegw.errors import GatewayError
 
+logger = logging.getLogger(__name__)
+
 LEVEL = feature_levels.SCRUB_REPORTS
-# After each count of the data, pause for this many times its duration.
-_REST = 200
-_REST_MAX_S = 3600.0
+# A count of the data reads a row for each data key, and its result changes slowly.
+_PACE = Pace(busy_share=0.005, rest_max_s=3600.0)
 _KEYS_AT_ONCE = 64
 
 
@@ -68,15 +71,17 @@ class Verified:
         times |= self._scrub.verified(shared=True)
         return {store: at_us for store, at_us in sorted(times.items()) if 0 < at_us <= now_us}
 
-    async def run(self) -> None:
-        """Report this gateway's verification times to its group's leader whenever they change. Runs until cancelled."""
-        while True:
-            await asyncio.sleep(scrub.POLL_S)
-            gateways = self._own.gateways()
-            times = self._scrub.verified(shared=False)
-            if gateways and times != self._noted(gateways[0]) and level.in_force(self._db.store.committed()) >= LEVEL:
-                with suppress(GatewayError):
-                    await self._ask(NoteVerified(gateways[0], times))
+    def worker(self) -> Worker:
+        """Return the worker that reports this gateway's verification times to its group's leader when they change."""
+        return Worker(self._report_if_changed, scrub.POLL_S, waits_first=True, retry_on=(GatewayError,))
+
+    async def _report_if_changed(self) -> Due | None:
+        if not (gateways := self._own.gateways()):
+            return WHEN_WOKEN  # a single gateway has no leader to report to
+        times = self._scrub.verified(shared=False)
+        if times != self._noted(gateways[0]) and level.in_force(self._db.store.committed()) >= LEVEL:
+            await self._ask(NoteVerified(gateways[0], times))
+        return None
 
 
 class ThroughputStatus(TypedDict):
@@ -109,6 +114,7 @@ class Throughput:
         self._cache = cache
         self._rules = db.config.scrub
         self._data_bytes = 0
+        self.problem = Problem("scrub throughput", logger, self._describe_problem)
 
     def _rates(self) -> tuple[int, int]:
         """Return the throughput that the scrub needs to keep its period, and its actual throughput, in bytes per
@@ -122,8 +128,7 @@ class Throughput:
         needed, present = self._rates()
         return {"data_scrub_needed_bytes_per_s": needed, "data_scrub_bytes_per_s": present}
 
-    @property
-    def problem(self) -> str | None:
+    def _describe_problem(self) -> str | None:
         needed, present = self._rates()
         rules = self._rules
         if needed <= present:
@@ -133,13 +138,12 @@ class Throughput:
             return f"{needs}, but scrub.bytes_per_s is {rules.bytes_per_s}: raise it"
         return f"{needs}, but has averaged {present} in this pass: look for a slow or unreachable data store"
 
-    async def run(self) -> None:
-        """Periodically recompute how many bytes the scrub must read in one period. Runs until cancelled."""
-        while True:
-            await asyncio.sleep(scrub.POLL_S)
-            began = time.monotonic()
-            self._data_bytes = await self._count()
-            await asyncio.sleep(min(_REST * (time.monotonic() - began), _REST_MAX_S))
+    def worker(self) -> Worker:
+        """Return the worker that recomputes how many bytes the scrub must read in one period."""
+        return Worker(self._recount, scrub.POLL_S, waits_first=True, pace=_PACE)
+
+    async def _recount(self) -> None:
+        self._data_bytes = await self._count()
 
     async def _count(self) -> int:
         """Estimate the bytes that this gateway's scrub reads in one period, without sending requests to the stores."""

@@ -4,7 +4,6 @@ A zone without [[stores]] has the store `default`: files below `data_dir`. If al
 gets only staged data, but its old data are still read and deleted. Staged data are always files.
 """
 
-import asyncio
 import logging
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -14,6 +13,8 @@ from functools import partial
 from typing import Any, cast
 
 from raftreg.model import server_disks
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Workers
 from zonegw.blobs import keys
 from zonegw.blobs.data import Data
 from zonegw.blobs.dedup.known import Candidates, ChunkIndex, Relatives, open_chunk_index
@@ -76,6 +77,7 @@ class OwnStores:
         }
         # For each remote store that was full at the last write, the error message.
         self._refusals: dict[str, str] = {}
+        self.problem = Problem("data room", logger, self._describe_problem)
         self._give_way: GiveWay | None = None
         self._rows: Callable[[], Txn] | None = None
         self.shared: dict[str, list[DataStore]] = {}
@@ -116,7 +118,7 @@ class OwnStores:
 
     def by_speed(self) -> list[str]:
         """Return all store names in the order to search them: the local store first, but hanging file systems last."""
-        hanging = {store.name for store in self.files() if store.disk.problem}
+        hanging = {store.name for store in self.files() if store.disk.describe_problem()}
         return sorted(self._stores, key=lambda name: name in hanging)
 
     def has(self, name: str) -> bool:
@@ -155,12 +157,12 @@ class OwnStores:
     def is_low_on_space(self) -> bool:
         return any(store.is_low_on_space() for store in self.files())
 
-    def why_full(self) -> str | None:
+    def _describe_problem(self) -> str | None:
         """Return a status message that names the full stores, or None if there are none.
 
         A remote store is known to be full only after it has refused a write.
         """
-        problems = {store.name: store.problem() for store in self.files()} | self._refusals
+        problems = {store.name: store.describe_problem() for store in self.files()} | self._refusals
         return "; ".join(f"store {name}: {problem}" for name, problem in problems.items() if problem) or None
 
     async def reaches(self, name: str) -> bool:
@@ -379,12 +381,12 @@ class OwnStores:
         self.shortfalls += 1
         return True
 
-    async def watch(self) -> None:
-        """Measure the free space of the file stores, and check the health of all stores. Runs until cancelled."""
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self.checks.run())
-            for store in self.files():
-                group.create_task(store.watch())
+    def workers(self) -> Workers:
+        """Return the workers that measure the free space of the file stores, and that check and maintain all stores."""
+        others = {
+            f"free space of store {store.name}": store.worker() for store in self.files() if store is not self.local
+        }
+        return {"data stores": self.local.worker()} | others | self.checks.workers()
 
     async def close(self) -> None:
         for store in (*self._stores.values(), *(store for stores in self.shared.values() for store in stores)):

@@ -2,16 +2,14 @@
 database.
 """
 
-import logging
 from collections.abc import Callable
-from functools import partial
 from typing import Annotated, Protocol
 
 from raftreg.model.api_schema import Count
 from raftreg.service.capacity.forecast import FreeSpaceForecast
 from raftreg.service.figures import Figure
 from raftreg.service.problems import Problem
-from raftreg.service.workers import Worker, Workers
+from raftreg.service.workers import Workers
 from zonegw.blobs import addresses, evidence, last_copies, other_users, places, unseen
 from zonegw.blobs.audit import Audit
 from zonegw.blobs.cache.cached_images import CachedImages
@@ -38,15 +36,13 @@ from zonegw.blobs.steps import SendStep, Steps
 from zonegw.blobs.stores import OwnStores
 from zonegw.blobs.unconfirmed_deletes import UnconfirmedDeletes
 from zonegw.config.gateway import Config
-from zonegw.database import former_names, level, schema
+from zonegw.database import former_names, schema
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store, Txn, free_bytes
 from zonegw.database.subsystem import Database
 from zonegw.records import Image
 from zonegw.subsystem import Subsystem
-
-logger = logging.getLogger(__name__)
 
 
 class BlobsLink(
@@ -225,8 +221,8 @@ class Blobs(Subsystem):
         self.predecessors = Predecessors(db, own, self.cache)
         self.deletions = Deletions(db, ledger, own, registry)
         self.upkeep = Upkeep(db, own, machine.findings, ask, lambda: len(client.endpoints(zone)) > 1, self.deletions)
-        self.unseen = unseen.Unseen(db, ledger.unregistered, self.deletions, own, registry)
         self.last_copies = LastCopies(db, ledger.trash, self.deletions, registry, client.reaches)
+        self.unseen = unseen.Unseen(db, ledger.unregistered, self.deletions, self.last_copies, own, registry)
         evidence.on_evidence_change(db, own, registry, self.last_copies.wake)
         self.places = places.Places(config, store, own, registry)
         self.other_users = users = other_users.OtherUsers(db, self.places, registry)
@@ -241,30 +237,27 @@ class Blobs(Subsystem):
 
     def workers(self) -> Workers:
         mounts = self.machine.mounts
-        everywhere: Workers = {
-            "data stores": Worker(self.own_stores.watch),
-            "lease": Worker(self.ingest.run),
-            "absent stores": Worker(mounts.await_returns),
-            "deduplication": Worker(self.upkeep.run),
-            "scrub": Worker(self.scrub.run),
+        everywhere = {
+            **self.own_stores.workers(),
+            "lease": self.ingest.worker(),
+            "absent stores": mounts.absence_worker(),
+            **self.upkeep.workers(),
+            **self.scrub.workers(),
             "forecast": self.forecast.worker(),
-            "room": Worker(self.unconfirmed.watch),
-            "scrub times": Worker(self.verified.run),
-            "scrub size": Worker(self.scrub_throughput.run),
+            "room": self.unconfirmed.space_worker(),
+            "scrub times": self.verified.worker(),
+            "scrub size": self.scrub_throughput.worker(),
         }
-        writers: Workers = {
-            "garbage": Worker(self.collector.remove),
-            "far garbage": Worker(self.collector.withdraw),
-            "leases": Worker(self.leases.run),
-            "receipts": Worker(self.leases.drop_receipts),
-            "held data": Worker(self.unconfirmed.run),
-            "deletions": Worker(self.deletions.run),
-            "last copies": Worker(self.last_copies.run),
-            "lost zones": Worker(self.last_copies.watch_homes),
-            "places": Worker(self.places.run),
-            "unseen images": Worker(self.unseen.run),
+        writers = {
+            **self.collector.workers(),
+            **self.leases.workers(),
+            "search for held data": self.unconfirmed.worker(),
+            "deletions": self.deletions.worker(),
+            **self.last_copies.workers(),
+            "places": self.places.worker(),
+            "unseen images": self.unseen.worker(),
         }
-        return everywhere | (self._db.at_leader(writers) or {"mounts": Worker(mounts.watch)})
+        return everywhere | (self._db.at_leader(writers) or {"mounts": mounts.worker()})
 
     def document(self) -> BlobsStatus:
         read = self._db.store.committed()
@@ -287,19 +280,8 @@ class Blobs(Subsystem):
             "deleted_data_held_bytes": self.unconfirmed.size,
             "data_removals_refused": self.collector.refused,
             "space_kept": dict(self.own_stores.checks.space_kept),
-            "unregistered_images": (self.unseen.homes + self.last_copies.unregistered).total(),
+            "unregistered_images": self.unseen.lost_by_registry().total(),
         }
-
-    def _unregistered(self) -> str | None:
-        if not (homes := self.unseen.homes + self.last_copies.unregistered):
-            return None
-        counts = ", ".join(f"{count} of zone {home or self.own_stores.zone}" for home, count in homes.most_common(5))
-        is_possible = level.in_force(self._db.store.committed()) >= evidence.OFFERS_LEVEL
-        return (
-            f"the registry has lost images that this zone holds and serves ({counts}); `zonegw data deleted list` "
-            f"shows them. {'' if is_possible else 'Run `raftreg level raise`. '}If their zone is lost, `raftreg zone "
-            "retire` has them registered again; if it runs, see `zonegw parked list` there, or purge them"
-        )
 
     def free_space(self) -> dict[str, int]:
         """Return the bytes that remain until writes are refused, for each disk and size limit of the database and the
@@ -322,19 +304,7 @@ class Blobs(Subsystem):
         return free
 
     def problems(self) -> list[Problem]:
-        return [
-            Problem("data room", logger, lambda: self.own_stores.why_full()),
-            Problem("deduplication", logger, lambda: self.upkeep.problem),
-            Problem("damage", logger, lambda: self.scrub.problem),
-            Problem("scrub throughput", logger, lambda: self.scrub_throughput.problem),
-            Problem("removal", logger, lambda: self.collector.problem, of_leader=True),
-            Problem("held data", logger, lambda: self.unconfirmed.problem, of_leader=True),
-            Problem("shared stores", logger, lambda: self.places.problem, of_leader=True),
-            Problem("unregistered", logger, lambda: self._unregistered(), of_leader=True),
-            *(
-                Problem(
-                    f"store {store.name}", logger, partial(self.own_stores.checks.problems.get, f"store {store.name}")
-                )
-                for store in self.own_stores.checks._stores
-            ),
-        ]
+        own = self.own_stores
+        of_gateway = (own, self.upkeep, self.scrub, self.scrub_throughput)
+        of_leader = (self.collector, self.unconfirmed, self.places, self.unseen)
+        return [*(part.problem for part in (*of_gateway, *of_leader)), *own.checks.problems.values()]

@@ -8,10 +8,12 @@ copy. Other data are released by command, or with `[deletion] release_unconfirme
 import asyncio
 import logging
 from collections.abc import Collection, Iterator
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from raftreg.service.pacing import Pace
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Worker
 from zonegw.blobs import keys, retention
 from zonegw.blobs.deletions import DeletionLink, Deletions
 from zonegw.blobs.ledger import Ledger, owners
@@ -29,8 +31,7 @@ from zonegw.records import Image, Location
 logger = logging.getLogger(__name__)
 
 POLL_S = 1.0
-# The search takes at most this fraction of the time.
-_SEARCH_SHARE = 0.05
+_SEARCH_PACE = Pace(busy_share=0.05)
 _GROUND = "the image was deleted, and its space was released during a partition"
 
 
@@ -77,16 +78,18 @@ class UnconfirmedDeletes:
         self._link = link
         self._ask = ask
         self._rules = db.config.deletion
-        self._lacks_room = asyncio.Event()
+        self._wake = asyncio.Event()
+        # Whether a gateway has reported low space since the last search began.
+        self._lacks_room = False
         self._size = 0
         self._is_needed = False
+        self.problem = Problem("held data", logger, self._describe_problem, of_leader=True)
 
     @property
     def size(self) -> int:
         return 0 if self._link.up else self._size
 
-    @property
-    def problem(self) -> str | None:
+    def _describe_problem(self) -> str | None:
         if not (self.size and self._is_needed):
             return None
         return (
@@ -98,33 +101,30 @@ class UnconfirmedDeletes:
         return {MakeRoom: self._make_room}
 
     async def _make_room(self, _step: MakeRoom) -> None:
-        self._lacks_room.set()
+        self._lacks_room = True
+        self._wake.set()
 
-    async def watch(self) -> None:
-        """Notify the leader while one of this gateway's file stores is low on space. Runs until cancelled."""
-        while True:
-            await asyncio.sleep(POLL_S)
-            if self._own.is_low_on_space():
-                with suppress(GatewayError):
-                    await self._ask(MakeRoom())
+    def space_worker(self) -> Worker:
+        """Return the worker that notifies the leader while one of this gateway's file stores is low on space."""
+        return Worker(self._report_low_space, POLL_S, waits_first=True, retry_on=(GatewayError,))
 
-    async def run(self) -> None:
-        """Periodically total the data of deleted images that wait for the unreachable registry. When space is low, list
-        those that are safe to delete as garbage; `release_unconfirmed` permits more.
+    async def _report_low_space(self) -> None:
+        if self._own.is_low_on_space():
+            await self._ask(MakeRoom())
 
-        Runs at the leader, until cancelled.
+    def worker(self) -> Worker:
+        """Return the leader's worker, which searches for held data periodically and when space is low."""
+        period_s = self._store.limits.deletions_look_s
+        return Worker(self._search, period_s, self._wake, waits_first=True, pace=_SEARCH_PACE)
+
+    async def _search(self) -> None:
+        """Total the data of deleted images that wait for the unreachable registry. If space is low, list those that are
+        safe to delete as garbage; `release_unconfirmed` permits more.
         """
-        clock = asyncio.get_running_loop().time
-        while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._store.limits.deletions_look_s):
-                    await self._lacks_room.wait()
-            began = clock()
-            self._is_needed = self._lacks_room.is_set()
-            self._lacks_room.clear()
-            waived = (Reason.UNCONFIRMED, Reason.RETENTION_PERIOD) if self._rules.release_unconfirmed else ()
-            await self.release(waived if self._is_needed else None)
-            await asyncio.sleep((clock() - began) / _SEARCH_SHARE)
+        self._is_needed = self._lacks_room
+        self._lacks_room = False
+        waived = (Reason.UNCONFIRMED, Reason.RETENTION_PERIOD) if self._rules.release_unconfirmed else ()
+        await self.release(waived if self._is_needed else None)
 
     async def release(self, waived: Collection[Reason] | None) -> tuple[list[Held], list[Held]]:
         """List the data of deleted images as garbage during a partition, if no reasons but the `waived` ones retain

@@ -7,17 +7,20 @@ the registry lacks stays usable (`zonegw.blobs.ledger.unregistered`), and is reg
 import asyncio
 import logging
 from collections import Counter
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager
 from functools import partial
 from typing import Protocol
 
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Delays, Due, Worker
 from zonegw.blobs import evidence
 from zonegw.blobs.deletions import Deletions, process_rows
 from zonegw.blobs.evidence import Inquiry
+from zonegw.blobs.last_copies import LastCopies
 from zonegw.blobs.ledger import deletion_status
 from zonegw.blobs.ledger.unregistered import WITH_DATA, Unregistered, row_of
 from zonegw.blobs.stores import OwnStores
-from zonegw.database import replicas, restrictions, schema
+from zonegw.database import level, replicas, restrictions, schema
 from zonegw.database.catalogue import key_of
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn, pack, pages
@@ -41,7 +44,13 @@ class Unseen:
     """
 
     def __init__(
-        self, db: Database, unregistered: Unregistered, deletions: Deletions, own: OwnStores, registry: UnseenImagesLink
+        self,
+        db: Database,
+        unregistered: Unregistered,
+        deletions: Deletions,
+        last_copies: LastCopies,
+        own: OwnStores,
+        registry: UnseenImagesLink,
     ) -> None:
         self._db = db
         self._store = db.store
@@ -49,6 +58,7 @@ class Unseen:
         self._limits = db.config.limits
         self._unregistered = unregistered
         self._deletions = deletions
+        self._last_copies = last_copies
         self._own = own
         self._registry = registry
         self._wake = asyncio.Event()
@@ -56,7 +66,23 @@ class Unseen:
         self._probed: set[str] = set()
         self._rechecks = own.rechecks
         self.homes: Counter[str | None] = Counter()
+        self.problem = Problem("unregistered", logger, self._describe_problem, of_leader=True)
         evidence.on_evidence_change(db, own, registry, self.wake)
+
+    def lost_by_registry(self) -> Counter[str | None]:
+        """Count the images that this zone holds and the registry has lost, by home zone. Last copies are included."""
+        return self.homes + self._last_copies.unregistered
+
+    def _describe_problem(self) -> str | None:
+        if not (homes := self.lost_by_registry()):
+            return None
+        counts = ", ".join(f"{count} of zone {home or self._own.zone}" for home, count in homes.most_common(5))
+        is_possible = level.in_force(self._store.committed()) >= evidence.OFFERS_LEVEL
+        return (
+            f"the registry has lost images that this zone holds and serves ({counts}); `zonegw data deleted list` "
+            f"shows them. {'' if is_possible else 'Run `raftreg level raise`. '}If their zone is lost, `raftreg zone "
+            "retire` has them registered again; if it runs, see `zonegw parked list` there, or purge them"
+        )
 
     def image_missing(self, txn: Txn, image: Image, *, in_new_epoch: bool = False) -> None:
         """Record that the image has left the catalogue without a tombstone. Its data here are kept until the registry
@@ -68,26 +94,25 @@ class Unseen:
             deletion_status.note_unseen(txn, {"image": image, "since_us": self._db.now_us(), "fate": None})
 
     def wake(self) -> None:
-        """Wake the background task, so that it asks the registry about the images that left the catalogue without a
-        tombstone.
-        """
+        """Wake the worker, so that it asks the registry about the unseen images now."""
         self._wake.set()
 
-    async def run(self) -> None:
-        """Ask the registry, periodically and when woken, about the images that have data here but left the catalogue
-        without a tombstone, or that it has lost. Runs until cancelled.
+    def worker(self) -> Worker:
+        """Return the worker that asks the registry, periodically and when woken, about the images that have data here
+        but left the catalogue without a tombstone, or that it has lost.
         """
-        while True:
-            self._wake.clear()
-            try:
-                if self._registry.up:
-                    await self._review_all()
-            except (RegistryAway, RegistryRefused):
-                await asyncio.sleep(self._limits.retry_delay_max_s)
-                continue
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._limits.deletions_look_s if self.homes else self._limits.fates_ask_s):
-                    await self._wake.wait()
+        retry_s = self._limits.retry_delay_max_s
+        return Worker(
+            self._review_if_up,
+            wake=self._wake,
+            retry_on=(RegistryAway, RegistryRefused),
+            retry=Delays(retry_s, retry_s),
+        )
+
+    async def _review_if_up(self) -> Due:
+        if self._registry.up:
+            await self._review_all()
+        return Due(self._limits.deletions_look_s if self.homes else self._limits.fates_ask_s)
 
     async def _review_all(self) -> None:
         if self._rechecks != self._own.rechecks or not self.homes:

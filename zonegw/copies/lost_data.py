@@ -119,7 +119,7 @@ class LostData:
 
     def _describe_problem(self) -> str | None:
         """Return a status message if a data store hangs, or is unmounted, unconfigured, empty or unreadable."""
-        hangs = (store.disk.problem for store in self._own.files())
+        hangs = (store.disk.describe_problem() for store in self._own.files())
         removed = (
             f"data store {name} has data of images, but is not in zonegw.toml: configure it again"
             for name in self._in_doubt[FILES]

@@ -161,7 +161,7 @@ class Fitness:
 
 
 async def _is_writable(store: FilesystemStore) -> bool:
-    if store.is_absent or store.problem() or store.disk.problem:
+    if store.is_absent or store.describe_problem() or store.disk.describe_problem():
         return False
     try:
         await store.disk.call(partial(_write_to, store.directory / "incoming"))

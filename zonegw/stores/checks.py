@@ -4,7 +4,11 @@ import asyncio
 import logging
 from collections.abc import Collection
 from contextlib import suppress
+from functools import partial
 
+from raftreg.service.pacing import Pace
+from raftreg.service.problems import Problem
+from raftreg.service.workers import AT_ONCE, Due, Worker, Workers
 from zonegw.config.limits import Limits
 from zonegw.errors import GatewayError
 from zonegw.stores.interface import Checked, Maintained
@@ -19,46 +23,39 @@ FAILING_EVERY_S = 10
 class StoreChecks:
     """Periodic health checks of the data stores, with their latest results.
 
-    `problems` maps `store NAME` to the error of each failing store. `space_kept` maps a store's name to the reason why
-    deletes free no space there. That is not an error: deleted images with clones are common, and versioning may be
+    `problems` has each checked store's problem, by the store's name. `space_kept` maps a store's name to the reason
+    why deletes free no space there. That is not an error: deleted images with clones are common, and versioning may be
     intended.
     """
 
     def __init__(self, stores: Collection[object], limits: Limits) -> None:
         self._stores = [store for store in stores if isinstance(store, Checked)]
         self._maintained = [store for store in stores if isinstance(store, Maintained)]
-        self.problems: dict[str, str] = {}
+        self.problems = {
+            store.name: Problem(f"store {store.name}", logger, level=logging.ERROR) for store in self._stores
+        }
         self.space_kept: dict[str, str] = {}
         self._wait_s = limits.store_idle_max_s
 
-    async def run(self) -> None:
-        """Run the periodic checks and the stores' background maintenance until cancelled.
+    def workers(self) -> Workers:
+        """Return the workers that check the stores, and those of the stores' own maintenance."""
+        pace = Pace(rest_min_s=FAILING_EVERY_S)
+        workers = {
+            f"check of store {store.name}": Worker(
+                partial(self._check, store), WORKING_EVERY_S - FAILING_EVERY_S, store.recheck, pace=pace
+            )
+            for store in self._stores
+        }
+        for maintained in self._maintained:
+            workers |= maintained.workers()
+        return workers
 
-        Returns at once if no store supports either.
-        """
-        async with asyncio.TaskGroup() as group:
-            for store in self._stores:
-                group.create_task(self._watch(store))
-            for maintained in self._maintained:
-                group.create_task(maintained.maintain())
-
-    async def _watch(self, store: Checked) -> None:
-        name = f"store {store.name}"
-        while True:
-            store.recheck.clear()
-            problem = await self._run_check(store)
-            before = self.problems.pop(name, None)
-            if problem is not None:
-                self.problems[name] = problem
-                if before is None:
-                    logger.error("%s", problem)
-            elif before is not None:
-                logger.warning("%s works again", name)
-            await self._update_space_kept(store)
-            await asyncio.sleep(FAILING_EVERY_S)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(0 if problem else WORKING_EVERY_S - FAILING_EVERY_S):
-                    await store.recheck.wait()
+    async def _check(self, store: Checked) -> Due | None:
+        """Check the store, and record the results. A failing store is due again after the shortest rest."""
+        failure = await self._run_check(store)
+        self.problems[store.name].set(failure)
+        await self._update_space_kept(store)
+        return AT_ONCE if failure else None
 
     async def _update_space_kept(self, store: Checked) -> None:
         """Ask the store why deleted data still take space there, and record that in `space_kept`.

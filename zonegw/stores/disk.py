@@ -145,9 +145,8 @@ class Disk:
     def _count_overdue(self) -> int:
         return sum(call.left_s() <= 0 for call in self._running.copy())
 
-    @property
-    def problem(self) -> str | None:
-        """The status message that the storage doesn't respond, while a call is overdue; otherwise None."""
+    def describe_problem(self) -> str | None:
+        """Return the status message that the storage doesn't respond, while a call is overdue; otherwise None."""
         return f"the {self._medium} of {self._name} does not respond" if self._count_overdue() else None
 
     def start(self, work: Callable[[], T], *, lane: Lane | None = None, max_s: float | None = None) -> Call[T]:

@@ -2,8 +2,8 @@
 
 Data are written to a temporary file in `incoming`, fsynced, and renamed to their key; then the directory is fsynced. So
 a key is readable only when its data are complete and durable. What a crash leaves in `incoming` is removed at start, or
-by `delete` and `watch` if the directory is shared. Only `delete` deletes intact data. After the start, the event loop
-makes no call to the file system itself (`disk`).
+by `delete` and the store's worker if the directory is shared. Only `delete` deletes intact data. After the start, the
+event loop makes no call to the file system itself (`disk`).
 """
 
 import asyncio
@@ -16,13 +16,15 @@ import tempfile
 import threading
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from os.path import realpath
 from pathlib import Path
 from stat import S_ISREG
 from typing import Any
 
+from raftreg.service.pacing import Pace
+from raftreg.service.workers import Worker
 from zonegw.config.limits import Limits
 from zonegw.database.store import free_bytes
 from zonegw.errors import DataUnavailable, StorageFull, StoreAway
@@ -47,8 +49,8 @@ logger = logging.getLogger(__name__)
 PIECES_MAX = 256
 # The budget for the unwritten data of all uploads to a store. Each upload may hold one piece even beyond it.
 _PENDING_MAX_BYTES = 32 << 20
-# Other gateways change a shared directory too. Measuring its usage takes at most this fraction of the time.
-_MEASURING_SHARE = 0.002
+# Other gateways change a shared directory too, so its usage is measured again and again.
+_MEASURING_PACE = Pace(busy_share=0.002)
 # The suffix of a pack's temporary file, which the ledger doesn't record. Deleting one in use only fails its write.
 _DRAFT = ".draft"
 _DRAFT_MAX_S = 86_400
@@ -132,6 +134,7 @@ class FilesystemStore:
             for leftover in self._incoming.iterdir():
                 leftover.unlink()
         self.used_bytes = self._sum_sizes("??")
+        self._measure_at = 0.0
         self.free_bytes = free_bytes(directory)
         self.device = directory.stat().st_dev
         self._disk_bytes = shutil.disk_usage(directory).total
@@ -182,24 +185,35 @@ class FilesystemStore:
         parts = (partial(self._sum_sizes, name) for name in (*directories, "incoming"))
         self.used_bytes = sum([await self.disk.call(part, max_s=self._limits.file_sync_max_s) for part in parts])
 
-    async def watch(self) -> None:
-        """Periodically measure free space, scan the quarantine directory, and request space if the disk reserve is
-        used.
+    def worker(self) -> Worker:
+        """Return the worker that keeps the store's figures up to date."""
+        return Worker(
+            self._refresh,
+            self._limits.store_probe_keep_s,
+            waits_first=True,
+            retry_on=(OSError, DiskHangs),
+            scope=self._measuring_anew,
+        )
 
-        In a shared directory, also measure usage and delete old temporary files. Runs until cancelled.
+    @asynccontextmanager
+    async def _measuring_anew(self) -> AsyncIterator[None]:
+        """Make the measurement of a shared directory's usage due."""
+        self._measure_at = 0.0
+        yield
+
+    async def _refresh(self) -> None:
+        """Measure free space, scan the quarantine directory, and request space if the disk reserve is used.
+
+        In a shared directory, also measure usage and delete old temporary files. Raises DiskHangs, OSError.
         """
-        measure_at = 0.0
-        while True:
-            await asyncio.sleep(self._limits.store_probe_keep_s)
-            with suppress(OSError, DiskHangs):
-                await self.disk.call(self._measure_free, lane=self._probes)
-                await self.disk.call(self._scan_quarantine, lane=self._probes)
-                if self.is_shared and (began := time.monotonic()) > measure_at:
-                    await self.disk.call(self._remove_old_drafts)
-                    await self.measure()
-                    measure_at = began + (time.monotonic() - began) / _MEASURING_SHARE
-                if self.free_bytes < self._disk_reserve_bytes:  # then no image can be created for an upload
-                    await self._give_way(self._disk_reserve_bytes - self.free_bytes, mint_key())
+        await self.disk.call(self._measure_free, lane=self._probes)
+        await self.disk.call(self._scan_quarantine, lane=self._probes)
+        if self.is_shared and (began := time.monotonic()) > self._measure_at:
+            await self.disk.call(self._remove_old_drafts)
+            await self.measure()
+            self._measure_at = time.monotonic() + _MEASURING_PACE.rest_s(time.monotonic() - began)
+        if self.free_bytes < self._disk_reserve_bytes:  # then no image can be created for an upload
+            await self._give_way(self._disk_reserve_bytes - self.free_bytes, mint_key())
 
     def path(self, key: str) -> Path:
         return path_in(self._flat, key)
@@ -449,7 +463,7 @@ class FilesystemStore:
             return "the data store's disk is nearly full; delete images to free space"
         return None
 
-    def problem(self) -> str | None:
+    def describe_problem(self) -> str | None:
         """Return a message if quota or disk space was exhausted at the last measurement; otherwise None."""
         return self._why_full(1)
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Protocol, runtime_checkable
 from uuid import uuid4
 
+from raftreg.service.workers import Workers
 from zonegw.stores.hashing import Digest, digested
 
 KEY_CHARS = frozenset("0123456789abcdef")
@@ -145,8 +146,8 @@ class Checked(Protocol):
 class Maintained(Protocol):
     """A data store that needs background maintenance, such as emptying Ceph's trash."""
 
-    async def maintain(self) -> None:
-        """Run the store's background maintenance until cancelled."""
+    def workers(self) -> Workers:
+        """Return the workers that maintain the store. Their names contain the store's name."""
         ...
 
 

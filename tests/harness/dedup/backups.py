@@ -5,6 +5,7 @@ from collections import Counter
 
 import pytest
 
+from raftreg.service.pacing import UNPACED
 from tests.harness.gateway import until
 from zonegw.blobs import scrub
 from zonegw.blobs.dedup import upkeep, writer
@@ -22,7 +23,7 @@ def quick_and_small(monkeypatch):
     monkeypatch.setattr(scrub, "POLL_S", 0.02)
     monkeypatch.setattr(upkeep, "POLL_S", 0.02)
     monkeypatch.setattr(upkeep, "_RETRY_S", 0.1)
-    monkeypatch.setattr(upkeep, "_REST", 0)
+    monkeypatch.setattr(upkeep, "_PACE", UNPACED)
     monkeypatch.setattr(writer, "PACK_BYTES", 250_000)
 
 
@@ -50,7 +51,9 @@ async def swept(role, images):
     """Wait until the store has `images` images and no garbage collection is due. Return the stored bytes."""
     wanted = {"dedup_images": images, "dedup_sweeps_due": 0}
     await until(
-        lambda: wanted.items() <= role.blobs.upkeep.document().items(), "a sweep", lambda: role.blobs.upkeep.problem
+        lambda: wanted.items() <= role.blobs.upkeep.document().items(),
+        "a sweep",
+        lambda: role.blobs.upkeep.problem.text,
     )
     return role.blobs.upkeep.document()["dedup_stored_bytes"]
 

@@ -214,7 +214,7 @@ class World:
             await sweep.free_due()
         except DataUnavailable:
             assert not term.leads
-        return sweep.problem
+        return sweep.describe_problem()
 
     def damage(self):
         """Flip bits in some copies of a random pack, mostly in its chunks."""

@@ -48,7 +48,7 @@ async def test_the_only_copy_is_withheld_shown_and_kept_until_its_image_is_delet
         (kept,) = tmp_path.glob("data/data/damaged/*")
         assert kept.read_bytes() == BAD
         assert await zone.status("DELETE", image["self"]) == 204
-        await until(lambda: not kept.exists() and zone.gateway.blobs.scrub.problem is None, "the file to go")
+        await until(lambda: not kept.exists() and zone.gateway.blobs.scrub.problem.text is None, "the file to go")
 
 
 @pytest.mark.parametrize("source", ["copy", "cache"])
@@ -64,7 +64,7 @@ async def test_the_scrub_replaces_a_file_from_another_zone(fra, ams, source):
     await fra.drained()
     (path := file_of(fra, image)).write_bytes(BAD)
     await fra.gateway.blobs.scrub.begin()
-    await until(lambda: is_good(path) and fra.gateway.blobs.scrub.problem is None, "the repair")
+    await until(lambda: is_good(path) and fra.gateway.blobs.scrub.problem.text is None, "the repair")
     assert await fra.data(image) == DATA
 
 

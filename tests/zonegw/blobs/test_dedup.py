@@ -91,7 +91,7 @@ async def test_nothing_is_freed_while_a_manifest_is_missing(tmp_path):
         assert kept["id"] in (await zone.get("/zonegw/v1/status"))["errors"]["deduplication"]
         (tmp_path / "away").rename(manifest)
         await zone.gateway.blobs.scrub.begin()
-        await until(lambda: zone.gateway.blobs.upkeep.problem is None, "the next sweep")
+        await until(lambda: zone.gateway.blobs.upkeep.problem.text is None, "the next sweep")
         assert (await zone.data(kept), size_of(tmp_path) < 1.02 * SIZE) == (day(0), True)
 
 

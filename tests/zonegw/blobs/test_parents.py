@@ -5,6 +5,7 @@ import random
 
 import pytest
 
+from raftreg.service.pacing import UNPACED
 from tests.harness.dedup.backups import SIZE, STORE, back_up, day, size_of, swept, upgraded
 from tests.harness.gateway import FORMATS, running, until
 from tests.harness.group import group
@@ -111,7 +112,7 @@ async def test_a_restored_servers_backup_outlives_a_parent_that_is_deleted_durin
     tmp_path, cluster, monkeypatch
 ):
     monkeypatch.setattr(upkeep, "POLL_S", 0.02)
-    monkeypatch.setattr(upkeep, "_REST", 0)
+    monkeypatch.setattr(upkeep, "_PACE", UNPACED)
     monkeypatch.setattr(writer, "_BATCH_MAX_BYTES", 128 << 10)
     async with group(tmp_path, registry=cluster, more=STORE) as zone:
         await upgraded(zone)

@@ -27,7 +27,7 @@ async def test_objects_that_a_store_refuses_to_delete_hold_up_no_others_and_are_
         await until(lambda: len(files(zone)) == zone.gateway.blobs.collector.refused == 5, "the others to go")
         assert "5 data keys can't be deleted" in (await zone.get("/zonegw/v1/status"))["errors"]["removal"]
         refused.clear()
-        await until(lambda: not files(zone) and zone.gateway.blobs.collector.problem is None, "all to go")
+        await until(lambda: not files(zone) and zone.gateway.blobs.collector.problem.text is None, "all to go")
 
 
 @pytest.mark.parametrize("by", ["command", "setting"])

@@ -6,6 +6,7 @@ import shutil
 
 import pytest
 
+from raftreg.service.pacing import UNPACED
 from raftreg.state.servers.rows import NO_DOUBTS
 from tests.harness.copies.replication import QUICK, ams_with, backed_up, errors, reported
 from tests.harness.gateway import running, until
@@ -26,7 +27,7 @@ DAY_US = 86_400_000_000
 def quick(monkeypatch):
     monkeypatch.setattr(scrub, "POLL_S", 0.02)
     monkeypatch.setattr(scrub, "_STORE_WAIT_S", 0)
-    monkeypatch.setattr(scrub_report, "_REST", 0)
+    monkeypatch.setattr(scrub_report, "_PACE", UNPACED)
     monkeypatch.setattr(health_report, "_POLL_S", 0.02)
 
 

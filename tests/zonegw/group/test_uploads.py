@@ -77,11 +77,11 @@ async def test_the_upload_of_a_silent_gateway_ends_and_leaves_nothing(tmp_path, 
     async def silent(_ingest):
         pass
 
+    monkeypatch.setattr(leases, "RENEW_S", 0.01)
     async with group(tmp_path, "ab") as zone:
         held = await HeldUpload.begun(zone["b"], DATA)
         with monkeypatch.context() as patch:
             patch.setattr(Ingest, "renew", silent)
-            patch.setattr(leases, "RENEW_S", 0.01)
             if ended_by == "time":
                 patch.setattr(leases, "LEASE_RENEWALS", 3)
                 await status_becomes(zone["a"], held.image, "queued")

@@ -64,7 +64,7 @@ async def test_an_upload_that_hangs_at_any_step_gets_503_and_leaves_nothing(tmp_
         image, store = await zone.create(**FORMATS), zone.gateway.blobs.own_stores.local
         with hanging(store, call):
             assert await put_in_store(zone, image, BLOB, "fra") == 503
-        await until(lambda: not store.disk.problem and not store._discarding, "the store to be back")
+        await until(lambda: not store.disk.describe_problem() and not store._discarding, "the store to be back")
         assert (data_files(store.directory), store.used_bytes) == ([], 0)
         assert await put_in_store(zone, image, BLOB, "fra") == 204
         assert await zone.data(image) == BLOB

@@ -275,7 +275,7 @@ async def test_no_clean_up_takes_what_the_other_zone_has_in_its_trash(entries, t
         await both.collected()
         if deduplicate:  # its first image sets off a sweep
             await fra.create_active(b"other")
-            await until(lambda: "b" in fra.gateway.blobs.upkeep._done, "a sweep")
+            await until(lambda: fra.gateway.blobs.upkeep._stores["b"].swept_chores is not None, "a sweep")
         found = await ams.gateway.blobs.reader.find(at)
         assert b"".join([piece async for piece in found.whole(100)]) == DATA
 

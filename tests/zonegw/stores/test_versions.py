@@ -1,12 +1,12 @@
 """Buckets and containers that keep deleted data, in real servers."""
 
-import asyncio
 import hashlib
 import re
 from base64 import b64encode
 
 import pytest
 
+from tests.harness.background import working
 from tests.harness.gateway import until
 from tests.harness.stores.kinds import LIMITS, SMALL, for_kinds, kind, store, store_of
 from tests.harness.stores.link import Answer
@@ -59,10 +59,10 @@ async def test_a_server_that_fails_at_the_other_questions_is_reported_and_not_as
     await set_versioning(kind, "Enabled")
     kind.link.fault = lambda line: Answer(500) if "?lifecycle" in line else None
     checks = StoreChecks([store], LIMITS)
-    running = asyncio.create_task(checks.run())
-    await until(lambda: checks.space_kept, "the report")
-    running.cancel()
-    assert ("versioning" in checks.space_kept["s"], checks.problems, store.recheck.is_set()) == (True, {}, False)
+    async with working(*checks.workers().values()):
+        await until(lambda: checks.space_kept, "the report")
+    assert "versioning" in checks.space_kept["s"]
+    assert (checks.problems["s"].text, store.recheck.is_set()) == (None, False)
 
 
 @for_kinds("rgw")

@@ -51,9 +51,8 @@ class Sweep:
         # Revocable deletes from before this term, as image UUIDs by key: the database may have been rolled back.
         self._undecided: dict[str, str] = {}
 
-    @property
-    def problem(self) -> str | None:
-        """The reason why garbage collection can't free space, or None."""
+    def describe_problem(self) -> str | None:
+        """Return the reason why garbage collection can't free space, or None."""
         return next(iter(self.unreadable.values()), self._space_problem)
 
     async def catch_up(self) -> None:

@@ -2,14 +2,19 @@
 
 import asyncio
 import logging
+import math
 import time
-from collections.abc import Callable
-from contextlib import aclosing, suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import aclosing, asynccontextmanager, suppress
+from functools import partial
 from typing import Annotated, TypedDict
 
 from raftreg.model.api_schema import Count
 from raftreg.service.backoff import Backoff
 from raftreg.service.figures import Figure
+from raftreg.service.pacing import Pace
+from raftreg.service.problems import Problem
+from raftreg.service.workers import AT_ONCE, WHEN_WOKEN, Delays, Due, Worker, Workers
 from zonegw.blobs.checks import Findings
 from zonegw.blobs.dedup.full_pass import FullPass
 from zonegw.blobs.dedup.maintained_store import MaintainedStore
@@ -31,9 +36,8 @@ from zonegw.stores.interface import is_container, is_key
 logger = logging.getLogger(__name__)
 
 POLL_S = 1.0
-# After a full pass, or a round of repair, pause for this many times its duration.
-_REST = 4
-_REST_MAX_S = 3600.0
+# The throttle for full passes, rounds of repair, and the sampling of builds.
+_PACE = Pace(busy_share=0.2, rest_max_s=3600.0)
 _RETRY_S = 2.0
 _RETRY_MAX_S = 300.0
 # A full pass runs weekly, and once more than `_PASS_REMOVALS` manifests were removed for each one that it must read.
@@ -91,47 +95,48 @@ class Upkeep:
         has_rivals: Callable[[], bool],
         deletions: Deletions,
     ) -> None:
-        self._db = db
         self._database = db.store
         self._own = own
-        self._findings = findings
         self._ask = ask
+        self._stores = {
+            name: _StoreUpkeep(db, own, name, findings, partial(self._is_contested, name), deletions)
+            for name in own.pack_stores
+        }
         self._has_rivals = has_rivals
-        self._deletions = deletions
-        self._problems: dict[str, str | None] = {}
-        # By store, its `chores` when the last complete sweep began.
-        self._done: dict[str, int] = {}
-        # The stores whose corruption is being examined.
-        self._examining: set[str] = set()
+        self.problem = Problem("deduplication", logger, self._describe_problem)
 
-    @property
-    def problem(self) -> str | None:
-        problems = (
-            f"store {name} can't free all unused chunks: {text}" for name, text in self._problems.items() if text
-        )
-        return next(problems, None)
+    def _describe_problem(self) -> str | None:
+        for name, store in self._stores.items():
+            if store.blocked_by:
+                return f"store {name} can't free all unused chunks: {store.blocked_by}"
+        return None
 
     def document(self) -> DedupStatus:
         usage = manifests.usage(self._database.committed())
-        due = [name for name in self._own.pack_stores if name in usage and self._done.get(name) != usage[name].chores]
+        due = [
+            name
+            for name, store in self._stores.items()
+            if store.is_examining or (name in usage and store.swept_chores != usage[name].chores)
+        ]
         return {
             "dedup_images": sum(totals.images for totals in usage.values()),
             "dedup_uploaded_bytes": sum(totals.uploaded_bytes for totals in usage.values()),
             "dedup_stored_bytes": sum(totals.stored_bytes for totals in usage.values()),
-            "dedup_sweeps_due": len(self._examining.union(due)) if self._database.is_writable else 0,
+            "dedup_sweeps_due": len(due) if self._database.is_writable else 0,
         }
 
-    async def run(self) -> None:
-        """Report corrupt objects to the leader; at the leader, also repair and garbage-collect each store.
-
-        Runs until cancelled.
+    def workers(self) -> Workers:
+        """Return the worker that reports corrupt objects to the leader, and each store's workers for this gateway's
+        role.
         """
-        async with asyncio.TaskGroup() as group:
-            for name in self._own.pack_stores:
-                group.create_task(self._lead(name) if self._database.is_writable else self._follow(name))
-            while True:
-                await asyncio.sleep(POLL_S)
-                await self._report()
+        workers = {"reports of corrupt packs": Worker(self._report, POLL_S, waits_first=True)}
+        for name, store in self._stores.items():
+            if self._database.is_writable:
+                workers |= store.workers()
+            else:
+                ask = partial(self._ask_if_accounted, name, Backoff(POLL_S, _RETRY_MAX_S))
+                workers[f"accounting of store {name}"] = Worker(ask, POLL_S, waits_first=True)
+        return workers
 
     async def _report(self) -> None:
         for name, pack_store in self._own.pack_stores.items():
@@ -149,147 +154,219 @@ class Upkeep:
                     )
                     pack_store.suspects.difference_update(suspects)
 
-    async def _follow(self, name: str) -> None:
-        """At a follower, poll the leader until it confirms that the database knows all objects of the store.
+    async def _ask_if_accounted(self, name: str, backoff: Backoff) -> Due | None:
+        """At a follower, ask the leader whether the database knows all objects of the store, until it confirms that.
 
         The follower's replica is then complete too, for as long as this process runs.
         """
         pack_store = self._own.pack_stores[name]
-        backoff = Backoff(POLL_S, _RETRY_MAX_S)
-        while not pack_store.is_accounted:
-            await asyncio.sleep(POLL_S)
-            if self._own.deduplicates(name) or name in manifests.usage(self._database.committed()):
-                with suppress(GatewayError):
-                    pack_store.is_accounted = await self._ask(IsAccounted(name))
-                await asyncio.sleep(backoff.next_s())
-
-    async def _lead(self, name: str) -> None:
-        await self._until_used(name)
-        own = self._own
-        writer = self._database.writer
-        store = MaintainedStore(self._database, own.pack_stores[name], own.scratch, own.zone, name)
-        repair = Repair(store)
-        async with asyncio.TaskGroup() as group:
-            group.create_task(writer(self._repair, store, repair))
-            group.create_task(writer(self._sweep, store, repair))
-            group.create_task(writer(self._sample, store))
-
-    async def _until_used(self, name: str) -> None:
-        list_at = time.monotonic() + _DISCOVER_S
-        while not self._own.may_have_manifests(name):
-            await asyncio.sleep(POLL_S)
-            if time.monotonic() > list_at:
-                list_at += _DISCOVER_S
-                with suppress(GatewayError, OSError):
-                    async with aclosing(self._own.pack_stores[name].places()[0].names()) as objects:
-                        async for object_name, _, _ in objects:
-                            if is_container(object_name):
-                                return
-                    list_at = float("inf")
-
-    async def _repair(self, store: MaintainedStore, repair: Repair) -> None:
-        """Run rounds of repair for the store, with pauses between them, until cancelled.
-
-        New corruption ends a pause, because downloads fail midway until their images are marked corrupt.
-        """
-        own = self._own
-        backoff = Backoff(_RETRY_S, _RETRY_MAX_S)
-        due_at = 0.0
-        while True:
-            await asyncio.sleep(POLL_S)
-            began = time.monotonic()
-            if began < due_at and not repair.has_news():
-                continue
-            try:
-                self._check_mounted(store.name)
-                if repair.has_news():
-                    self._examining.add(store.name)
-                await repair.run()
-                if not repair.has_news():
-                    self._examining.discard(store.name)
-                backoff.reset()
-                due_at = time.monotonic() + min(_REST * (time.monotonic() - began), _REST_MAX_S)
-            except (GatewayError, OSError) as error:
-                logger.warning("the repair of store %s has failed, will retry: %s", store.name, error)
-                await asyncio.sleep(backoff.next_s())
-            finally:
-                if repair.withheld or repair.released:
-                    own.rechecks += 1
-                if repair.released:
-                    own.remote_rechecks += 1
-                self._findings.damaged += repair.damaged_copies
-                repair.withheld = repair.released = repair.damaged_copies = 0
-
-    async def _sweep(self, store: MaintainedStore, repair: Repair) -> None:
-        sweeper = _Sweeper(self._db, store, repair, self._own, self._deletions)
-        backoff = Backoff(_RETRY_S, _RETRY_MAX_S)
-        name = store.name
-        seen = None
-        due_at = 0.0
-        has_more = False
-        while True:
-            await asyncio.sleep(0 if has_more else POLL_S)
-            chores = manifests.usage(self._database.read()).get(name, DedupUsage()).chores
-            if chores == seen and time.monotonic() < due_at:
-                continue
-            try:
-                self._check_mounted(name)
-                if self._is_contested(name):
-                    raise DataUnavailable(
-                        "this zone has several gateways that are not a group and might share the store: "
-                        "revoke all but one"
-                    )
-                has_more = await sweeper.take_turn()
-            except (GatewayError, OSError) as error:
-                logger.warning("garbage collection in store %s has failed, will retry: %s", name, error)
-                self._problems[name] = str(error)
-                seen = None
-                await asyncio.sleep(backoff.next_s())
-                continue
-            backoff.reset()
-            seen = None if has_more or sweeper.is_waiting else chores
-            self._problems[name] = sweeper.sweep.problem
-            self._done[name] = -1 if seen is None else seen
-            due_at = time.monotonic() + self._database.limits.lost_data_check_s
-
-    async def _sample(self, store: MaintainedStore) -> None:
-        """Periodically index the images without a server by their sampled chunk digests, where that is still missing.
-
-        Later uploads can then find and reuse them. The entries are missing if an earlier release has stored the image,
-        or a full garbage collection pass has restored its row. Runs until cancelled.
-        """
-        await asyncio.sleep(POLL_S)
-        while True:
-            async for key in store.keys(manifests.keys):
-                if is_key(key) and is_unsampled_build(self._database.read(), store.name, key):
-                    began = time.monotonic()
-                    with suppress(GatewayError, OSError):  # sweeps and the repair report what can't be read
-                        self._check_mounted(store.name)
-                        if (manifest := await Manifest.open(store.pack_store, key)) is not None:
-                            samples = await manifest.build_samples()
-                            with self._database.transaction() as txn:
-                                index_build(txn, store.name, key, samples)
-                    await asyncio.sleep(_REST * (time.monotonic() - began))
-            await asyncio.sleep(_SAMPLE_PERIOD_S)
-
-    def _check_mounted(self, name: str) -> None:
-        if self._own.is_absent(name):
-            raise DataUnavailable("the store's disk is not mounted")
+        if pack_store.is_accounted:
+            return WHEN_WOKEN
+        if not (self._own.deduplicates(name) or name in manifests.usage(self._database.committed())):
+            return None
+        with suppress(GatewayError):  # no response has the same backoff as a negative response
+            pack_store.is_accounted = await self._ask(IsAccounted(name))
+        return Due(backoff.next_s() + POLL_S)
 
     def _is_contested(self, name: str) -> bool:
         return self._has_rivals() and all(store.is_shared for store in self._own.files() if store.name == name)
 
 
-class _Sweeper:
-    """Schedules the incremental and the full garbage collection of one store, during one leader's term."""
+class _StoreUpkeep:
+    """The leader's maintenance of one store: repair, garbage collection, and the sampling of builds.
+
+    These jobs sleep until the store is known to have deduplicated data. `is_contested()` returns whether a gateway with
+    a separate database might write to the store.
+    """
 
     def __init__(
-        self, db: Database, store: MaintainedStore, repair: Repair, own: OwnStores, deletions: Deletions
+        self,
+        db: Database,
+        own: OwnStores,
+        name: str,
+        findings: Findings,
+        is_contested: Callable[[], bool],
+        deletions: Deletions,
+    ) -> None:
+        self._db = db
+        self._database = db.store
+        self._own = own
+        self._name = name
+        self._findings = findings
+        self._is_contested = is_contested
+        self._deletions = deletions
+        self._store = MaintainedStore(db.store, own.pack_stores[name], own.scratch, own.zone, name)
+        self._is_used = False
+        self._list_at = time.monotonic() + _DISCOVER_S
+        self._wake_repair = asyncio.Event()
+        self._wake_sweep = asyncio.Event()
+        self._wake_sampling = asyncio.Event()
+        self._repair = Repair(self._store)
+        self._repair_at = 0.0
+        self._sweeper: _Sweeper | None = None
+        self._sweep_at = 0.0
+        # Whether corruption is being examined.
+        self.is_examining = False
+        # The store's `chores` when the last sweep began; -1 if that sweep has left work, and None before the first.
+        self.swept_chores: int | None = None
+        # Why garbage collection can't free all unused chunks.
+        self.blocked_by: str | None = None
+
+    def workers(self) -> Workers:
+        name = self._name
+        polling = partial(
+            Worker, period_s=POLL_S, retry_on=(GatewayError, OSError), retry=Delays(_RETRY_S, _RETRY_MAX_S)
+        )
+        writers = {
+            f"repair of store {name}": polling(self._repair_if_due, wake=self._wake_repair, scope=self._repairing),
+            f"garbage collection in store {name}": polling(
+                self._sweep_if_due, wake=self._wake_sweep, scope=self._sweeping
+            ),
+            f"sampling of store {name}": Worker(self._sample, _SAMPLE_PERIOD_S, self._wake_sampling),
+        }
+        discovery = Worker(self._discover, POLL_S, waits_first=True)
+        return {f"search for packs in store {name}": discovery} | self._db.writers(writers)
+
+    async def _discover(self) -> Due | None:
+        """Wake the store's other workers if it has deduplicated data. After that, no further step is due."""
+        self._is_used = self._own.may_have_manifests(self._name)
+        if not self._is_used and time.monotonic() > self._list_at:
+            self._is_used = await self._lists_packs()
+        if not self._is_used:
+            return None
+        for wake in (self._wake_repair, self._wake_sweep, self._wake_sampling):
+            wake.set()
+        return WHEN_WOKEN
+
+    async def _lists_packs(self) -> bool:
+        """Return whether the store's listing has a pack or manifest. Only a failed listing is repeated."""
+        self._list_at += _DISCOVER_S
+        with suppress(GatewayError, OSError):
+            async with aclosing(self._store.pack_store.places()[0].names()) as objects:
+                async for object_name, _, _ in objects:
+                    if is_container(object_name):
+                        return True
+            self._list_at = math.inf
+        return False
+
+    @asynccontextmanager
+    async def _repairing(self) -> AsyncIterator[None]:
+        """Forget what earlier rounds of repair have found, because an error may have interrupted one."""
+        self._repair = Repair(self._store)
+        self._repair_at = 0.0
+        yield
+
+    async def _repair_if_due(self) -> Due | None:
+        """Run a round of repair, unless the pause after the last round still lasts. Raises GatewayError and OSError.
+
+        New corruption ends a pause, because downloads fail midway until their images are marked corrupt.
+        """
+        if not self._is_used:
+            return WHEN_WOKEN
+        repair = self._repair
+        began = time.monotonic()
+        if began < self._repair_at and not repair.has_news():
+            return None
+        try:
+            self._check_mounted()
+            if repair.has_news():
+                self.is_examining = True
+            await repair.run()
+            if not repair.has_news():
+                self.is_examining = False
+            self._repair_at = time.monotonic() + _PACE.rest_s(time.monotonic() - began)
+        finally:
+            if repair.withheld or repair.released:
+                self._own.rechecks += 1
+            if repair.released:
+                self._own.remote_rechecks += 1
+            self._findings.damaged += repair.damaged_copies
+            repair.withheld = repair.released = repair.damaged_copies = 0
+        return None
+
+    def _examine_anew(self) -> None:
+        self._repair.is_stale = True
+
+    @asynccontextmanager
+    async def _sweeping(self) -> AsyncIterator[None]:
+        """Start garbage collection from the database's rows, because an error may have interrupted a round."""
+        self._sweeper = None
+        self._sweep_at = 0.0
+        yield
+
+    async def _sweep_if_due(self) -> Due | None:
+        """Run a round of garbage collection if the store has new chores, or the last round has left work or is old.
+
+        Raises GatewayError and OSError.
+        """
+        if not self._is_used:
+            return WHEN_WOKEN
+        chores = manifests.usage(self._database.read()).get(self._name, DedupUsage()).chores
+        if chores == self.swept_chores and time.monotonic() < self._sweep_at:
+            return None
+        self._sweep_at = 0.0
+        if self._sweeper is None:
+            self._sweeper = _Sweeper(self._db, self._store, self._examine_anew, self._own, self._deletions)
+        sweeper = self._sweeper
+        try:
+            self._check_mounted()
+            if self._is_contested():
+                raise DataUnavailable(
+                    "this zone has several gateways that are not a group and might share the store: revoke all but one"
+                )
+            has_more = await sweeper.take_turn()
+        except (GatewayError, OSError) as error:
+            self.blocked_by = str(error)
+            raise
+        self.blocked_by = sweeper.sweep.describe_problem()
+        self.swept_chores = -1 if has_more or sweeper.is_waiting else chores
+        self._sweep_at = time.monotonic() + self._database.limits.lost_data_check_s
+        return AT_ONCE if has_more else None
+
+    async def _sample(self) -> Due | None:
+        """Index the images without a server by their sampled chunk digests, where that is still missing.
+
+        Later uploads can then find and reuse them. The entries are missing if an earlier release has stored the image,
+        or a full garbage collection pass has restored its row.
+        """
+        if not self._is_used:
+            return WHEN_WOKEN
+        store = self._store
+        async for key in store.keys(manifests.keys):
+            if is_key(key) and is_unsampled_build(self._database.read(), store.name, key):
+                began = time.monotonic()
+                with suppress(GatewayError, OSError):  # sweeps and the repair report what can't be read
+                    self._check_mounted()
+                    if (manifest := await Manifest.open(store.pack_store, key)) is not None:
+                        samples = await manifest.build_samples()
+                        with self._database.transaction() as txn:
+                            index_build(txn, store.name, key, samples)
+                await _PACE.rest(time.monotonic() - began)
+        return None
+
+    def _check_mounted(self) -> None:
+        if self._own.is_absent(self._name):
+            raise DataUnavailable("the store's disk is not mounted")
+
+
+class _Sweeper:
+    """Schedules the incremental and the full garbage collection of one store, during one leader's term.
+
+    `on_full_pass()` is called when a full pass begins.
+    """
+
+    def __init__(
+        self,
+        db: Database,
+        store: MaintainedStore,
+        on_full_pass: Callable[[], None],
+        own: OwnStores,
+        deletions: Deletions,
     ) -> None:
         self._deletions = deletions
         self._db = db
         self._store = store
-        self._repair = repair
+        self._on_full_pass = on_full_pass
         self.sweep = Sweep(store)
         lags = own.get(store.name).kind == "swift"
         self._pass = FullPass(store, self.sweep, _pace, doubts_listing=lags)
@@ -317,7 +394,7 @@ class _Sweeper:
         is_scheduled = began >= self._rests_until and self._is_pass_due()
         if is_scheduled or (is_in_doubt and await self._pass.is_needed()):
             await self._full_pass()
-            self._rests_until = time.monotonic() + min(_REST * (time.monotonic() - began), _REST_MAX_S)
+            self._rests_until = time.monotonic() + _PACE.rest_s(time.monotonic() - began)
         if is_in_doubt and began >= self._lists_lag_until:
             store.pack_store.is_accounted = True
         self._is_first = False
@@ -338,7 +415,7 @@ class _Sweeper:
         """Run a full garbage collection pass, and record its end, unless another pass was requested meanwhile."""
         database = self._store.database
         name = self._store.name
-        self._repair.is_stale = True
+        self._on_full_pass()
         with database.transaction() as txn:
             manifests.set_pass(txn, name, manifests.Pass(0, 0))
         await self._pass.run()

@@ -107,7 +107,7 @@ class Connection:
             await self._wait_briefly(self._closes.start(image.users.end, self._limits.store_idle_max_s))
 
     async def _wait_briefly(self, call: Call[None]) -> None:
-        if not self._threads.problem:
+        if not self._threads.describe_problem():
             with suppress(TimeoutError, DataUnavailable):
                 async with asyncio.timeout(self._limits.store_probe_max_s):
                     await self._threads.outcome(call)

@@ -17,6 +17,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote
 
+from raftreg.service.pacing import Pace
+from raftreg.service.workers import Due, Worker, Workers
 from zonegw.config.limits import MIB, Limits
 from zonegw.config.stores import RbdConfig
 from zonegw.errors import BadRequest, DataUnavailable, GatewayError, NotFound
@@ -43,9 +45,7 @@ _PENDING_MAX_BYTES = 64 * MIB
 _GROWTH_MAX_BYTES = 256 * MIB
 # Long enough to purge the largest image. If the cluster doesn't respond, the call ends sooner.
 _PURGE_MAX_S = 6 * 3600
-# Purging the trash takes at most this fraction of the time, but the resulting pause is capped.
-_PURGING_SHARE = 0.05
-_REST_MAX_S = 900
+_PURGING_PACE = Pace(busy_share=0.05, rest_max_s=900)
 # The status lists this many image IDs for each reason that keeps images in the trash.
 _NAMED_MAX = 3
 # The name suffix (`placed`) for a Glance image that has no snapshot, and is read directly.
@@ -67,6 +67,8 @@ class RbdStore:
         self._transfers = 0
         # Why images stay in the trash, by their IDs.
         self._kept: dict[str, str] = {}
+        # The pause that the last successful purge of the trash requires.
+        self._purge_rest_s = 0.0
 
     def path(self, key: str) -> Path | None:
         return None
@@ -270,18 +272,23 @@ class RbdStore:
         )
         return text or None
 
-    async def maintain(self) -> None:
-        """Purge Ceph's trash periodically, until cancelled.
+    def workers(self) -> Workers:
+        """Return the worker that purges Ceph's trash periodically."""
+        return {f"trash of store {self.name}": Worker(self._purge_paced, self._purge_interval_s(), waits_first=True)}
 
-        The interval is random, because two gateways that open an image at the same moment both skip it.
+    async def _purge_paced(self) -> Due:
+        began = time.monotonic()
+        with suppress(GatewayError):  # `check` reports it, and the retry needs a random interval too
+            await self.purge()
+            self._purge_rest_s = _PURGING_PACE.rest_s(time.monotonic() - began)
+        return Due(self._purge_interval_s())
+
+    def _purge_interval_s(self) -> float:
+        """Return the time until the next purge of the trash.
+
+        It is random, because two gateways that open an image at the same moment both skip it.
         """
-        rest_s = 0.0
-        while True:
-            await asyncio.sleep(max(rest_s, self._limits.far_garbage_retry_s) * random.uniform(1, 2))
-            began = time.monotonic()
-            with suppress(GatewayError):  # `check` reports it
-                await self.purge()
-                rest_s = min(_REST_MAX_S, (time.monotonic() - began) / _PURGING_SHARE)
+        return max(self._purge_rest_s, self._limits.far_garbage_retry_s) * random.uniform(1, 2)
 
     # State.
 

@@ -123,6 +123,8 @@ class Pulse:
                     )
             except OSError as error:  # includes TimeoutError
                 logger.info("cannot open the keepalive connection to %s at %s: %s", name, address, cause_of(error))
+            except Exception:
+                logger.exception("opening the keepalive connection to %s failed; retrying", name)
             else:
                 try:
                     while not connection.closed.done() and connection.certified_name() == name:

@@ -29,7 +29,6 @@ from raftreg.api.metrics import (
     status_metrics,
 )
 from raftreg.api.status import Status
-from raftreg.api.status_document import ProcessStatus
 from raftreg.backup import newest
 from raftreg.backup.schedule import BackupKeeper
 from raftreg.client.client import Client
@@ -44,6 +43,9 @@ from raftreg.listeners.event_loop import Loop
 from raftreg.listeners.metrics import ConnectionMetrics
 from raftreg.listeners.monitoring import serve_monitoring
 from raftreg.listeners.responses import ResponseSender
+from raftreg.model.status import (
+    ProcessStatus,
+)
 from raftreg.offline import declared, last_epoch
 from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.peer.archiver import Archiver, GuardedVoterChanges

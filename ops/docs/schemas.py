@@ -32,14 +32,16 @@ from raftreg.api import (
     voters,
     zones,
 )
-from raftreg.api.status_document import StatusDocument
 from raftreg.model import findings, public_images
 from raftreg.model.api_schema import Schema
-from raftreg.peer.archive_keeper import ArchiveStatus
-from raftreg.peer.status import Link
+from raftreg.model.status import (
+    ArchiveStatus,
+    DigestStatus,
+    LinkStatus,
+    PeerStatus,
+    ScrubStatus,
+)
 from raftreg.protocol import feed_messages, zone_report
-from raftreg.raft.digests import DigestStatus
-from raftreg.raft.scrub import ScrubStatus
 from raftreg.service.workers import WorkersStatus
 from raftreg.state import schema
 from zonegw.gateway import status as gateway_status
@@ -167,9 +169,9 @@ TYPES: Mapping[str, Any] = {
     # The status of a peer.
     "Archive": ArchiveStatus,
     "DigestState": DigestStatus,
-    "Link": Link,
+    "Link": LinkStatus,
     "ScrubProgress": ScrubStatus,
-    "Status": StatusDocument,
+    "Status": PeerStatus,
     # The cluster.
     "Invitation": joins.JoinBody,
     "RaiseRequest": level.RaiseBody,

@@ -7,13 +7,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, cast
+from typing import Any
 
 from prometheus_client import Counter, Histogram
 from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 
 from raftreg import aliases
-from raftreg.api.status_document import ProcessStatus
 from raftreg.backup.run import REASONS
 from raftreg.listeners.metrics import (
     AtScrape,
@@ -24,8 +23,11 @@ from raftreg.listeners.metrics import (
     record_metrics,
     render_metrics,
 )
+from raftreg.model.status import (
+    IdStatus,
+    ProcessStatus,
+)
 from raftreg.peer.census import OTHER_ZONES, OWING_NAMED_MAX, BaseImages, Zones
-from raftreg.peer.id_forecast import IdsStatus
 from raftreg.protocol import wire
 from raftreg.state.copies.distribution import REASONS as LACK_REASONS
 from raftreg.state.schema import ServerSums
@@ -122,11 +124,10 @@ def status_metrics(status: ProcessStatus) -> Iterator[Metric]:
     yield readings("raftreg_limit_used_ratio", text, "limit", {"idempotency_keys": used_ratio})
 
 
-def id_metrics(ids: IdsStatus) -> Iterator[Metric]:
+def id_metrics(ids: IdStatus) -> Iterator[Metric]:
     """Yield the metric of how long the image numbers will last."""
     per_day = ids["per_day"]
-    remaining = cast(Mapping[str, int], ids["remaining"])
-    runways_s = {limit: _runway_s(left, per_day) for limit, left in remaining.items()}
+    runways_s: dict[str, float | None] = {limit: _runway_s(left, per_day) for limit, left in ids["remaining"].items()}
     text = "How long the image numbers last at the rate of the last day; NaN: too few samples yet."
     yield readings("raftreg_ids_runway_seconds", text, "limit", runways_s)
 

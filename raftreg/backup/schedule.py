@@ -12,12 +12,14 @@ import time
 from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, Any, TypedDict, cast
+from typing import Any, cast
 
 from raftreg.backup.run import DIED, Job
 from raftreg.config import PeerConfig
-from raftreg.model.api_schema import Schema
-from raftreg.service.figures import Figure
+from raftreg.model.status import (
+    BackupStatus,
+    LastBackup,
+)
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Due, Worker
 
@@ -28,48 +30,6 @@ _OVERDUE_S = 5.0
 # A new cluster has something to back up as soon as the first entry of its leader is on disk.
 _NOTHING_YET_RETRY_S = 2.0
 _PACKAGE = Path(__file__).resolve().parents[1]
-
-
-class LastBackup(TypedDict):
-    """A successful scheduled backup."""
-
-    file: Annotated[str, Figure("The file that holds the backup.")]
-    created_us: Annotated[int, Schema("TimeUs"), Figure("When the backup was made, in microseconds since 1970.")]
-    bytes: Annotated[
-        int, Schema(minimum=0), Figure("The size of the backup file, in bytes.", metric="backup_last_size_bytes")
-    ]
-    seconds: Annotated[
-        float | None,
-        Figure(
-            "How many seconds the backup took; unknown if it was only found on disk, as after a restart.",
-            metric="backup_last_duration_seconds",
-        ),
-    ]
-
-
-class BackupStatus(TypedDict):
-    """The schedule and the results of a peer's backups."""
-
-    directory: Annotated[str, Figure("The absolute path of the directory that takes the backup files.")]
-    every_s: Annotated[float, Figure("Seconds between two scheduled backups.")]
-    keep: Annotated[int, Schema(minimum=0), Figure("How many of the newest backups are kept.")]
-    keep_daily: Annotated[
-        int,
-        Schema(minimum=0),
-        Figure("For how many days (UTC) the day's newest backup is also kept. Days without a backup don't count."),
-    ]
-    running: Annotated[bool, Figure("Whether the backup process is running now.")]
-    last: Annotated[LastBackup | None, Figure("The newest successful scheduled backup; null if none is known.")]
-    failures: Annotated[
-        int, Schema(minimum=0), Figure("How many scheduled backups have failed since the process started.")
-    ]
-    trouble: Annotated[
-        str | None,
-        Figure(
-            "Why the last scheduled backup failed; null if none has failed since the last success or the start of "
-            "the process."
-        ),
-    ]
 
 
 class BackupKeeper:

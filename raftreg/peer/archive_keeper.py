@@ -14,17 +14,19 @@ import random
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Annotated, Any, TypedDict, TypeVar
+from typing import Any, TypeVar
 
 from raftreg import errors
 from raftreg.archive.directory import Directory, matches
 from raftreg.archive.file import Damaged
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.requests import Attempt, Requests
+from raftreg.model.status import (
+    ArchiveStatus,
+)
 from raftreg.peer.peer import Peer
 from raftreg.protocol import wire
 from raftreg.service.backoff import Backoff
-from raftreg.service.figures import Figure
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Worker, Workers
 from raftreg.state.encoding.tables import unpack
@@ -45,32 +47,6 @@ _PIECE_PAUSE_S = 0.02
 _REQUEST_TIMEOUT_S = 30.0
 _RECORD_TIMEOUT_S = 2.0
 _THREADS_MAX = 3  # each may hold a whole file
-
-
-class ArchiveStatus(TypedDict):
-    """The files with tombstones and histories of deleted images."""
-
-    images: Annotated[
-        int, Figure("The number of deleted images that have ever been moved to the archive.", metric="archive_images")
-    ]
-    files: Annotated[
-        int, Figure("The number of files in the archive, including those that this peer lacks.", metric="archive_files")
-    ]
-    bytes: Annotated[int, Figure("The total size of the archive's files, in bytes.", metric="archive_bytes")]
-    missing: Annotated[
-        int,
-        Figure(
-            "The number of archive files that this peer lacks or has found corrupt.", metric="archive_missing_files"
-        ),
-    ]
-    damaged: Annotated[
-        int,
-        Figure(
-            "The number of corrupt archive files that this peer has found since its process started.",
-            metric="archive_damaged_files_total",
-        ),
-    ]
-    scrubbing: Annotated[bool, Figure("Whether a scrub that an operator requested is still reading the archive.")]
 
 
 class ArchiveKeeper:

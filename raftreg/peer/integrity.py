@@ -2,20 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Any
 
-from raftreg.model.api_schema import Schema
-from raftreg.raft.digests import DigestStatus
+from raftreg.model.status import (
+    IntegrityStatus,
+)
 from raftreg.raft.node import RaftNode
-from raftreg.raft.scrub import Scrubber, ScrubStatus
-
-
-class IntegrityStatus(TypedDict):
-    """The results of this peer's checks for corruption."""
-
-    digest: DigestStatus
-    scrub: Annotated[ScrubStatus | None, Schema("Scrub")]
-    damage: Annotated[str | None, Schema("Damage")]
+from raftreg.raft.scrub import Scrubber
 
 
 class Integrity:

@@ -7,12 +7,13 @@ import heapq
 import logging
 import math
 from operator import attrgetter
-from typing import Annotated, TypedDict
 
 from raftreg import errors
 from raftreg.model import feature_levels
+from raftreg.model.status import (
+    KeyStatus,
+)
 from raftreg.peer.peer import Peer
-from raftreg.service.figures import Figure
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Worker
 from raftreg.state import idempotency, key_shares, limits
@@ -29,20 +30,6 @@ _CHECK_PERIOD_S = 10.0
 _STEP_PAUSE_S = 0.05
 # Keys age only with log entries, by at most CLOCK_STEP_MAX_US each. So an idle registry needs an entry this often.
 _IDLE_MAX_US = limits.CLOCK_STEP_MAX_US * 9 // 10
-
-
-class KeysStatus(TypedDict):
-    """The stored idempotency keys. Each is kept for 25 hours."""
-
-    count: Annotated[int, Figure("The number of keys of all callers.", metric="idempotency_keys")]
-    max: Annotated[int, Figure("The number of keys that the callers share.")]
-    caller: Annotated[
-        str | None, Figure("The certificate that holds the most keys; null without keys, and below feature level 8.")
-    ]
-    caller_count: Annotated[int, Figure("The number of keys that `caller` holds.")]
-    used_ratio: Annotated[
-        float, Figure("The used part of that caller's share, from 0 to 1. Without a `caller`, the used part of `max`.")
-    ]
 
 
 class KeyExpiry:
@@ -82,7 +69,7 @@ class KeyExpiry:
         return _has_shares(view) and head.keys > 0 and self._peer.time.now_us() - head.time_us >= _IDLE_MAX_US
 
 
-def key_status(view: View) -> KeysStatus:
+def key_status(view: View) -> KeyStatus:
     count = read_shared_head(view).keys
     fullest = max(key_shares.accounts(view), key=attrgetter("keys"), default=None)
     count_max = limits.IDEMPOTENCY_ROWS_MAX

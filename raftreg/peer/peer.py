@@ -13,10 +13,12 @@ from raftreg.credentials.holder import CertificateHolder
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.links.frames import FeatureLevels
 from raftreg.listeners.connections import Connections
+from raftreg.model.status import (
+    OwnStatus,
+)
 from raftreg.peer.host import Endpoint, Host, Runtime, StateMachine
 from raftreg.peer.proposer import Proposer
 from raftreg.peer.registry_time import RegistryTime
-from raftreg.peer.status import PeerStatus
 from raftreg.raft.clock import now
 from raftreg.raft.digests import StateChecks
 from raftreg.raft.node import Apply
@@ -195,7 +197,7 @@ class Peer(Host):
     def problems(self) -> list[Problem]:
         return [*super().problems(), self.time.problem]
 
-    def status(self) -> PeerStatus:
+    def status(self) -> OwnStatus:
         raft = self.raft
         full = self.forecast.full()
         return {

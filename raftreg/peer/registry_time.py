@@ -13,12 +13,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Annotated, Literal, TypedDict
+from typing import Literal
 
 from raftreg.config import CLOCK_SKEW_MAX_S
+from raftreg.model.status import (
+    ClockStatus,
+)
 from raftreg.raft.clock import now
 from raftreg.raft.clock_skew import Clocks
-from raftreg.service.figures import Figure
 from raftreg.service.problems import Problem
 
 logger = logging.getLogger(__name__)
@@ -27,36 +29,6 @@ logger = logging.getLogger(__name__)
 # key needs the time.
 _COMPARED_S = 0.1
 _UNITS = ((86_400, "days"), (3_600, "hours"), (60, "minutes"), (1, "s"))
-
-
-class ClockOffset(TypedDict):
-    """The measured offset of another voter's clock."""
-
-    ahead_s: Annotated[
-        float,
-        Figure(
-            "Seconds by which the voter's clock is ahead of this peer's; negative if it is behind.",
-            metric="peer_clock_ahead_seconds",
-        ),
-    ]
-    error_s: Annotated[float, Figure("The measurement error of `ahead_s`, in seconds.")]
-
-
-class ClockStatus(TypedDict):
-    """How this peer's clock compares with the other voters' clocks."""
-
-    ahead_s: Annotated[
-        float | None,
-        Figure(
-            "Seconds by which this peer's clock is ahead of the majority's, negative if it is behind; unknown if too"
-            " few clocks are known, or they disagree.",
-            metric="clock_ahead_seconds",
-        ),
-    ]
-    error_s: Annotated[float | None, Figure("The measurement error of `ahead_s`, in seconds; null if that is null.")]
-    voters: Annotated[
-        dict[str, ClockOffset], Figure("The measured clock offsets of the other voters, by name.", label="peer")
-    ]
 
 
 class RegistryTime:

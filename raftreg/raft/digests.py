@@ -16,15 +16,17 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Annotated, Protocol, TypedDict
+from typing import Protocol
 
 from raftreg.config import Limits
+from raftreg.model.status import (
+    DigestStatus,
+)
 from raftreg.raft.clock import now
 from raftreg.raft.damage import Damage
 from raftreg.raft.mailbox import Mailbox
 from raftreg.raft.messages import DigestReply, DigestVerdict, DigestWanted
 from raftreg.raft.status import Status
-from raftreg.service.figures import Figure
 from raftreg.storage.snapshot_file import CheckedRows
 from raftreg.storage.view import RowWatch, View
 
@@ -95,32 +97,6 @@ class _DigestRequest:
     leader: str
     index: int
     term: int
-
-
-class DigestStatus(TypedDict):
-    """The results of comparing the digest of this peer's state with those of the voters."""
-
-    mismatches: Annotated[
-        int,
-        Figure(
-            "How many comparisons have shown differing digests since the process started.",
-            metric="digest_mismatches_total",
-        ),
-    ]
-    compared_index: Annotated[
-        int | None,
-        Figure(
-            "The log index at which this peer's digest last matched the majority's; 0 before the first match.",
-            metric="digest_compared_index",
-        ),
-    ]
-    compared_age_s: Annotated[
-        float | None,
-        Figure(
-            "Seconds since this peer's digest last matched the majority's; unknown before the first match.",
-            metric="digest_compared_age_seconds",
-        ),
-    ]
 
 
 class Digests:

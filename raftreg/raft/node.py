@@ -20,6 +20,7 @@ from typing import Any, ClassVar, Protocol, cast
 import lmdb
 
 from raftreg.config import Limits, Timing
+from raftreg.model.status import Role
 from raftreg.raft import engine
 from raftreg.raft.append_window import AppendWindow
 from raftreg.raft.clock import now
@@ -215,7 +216,7 @@ class RaftNode:
         return self.status.leader
 
     @property
-    def role(self) -> str:
+    def role(self) -> Role:
         if self.recovering:
             return "recovering"
         if self.is_leader:

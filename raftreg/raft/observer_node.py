@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import ClassVar
 
+from raftreg.model.status import Role
 from raftreg.raft.node import RaftNode
 
 FROM_VOTERS = frozenset(
@@ -23,7 +24,7 @@ class ObserverNode(RaftNode):
     sends: ClassVar[frozenset[str] | None] = frozenset({"read_index", "clock", "digest", "damage"})
 
     @property
-    def role(self) -> str:
+    def role(self) -> Role:
         return "observer"
 
     def link_down(self, peer: str) -> None:

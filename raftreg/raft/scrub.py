@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Annotated, TypedDict
 
 import lmdb
 
 from raftreg.config import Limits, Timing
+from raftreg.model.status import (
+    ScrubStatus,
+)
 from raftreg.raft.clock import now
 from raftreg.raft.digests import Pass
-from raftreg.service.figures import Figure
 from raftreg.storage.store import Store
 
 logger = logging.getLogger(__name__)
@@ -23,45 +24,6 @@ logger = logging.getLogger(__name__)
 # The check of an image reads a dozen scattered pages. If these are not in memory, a step ends after a few images.
 _STEP_MAX_S = 0.01
 _SLICE_ROWS = 10
-
-
-_PassNumber = TypedDict(
-    "_PassNumber",
-    {
-        "pass": Annotated[
-            int, Figure("The number of the latest pass that has begun, counted since the process started.")
-        ]
-    },
-)
-
-
-class ScrubStatus(_PassNumber):
-    """The progress of the scrub, which checks all rows of the peer's state for corruption."""
-
-    running: Annotated[bool, Figure("Whether a pass over the rows is in progress.")]
-    fast: Annotated[bool, Figure("Whether the pass runs at full speed, at an operator's request.")]
-    rows: Annotated[int, Figure("How many rows the running pass has checked; 0 between passes.")]
-    rows_total: Annotated[int, Figure("The number of rows in the peer's state.")]
-    finished: Annotated[
-        int,
-        Figure(
-            "The number of the last completed pass; 0 if none has completed since the process started.",
-            metric="scrub_passes_total",
-        ),
-    ]
-    finished_age_s: Annotated[
-        float | None,
-        Figure(
-            "Seconds since the last pass ended; unknown before the first has ended.", metric="scrub_pass_age_seconds"
-        ),
-    ]
-    findings: Annotated[
-        list[str],
-        Figure(
-            "One message for each corruption that the running pass has found or, if it has found none, that the "
-            "previous pass found."
-        ),
-    ]
 
 
 class Scrubber:

@@ -12,8 +12,11 @@ from raftreg.api.metrics import PeerMetrics, id_metrics
 from raftreg.cli.status import numbers_left
 from raftreg.client.client import Client
 from raftreg.listeners.metrics import record_metrics
+from raftreg.model.status import (
+    IdStatus,
+)
 from raftreg.peer import id_forecast
-from raftreg.peer.id_forecast import IdForecast, IdsStatus
+from raftreg.peer.id_forecast import IdForecast
 from tests.harness.registry import Http
 from tests.harness.state_life import Life
 
@@ -88,7 +91,7 @@ def rendered(metrics: PeerMetrics) -> dict[str, float]:
 
 def test_gauges_tell_the_same_in_seconds(life: Life, forecast: IdForecast, clock: Clock) -> None:
     metrics = PeerMetrics()
-    metrics.at_scrape(lambda: record_metrics("raftreg", IdsStatus, forecast.status()))
+    metrics.at_scrape(lambda: record_metrics("raftreg", IdStatus, forecast.status()))
     metrics.at_scrape(lambda: id_metrics(forecast.status()))
     assert math.isnan(rendered(metrics)['runway_seconds{limit="int32"}'])
     forecast.sample()
